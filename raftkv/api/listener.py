@@ -109,7 +109,7 @@ class Listener:
         """How to connect to other members."""
         self.has_tls = tls is not None and tls.needs_clients
         """Whether all clients need TLS."""
-        self._tls = tls
+        self.tls = tls
         self._fail = fail
         self.bugs = 0
         """The number of exceptions that have ended only the call or the connection that caused them."""
@@ -170,7 +170,7 @@ class Listener:
 
     def needs_proof(self) -> bool:
         """Whether only connections with a member's certificate may make the calls of members."""
-        return self._tls is not None and self._tls.needs_proof
+        return self.tls is not None and self.tls.needs_proof
 
     @property
     def spare_connections(self) -> int:

@@ -20,7 +20,7 @@ from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.addresses import canonical, is_loopback
 from raftkv.protocol.key_ranges import describe_keys
 from raftkv.protocol.units import show_bytes
-from raftkv.rpc.tls.expiry import expiry_times
+from raftkv.rpc.tls.der import parse_pem
 from raftkv.wire.raft_pb2 import Deployment
 
 _BACKUP_USER: Final = "raftkv.backup"
@@ -181,7 +181,8 @@ def _check_client_certificates(client: Client) -> Iterator[Finding]:
     soon, ending = time.time() + CERTIFICATE_DAYS * 86400, []
     for file in files:
         try:
-            ending += [str(file)] if min(expiry_times(file), default=0) < soon else []
+            ends = [each.not_after for each in parse_pem(file.read_bytes())]
+            ending += [str(file)] if min(ends, default=0) < soon else []
         except OSError as error:
             yield Finding(WARNING, "not_checked", f"{file}: {error.strerror}", "Let this program read it.")
     if ending:

@@ -156,19 +156,22 @@ def look(client: Client) -> ExaminedCluster:
         if row.role == "unreachable" or row.id not in known:
             reason, advice = failures.get(row.error, MemberFailure(row.error))
             return ExaminedMember(row.id, row.address, error=reason, advice=advice)
-        return replace(examine(row.id, row.address, call), relayed_by=row.relayed_by)
+        return replace(examine(row.id, row.address, call, certificates=True), relayed_by=row.relayed_by)
 
     return ExaminedCluster([each.result() for each in [start(look_at, row) for row in rows]], client)
 
 
-def examine(id: int, address: str, call: Callable[[int, StatusRequest], bytes]) -> ExaminedMember:
-    """`call` calls `Status` of the member with an id, or raises RpcError."""
-    clocks = []
+def examine(
+    id: int, address: str, call: Callable[[int, StatusRequest], bytes], certificates: bool = False
+) -> ExaminedMember:
+    """`call` calls `Status` of the member with an id, or raises RpcError. `certificates` is as in the request."""
+    clocks: list[ClockReading] = []
     try:
         for pause in (0.0, PAUSE_S):
             time.sleep(pause)
             asked = time.monotonic()
-            reply = StatusReply.FromString(call(id, StatusRequest(examine=True)))
+            request = StatusRequest(examine=True, certificates=certificates and bool(clocks))
+            reply = StatusReply.FromString(call(id, request))
             if not reply.HasField("examination"):
                 return ExaminedMember(id, address, error="too old", advice=f"member {id} {TOO_OLD}")
             found = reply.examination

@@ -23,7 +23,6 @@ from raftkv.api.relay.follower import Relays
 from raftkv.api.standard.health import register_health
 from raftkv.api.standard.reflection import register_reflection
 from raftkv.config import NodeConfig
-from raftkv.node.measurements import certificate_files
 from raftkv.protocol.endpoints import split_list
 from raftkv.server.member_calls import call_member
 from raftkv.server.server import Server
@@ -63,7 +62,7 @@ class Apis:
         register_reflection(listener.methods, listener.client_loop)
         self.relays = Relays(server, listener)
         self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit)
-        self.metrics = Metrics(server, listener.methods.tallies, of_node, certificate_files(config))
+        self.metrics = Metrics(server, listener.methods.tallies, of_node, listener.tls)
         self._http: HttpApi | None = None
         self._http_lock = threading.Lock()
         self._close_observation: Callable[[], None] = lambda: None
@@ -92,7 +91,7 @@ class Apis:
         with suppress(OSError, ImportError):  # as without a free descriptor; the first request tries again
             import_module("raftkv.api.http.observation")
             import_module("raftkv.api.http.service")
-            if certificate_files(self._config):
+            if self._listener.tls is not None:
                 import_module("cryptography.x509")
 
     def start(self) -> None:

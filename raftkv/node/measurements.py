@@ -6,7 +6,6 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from pathlib import Path
 
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, values
 from raftkv.api.listener import Listener
@@ -224,12 +223,6 @@ def examine(
         has_users=machine.auth.enabled,
         awaits_users=config.founding == "init" and not machine.auth.enabled,
     )
-
-
-def certificate_files(config: NodeConfig) -> dict[str, Path]:
-    """Setting -> its file with certificates."""
-    files = {name: getattr(config, name) for name in ("tls_cert", "tls_ca", "peer_tls_cert", "peer_tls_ca")}
-    return {name.upper(): path for name, path in files.items() if path is not None}
 
 
 def _shared_settings(config: NodeConfig) -> Iterator[tuple[str, str]]:

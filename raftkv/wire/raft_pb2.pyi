@@ -481,14 +481,16 @@ class ClientReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ..., refusal_codes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("examine", "view", "tokens_used_within_ms")
+    __slots__ = ("examine", "view", "tokens_used_within_ms", "certificates")
     EXAMINE_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TOKENS_USED_WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     examine: bool
     view: ViewRequest
     tokens_used_within_ms: int
-    def __init__(self, examine: bool = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ...) -> None: ...
+    certificates: bool
+    def __init__(self, examine: bool = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ..., certificates: bool = ...) -> None: ...
 
 class TokenUse(_message.Message):
     __slots__ = ("digest", "age_ms")
@@ -583,7 +585,7 @@ class Member(_message.Message):
     def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: bool = ..., is_wiped: bool = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ..., former_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init")
+    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init", "certificates")
     ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -620,6 +622,7 @@ class StatusReply(_message.Message):
     ANCESTORS_FIELD_NUMBER: _ClassVar[int]
     FORMER_LISTS_FIELD_NUMBER: _ClassVar[int]
     AWAITS_INIT_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     id: int
     role: str
     term: int
@@ -656,7 +659,48 @@ class StatusReply(_message.Message):
     ancestors: _containers.RepeatedScalarFieldContainer[bytes]
     former_lists: _containers.RepeatedScalarFieldContainer[bytes]
     awaits_init: bool
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ...) -> None: ...
+    certificates: Certificates
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ...) -> None: ...
+
+class Certificates(_message.Message):
+    __slots__ = ("is_denied", "for_clients", "for_members", "clients", "has_more_clients")
+    class InUse(_message.Message):
+        __slots__ = ("chain", "cas", "crl_file", "revoked", "refused")
+        CHAIN_FIELD_NUMBER: _ClassVar[int]
+        CAS_FIELD_NUMBER: _ClassVar[int]
+        CRL_FILE_FIELD_NUMBER: _ClassVar[int]
+        REVOKED_FIELD_NUMBER: _ClassVar[int]
+        REFUSED_FIELD_NUMBER: _ClassVar[int]
+        chain: _containers.RepeatedScalarFieldContainer[bytes]
+        cas: _containers.RepeatedScalarFieldContainer[bytes]
+        crl_file: str
+        revoked: _containers.RepeatedScalarFieldContainer[str]
+        refused: _containers.RepeatedScalarFieldContainer[str]
+        def __init__(self, chain: _Optional[_Iterable[bytes]] = ..., cas: _Optional[_Iterable[bytes]] = ..., crl_file: _Optional[str] = ..., revoked: _Optional[_Iterable[str]] = ..., refused: _Optional[_Iterable[str]] = ...) -> None: ...
+    class Client(_message.Message):
+        __slots__ = ("name", "host", "certificate", "is_connected", "idle_s")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        HOST_FIELD_NUMBER: _ClassVar[int]
+        CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
+        IS_CONNECTED_FIELD_NUMBER: _ClassVar[int]
+        IDLE_S_FIELD_NUMBER: _ClassVar[int]
+        name: str
+        host: str
+        certificate: bytes
+        is_connected: bool
+        idle_s: float
+        def __init__(self, name: _Optional[str] = ..., host: _Optional[str] = ..., certificate: _Optional[bytes] = ..., is_connected: bool = ..., idle_s: _Optional[float] = ...) -> None: ...
+    IS_DENIED_FIELD_NUMBER: _ClassVar[int]
+    FOR_CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    FOR_MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    is_denied: bool
+    for_clients: Certificates.InUse
+    for_members: Certificates.InUse
+    clients: _containers.RepeatedCompositeFieldContainer[Certificates.Client]
+    has_more_clients: bool
+    def __init__(self, is_denied: bool = ..., for_clients: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., for_members: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., clients: _Optional[_Iterable[_Union[Certificates.Client, _Mapping]]] = ..., has_more_clients: bool = ...) -> None: ...
 
 class Reachability(_message.Message):
     __slots__ = ("followers",)

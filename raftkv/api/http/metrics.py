@@ -9,19 +9,16 @@ import os
 import resource
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from raftkv.api.etcd_names import alarm_name, cluster_version
 from raftkv.api.http.activity_metrics import HealthChecks, of_activity
-from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, page, untyped
 from raftkv.api.http.quota_metrics import of_quotas
 from raftkv.protocol.platforms import has_pure_python_protobuf
 from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc.counting.tally import Tally
-from raftkv.rpc.tls.expiry import expiry_times
+from raftkv.rpc.tls.server import ServerTls
 from raftkv.server.failures import go_name
 from raftkv.server.server import Server
 from raftkv.storage.durations import FINE_LIMITS_S, Durations
@@ -37,16 +34,15 @@ class Metrics:
         server: Server,
         tallies: Mapping[str, Tally],
         of_node: Callable[[], Iterable[Metric]],
-        certificates: Mapping[str, Path],
+        tls: ServerTls | None,
     ) -> None:
         """`tallies`: path of a gRPC method -> its tally. `of_node` returns the metrics of the parts that the server
-        does not know. `certificates`: name of a setting, such as TLS_CERT -> the file with certificates that it
-        names."""
+        does not know."""
         self._server = server
         self._host = server.host
         self._tallies = tallies
         self._of_node = of_node
-        self._certificates = DiskReading(lambda: [_of_certificates(certificates)])
+        self._tls = tls
         self._call_times: dict[str, Durations] = {}
         """Path of a unary method -> how long some of its calls took."""
         self.health_checks = HealthChecks()
@@ -76,7 +72,7 @@ class Metrics:
         yield from self.health_checks.collect()
         yield from self._of_node()
         yield from self._of_calls()
-        yield from self._certificates.collect()
+        yield from _of_certificates(self._tls)
         yield from _of_process(self._started_at, self._server.limits.etcd_version)
 
     def _of_raft(self) -> Iterator[Metric]:
@@ -187,18 +183,18 @@ class Metrics:
         )
 
 
-def _of_certificates(files: Mapping[str, Path]) -> Metric:
-    """A file with a certificate and its intermediate certificates expires when the first of them does, since clients
-    check all of them. A file with CAs expires when the last of them does."""
-    samples = {}
-    for setting, path in files.items():
-        with suppress(OSError, ImportError):  # without a free descriptor, cryptography's library can't be loaded
-            if ends := [*expiry_times(path)]:
-                samples[labels(certificate=setting)] = max(ends) if setting.endswith("_CA") else min(ends)
-    return gauge(
+def _of_certificates(tls: ServerTls | None) -> Iterator[Metric]:
+    """Monitoring has no login, so no client is named."""
+    yield gauge(
         "raftkv_certificate_expiry_timestamp_seconds",
-        samples,
-        "When the certificates in the file of this setting expire, in seconds since 1970.",
+        {labels(certificate=setting): end for setting, end in (tls.expiry_times() if tls else {}).items()},
+        "When the certificates of this setting that are in use expire, in seconds since 1970.",
+    )
+    seen = tls.clients.recent.sightings() if tls and tls.clients else []
+    yield gauge(
+        "raftkv_client_certificate_expiry_timestamp_seconds",
+        min(each.peer.chain[0].not_after for each in seen) if seen else {},
+        "When the first certificate of this member's recent clients expires, in seconds since 1970.",
     )
 
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from raftkv.api.certificates import describe_certificates
 from raftkv.api.guard import Guard, check_authorization
 from raftkv.api.listener import Listener
 from raftkv.api.native import client_calls, stream_requests
@@ -93,9 +94,15 @@ class NativeApi:
         client_calls.UnaryCall(self.context, call, self._identify(client_calls.PATH, request, call), request).serve()
 
     def _status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
+        is_root = False
         if not (self._tokens.is_for_status(call.metadata("token")) or self._only_redirects(request)):
-            self._identify(_STATUS, request, call)
-        return self._cluster.status(request, call)
+            is_root = self._identify(_STATUS, request, call).rights.is_root
+        reply = self._cluster.status(request, call)
+        if request.certificates and is_root:
+            reply.certificates.CopyFrom(describe_certificates(self._listener.tls))
+        elif request.certificates:
+            reply.certificates.is_denied = True
+        return reply
 
     def _only_redirects(self, request: wire.StatusRequest) -> bool:
         """A member under repair can't know the caller yet, but a client that has only its address needs the others."""

@@ -147,6 +147,13 @@ class GrpcioCall:
     def is_active(self) -> bool:
         return not self.is_over
 
+    @property
+    def is_open(self) -> bool:
+        return not self.is_over
+
+    def sever(self) -> None:
+        self.finish(StatusCode.UNAVAILABLE, "the client's certificate is no longer trusted")
+
     def attempt(self, work: Callable[[], None]) -> None:
         try:
             work()

@@ -19,6 +19,7 @@ import grpc
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.grpcio.call import GrpcioCall
+from raftkv.rpc.grpcio.peers import GrpcioPeers
 from raftkv.rpc.server import SILENCE_S, RpcServer
 from raftkv.rpc.sockets.listening import CannotListen, bind, show_host
 from raftkv.rpc.sockets.ports import SHARED, Port
@@ -55,6 +56,7 @@ class GrpcioServer(RpcServer):
         self._server: grpc.aio.Server | None = None
         self._is_started = False
         self._calls: set[asyncio.Task[Any] | None] = set()
+        self._peers = GrpcioPeers(self.tls.clients) if self.tls is not None and self.tls.clients is not None else None
 
     def listen(self, address: str, port: Port = SHARED) -> int:
         if self._http_address:
@@ -125,6 +127,9 @@ class GrpcioServer(RpcServer):
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"there is no method {path}")
             return
         call = GrpcioCall(path, context, method.loop or self._acceptor_loop, self.note_bug)
+        if self._peers is not None and (reason := self._peers.refusal(call, context.auth_context())):
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, reason)
+            return
         if method.loop is self.default_loop and not self.is_member(cast(ServerConnection, call), call.request):
             host = call.peer().rpartition(":")[0]
             call.account = self.account_of(host)

@@ -30,6 +30,8 @@ _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
 _NOT_YET_VALID: Final = 9
 """X509_V_ERR_CERT_NOT_YET_VALID."""
+HAS_EXPIRED: Final = 10
+"""X509_V_ERR_CERT_HAS_EXPIRED."""
 _SELF_SIGNED: Final = 18
 """OpenSSL's X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT. Go leaves the authority key identifier out of a certificate with
 its CA's subject, and without it OpenSSL looks for no other issuer."""

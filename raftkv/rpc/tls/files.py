@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from raftkv.rpc.tls.der import Fields, parse_pem
+
 _ENCRYPTED: Final = re.compile(rb"^-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type: 4,ENCRYPTED", re.MULTILINE)
 _HEADS: Final = {
     "certificate": re.compile(rb"^-----BEGIN (TRUSTED |X509 )?CERTIFICATE-----[ \t]*\r?\n", re.MULTILINE),
@@ -146,12 +148,28 @@ class Reloading(Generic[T]):
         """Raises TlsError if new contexts must not be used."""
         self.warning = ""
         """About the first files."""
+        self.refusal = ""
+        """Why the files that are there now are not used; empty if they are."""
         try:
             self.current = create()
         except NotYetValid as error:
             if create_early is None:
                 raise
             self.current, self.warning = create_early(), str(error)
+        self._certificates = self._read_certificates()
+
+    def certificates(self, file: PemFile) -> tuple[Fields, ...]:
+        """Those that the file had when `current` was created."""
+        return self._certificates[file]
+
+    def _read_certificates(self) -> dict[PemFile, tuple[Fields, ...]]:
+        found = {}
+        for file in self._files:
+            try:
+                found[file] = parse_pem(file.path.read_bytes())
+            except OSError as error:
+                raise _unreadable(file, error) from None
+        return found
 
     def _stamp(self) -> list[tuple[int, ...]]:
         stamp: list[tuple[int, ...]] = []
@@ -171,6 +189,7 @@ class Reloading(Generic[T]):
     def _refresh(self) -> None:
         stamp = self._stamp()
         if stamp == self._used:
+            self._failed, self.refusal = stamp, ""
             return
         # Try failed files again even if they have not changed: the certificate may become valid later.
         if stamp != self._failed:
@@ -179,10 +198,16 @@ class Reloading(Generic[T]):
         try:
             new = self._create()
             self.check(new)
+            certificates = self._read_certificates()
         except TlsError as error:
             self._failures += 1
             if self._failures == _STABLE:
+                self.refusal = str(error)
                 self._note(logging.WARNING, f"keeps the old TLS files: {error}")
         else:
-            self.current, self._used = new, stamp
+            if self._stamp() != stamp:
+                return  # `new` and `certificates` may be of different files
+            # In this order, a handshake that a new CA has passed finds that CA among the certificates.
+            self._certificates = certificates
+            self.current, self._used, self.refusal = new, stamp, ""
             self._note(logging.INFO, f"uses the new TLS files ({names})")

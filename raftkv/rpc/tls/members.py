@@ -25,8 +25,8 @@ from raftkv.rpc.tls.contexts import (
 )
 from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, add_ca_certs, add_pair, wrong
 from raftkv.rpc.tls.names import NAME_KINDS, Certificate, has_name, host_of, is_for_host, refused, require_name
-from raftkv.rpc.tls.revocation import REVOKED, is_revoked, read_revoked
 from raftkv.rpc.tls.secure_socket import SecureSocket
+from raftkv.rpc.tls.trust import Trust
 
 MEMBER: Final = b"RAFTKV MEMBER\n"
 """The first bytes of a member's connection, before the TLS handshake. Members with a port of their own send none."""
@@ -80,7 +80,7 @@ class MemberTls:
         self._note = note
         self._noted: dict[str, str] = {}
         """Address -> the failure that was last logged."""
-        self._pair, self._client_pair = pair, client_pair or pair
+        self.pair, self.client_pair = pair, client_pair or pair
         self._ca_certs = ca_certs
         self._name = name
         self._server_name = "" if name.startswith(NAME_KINDS) else name
@@ -88,12 +88,12 @@ class MemberTls:
         self._policy = policy
         files = filter(None, [*pair, *(client_pair or ()), ca_certs])
         self.reloading = Reloading(self._create, files, note, lambda: self._create(checks_time=False))
-        self.revoked = Reloading(lambda: read_revoked(crl), [crl] if crl else [], note)
+        self.trust = Trust(self.reloading, ca_certs, crl, note)
 
     def _create(self, checks_time: bool = True) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the contexts for the server's and for the client's side."""
-        server, client = server_context(self._pair, self._policy), client_context(self._policy)
-        add_pair(client, self._client_pair)
+        server, client = server_context(self.pair, self._policy), client_context(self._policy)
+        add_pair(client, self.client_pair)
         if self._is_standard:
             client.set_alpn_protocols(["h2", MEMBER_PROTOCOL])
         client.check_hostname = bool(self._server_name)
@@ -108,13 +108,13 @@ class MemberTls:
             for certificate in own if self._name else ():
                 require_name(certificate, self._name)
         except ssl.SSLError as error:
-            raise_if_early(error, self._pair.certificate)
+            raise_if_early(error, self.pair.certificate)
             fix = f"name a valid certificate for server and client use, of a CA in {self._ca_certs.name}"
             text = f"other members would refuse the certificate: {why_refused(error)}; {fix}"
-            if self._client_pair != self._pair:
-                text += f" (the fault may also be in {self._client_pair.certificate.name})"
-            raise wrong(self._pair.certificate, text) from None
-        for certificate, pair in zip(own, (self._client_pair, self._pair), strict=True):
+            if self.client_pair != self.pair:
+                text += f" (the fault may also be in {self.client_pair.certificate.name})"
+            raise wrong(self.pair.certificate, text) from None
+        for certificate, pair in zip(own, (self.client_pair, self.pair), strict=True):
             self._check_own(certificate, pair.certificate)
         if self.checks_hosts:
             client.check_hostname, client.hostname_checks_common_name = True, False
@@ -144,8 +144,8 @@ class MemberTls:
         def check(server: SecureSocket) -> None:
             if self._name and not name:
                 require_name(server.certificate, self._name)
-            if is_revoked(server.chain(), self.revoked.current):
-                raise refused(REVOKED)
+            if self.authenticates and (reason := self.trust.admit(server, self.trust.peer_of(server))):
+                raise refused(reason)
 
         return SecureSocket(connected, self.reloading.current[1], name or None, check=check)
 
@@ -171,8 +171,8 @@ class MemberTls:
         if not self.authenticates:
             connected.is_member = False  # it may do what it could do without TLS
             return Refusal()
-        if is_revoked(connected.chain(), self.revoked.current):
-            return Refusal(REVOKED)
+        if reason := self.trust.admit(connected, self.trust.peer_of(connected), connected.is_resumed):
+            return Refusal(reason)
         certificate = connected.certificate
         if self._name and not has_name(certificate, self._name):
             return Refusal(f"a member's certificate must have the name {self._name}")

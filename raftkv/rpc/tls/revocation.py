@@ -7,11 +7,9 @@ expired, and those of each CA that has no list.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from typing import Final
 
 from raftkv.rpc.tls.files import PemFile, wrong
-from raftkv.rpc.tls.names import Certificate
 
 REVOKED: Final = "the certificate is revoked"
 
@@ -33,7 +31,3 @@ def read_revoked(file: PemFile | None) -> frozenset[int]:
         raise wrong(file, f"cannot be read: {error.strerror}") from None
     except (ValueError, x509.InvalidVersion):
         raise wrong(file, "has no complete revocation list in PEM or DER format; name another file") from None
-
-
-def is_revoked(chain: Iterable[Certificate], revoked: frozenset[int]) -> bool:
-    return bool(revoked) and any(int(certificate["serialNumber"], 16) in revoked for certificate in chain)

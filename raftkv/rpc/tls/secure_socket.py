@@ -9,7 +9,7 @@ from __future__ import annotations
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
 from typing import Final
@@ -28,6 +28,14 @@ _ENDS: Final = (ssl.SSLZeroReturnError, ssl.SSLEOFError)
 
 class Incomplete(BlockingIOError):
     """Bytes have arrived, but no whole record with data yet."""
+
+
+def peer_host(connected: socket.socket) -> str:
+    """The peer's IP address; empty for a Unix socket, or if the connection has ended."""
+    with suppress(OSError):
+        if isinstance(place := connected.getpeername(), tuple):
+            return str(place[0])
+    return ""
 
 
 class SecureSocket:
@@ -49,6 +57,7 @@ class SecureSocket:
         self._check, self._failed = check, failed
         self.is_member = is_member
         self._socket = connected
+        self.peer_host = peer_host(connected)
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
         self._early = early
@@ -73,11 +82,27 @@ class SecureSocket:
         """The peer's verified certificate; empty if it has presented none."""
         return self._tls.getpeercert() or {}
 
-    def chain(self) -> Iterator[Certificate]:
-        """All certificates that the peer has presented."""
-        # The method is public only from Python 3.13 on, where it returns the certificates undecoded.
-        for certificate in self._tls._sslobj.get_unverified_chain() or ():  # type: ignore[attr-defined]
-            yield certificate.get_info()
+    def chains(self) -> tuple[bytes, bytes]:
+        """The certificates that the peer has presented, and those by which this handshake has verified it, in PEM."""
+        if self._tls.getpeercert(True) is None:
+            return b"", b""  # a server's chain would be [None]
+        tls = self._tls._sslobj  # type: ignore[attr-defined]  # its methods are public only from Python 3.13 on
+        chains = tls.get_unverified_chain(), tls.get_verified_chain()
+        presented, verified = ("".join(each.public_bytes() for each in chain or ()).encode() for chain in chains)
+        return presented, verified
+
+    @property
+    def is_resumed(self) -> bool:
+        return bool(self._tls.session_reused)
+
+    @property
+    def is_open(self) -> bool:
+        return self._socket.fileno() >= 0
+
+    def sever(self) -> None:
+        """Make the connection fail. Safe from any thread. The reading thread cleans up."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -13,23 +13,27 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from raftkv.rpc.errors import Refusal
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.contexts import (
     DEFAULT_POLICY,
+    HAS_EXPIRED,
     Policy,
     hint_for,
     own_certificate,
     server_context,
     why_refused,
 )
+from raftkv.rpc.tls.der import parse_der
 from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, TlsError, add_ca_certs
 from raftkv.rpc.tls.members import MEMBER, MEMBER_PROTOCOL, Members, MemberTls
 from raftkv.rpc.tls.names import is_for_host
-from raftkv.rpc.tls.revocation import REVOKED, is_revoked, read_revoked
-from raftkv.rpc.tls.secure_socket import SecureSocket
+from raftkv.rpc.tls.recent_clients import RecentClients
+from raftkv.rpc.tls.secure_socket import SecureSocket, peer_host
+from raftkv.rpc.tls.trust import Trust
 
 _HANDSHAKE: Final = b"\x16"
 """The first byte that a TLS client sends."""
@@ -70,23 +74,30 @@ class ClientAccess:
         self.pair, self.ca_certs = pair, ca_certs
         files = [*pair, *([ca_certs] if ca_certs else [])]
         self.reloading = Reloading(create, files, note, lambda: create(checks_time=False))
-        self.revoked = Reloading(lambda: read_revoked(crl), [crl] if crl else [], note)
+        self.trust = Trust(self.reloading, ca_certs, crl, note)
+        self.recent = RecentClients(self.trust)
         self._names = names
         self._note = note
         self._next_note = 0.0
 
-    def note_failure(self, error: ssl.SSLError) -> None:
-        """Log the causes that a client can't tell from the alert that it gets, at most once a minute."""
-        if hint_for(error) and time.monotonic() >= self._next_note:
+    def note_failure(self, host: str, error: ssl.SSLError) -> None:
+        """Log an expiry, and the causes that a client can't tell from the alert that it gets, at most once a minute."""
+        if has_expired := getattr(error, "verify_code", 0) == HAS_EXPIRED:
+            self.recent.keep_expired(host)
+        if (has_expired or hint_for(error)) and time.monotonic() >= self._next_note:
             self._next_note = time.monotonic() + 60
-            self._note(logging.WARNING, f"refuses a client's certificate: {why_refused(error)}")
+            origin = f" (from {host})" if has_expired and host else ""
+            self._note(logging.WARNING, f"refuses a client's certificate: {why_refused(error)}{origin}")
 
     def refusal(self, connected: SecureSocket) -> str:
         """Why the client is not accepted after its handshake; empty if it is."""
-        if is_revoked(connected.chain(), self.revoked.current):
-            return REVOKED
+        peer = self.trust.peer_of(connected)
+        if reason := self.trust.admit(connected, peer, connected.is_resumed):
+            return reason
         if self._names and not any(is_for_host(connected.certificate, name) for name in self._names):
             return "the client's certificate is for none of the allowed hosts"
+        if peer.chain:
+            self.recent.add(peer)
         return ""
 
     def is_apart_from(self, members: MemberTls) -> bool:
@@ -111,27 +122,9 @@ class ClientAccess:
 def _are_apart(for_clients: ssl.SSLContext, for_members: ssl.SSLContext) -> bool:
     if for_clients.verify_mode == ssl.CERT_NONE:
         return True
-    # Compare keys: a renewed CA has another certificate, but accepts all that the earlier one has signed.
-    ours, theirs = ({_public_key(each) for each in side.get_ca_certs(True)} for side in (for_clients, for_members))
+    sides = for_clients, for_members
+    ours, theirs = ({parse_der(each).public_key for each in side.get_ca_certs(True)} for side in sides)
     return ours.isdisjoint(theirs) and _has_roots(for_clients) and _has_roots(for_members)
-
-
-def _public_key(certificate: bytes) -> bytes:
-    """The subjectPublicKeyInfo of a certificate that OpenSSL has accepted (RFC 5280, 4.1). `ssl` does not tell it."""
-    [whole] = _der_contents(certificate)
-    signed = _der_contents(whole)[0]
-    has_version = signed[0] == 0xA0
-    return _der_contents(signed)[5 + has_version]
-
-
-def _der_contents(data: bytes) -> list[bytes]:
-    contents = []
-    while data:
-        start = 2 + (data[1] & 0x7F if data[1] > 0x7F else 0)
-        end = start + (int.from_bytes(data[2:start], "big") if start > 2 else data[1])
-        contents.append(data[start:end])
-        data = data[end:]
-    return contents
 
 
 def _has_roots(context: ssl.SSLContext) -> bool:
@@ -194,8 +187,22 @@ class ServerTls:
         """Read the files again if they have changed."""
         for side in (self.clients, self.members, self._monitoring):
             if side is not None:
-                side.reloading.refresh()
-                side.revoked.refresh()
+                side.trust.refresh()
+        if self.clients is not None:
+            self.clients.recent.tick()
+
+    def expiry_times(self) -> dict[str, int]:
+        """Setting -> when its certificates in use expire, in seconds since 1970. A certificate with its intermediate
+        ones expires when the first of them does, since peers check all. CAs expire when the last of them does."""
+        times = {}
+        for side in (self.clients, self.members):
+            if side is None:
+                continue
+            for file, _ in (side.pair, side.client_pair) if isinstance(side, MemberTls) else (side.pair,):
+                times[file.name] = min((each.not_after for each in side.reloading.certificates(file)), default=0)
+            if side.trust.ca_certs is not None:
+                times[side.trust.ca_certs.name] = max((each.not_after for each in side.trust.cas), default=0)
+        return {setting: end for setting, end in times.items() if end}
 
     def needs_more(self, connected: socket.socket | SecureSocket, beginning: bytes, port: Port) -> bool:
         """Whether `accept` has to wait for the rest of the ClientHello, to see whether it is a member's."""
@@ -219,9 +226,8 @@ class ServerTls:
         access = self._access_at(port)
         if not is_hello or access is None or port.has_tls is False or port.audience is Audience.MEMBERS:
             return None
-        return SecureSocket(
-            connected, access.reloading.current, is_server=True, early=beginning, failed=access.note_failure
-        )
+        failed = partial(access.note_failure, peer_host(connected))
+        return SecureSocket(connected, access.reloading.current, is_server=True, early=beginning, failed=failed)
 
     def _access_at(self, port: Port) -> ClientAccess | None:
         return self._monitoring if port.audience is Audience.MONITORING else self.clients

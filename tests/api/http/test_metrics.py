@@ -11,7 +11,8 @@ from grpc import StatusCode
 from raftkv import RaftNode
 from raftkv.api.http.exposition import counter, gauge, histogram, labels, page
 from raftkv.rpc.counting.tally import Tally
-from raftkv.rpc.tls.expiry import expiry_times
+from raftkv.rpc.tls.der import parse_pem
+from raftkv.rpc.tls.files import Reloading
 from raftkv.storage.durations import Durations
 from tests.support.certificates import Authority
 from tests.support.fake_host import FakeCall
@@ -65,16 +66,16 @@ def test_end_of_each_certificate_in_a_file_is_known(tmp_path, days):
     issued, both = authority.issue("node", valid_days=days), tmp_path / "both"
     both.write_bytes(issued.cert.read_bytes() + b"a comment\n" + authority.ca.read_bytes())
     expected = [time.time() + 86400 * days, time.time() + 86400 * 10]
-    assert [*expiry_times(both)] == pytest.approx(expected, abs=60)
+    assert [each.not_after for each in parse_pem(both.read_bytes())] == pytest.approx(expected, abs=60)
 
 
 @pytest.mark.builtin_transport
-@pytest.mark.parametrize("hanging", ["os.statvfs", "raftkv.api.http.metrics.expiry_times"])
+@pytest.mark.parametrize("hanging", ["os.statvfs", "raftkv.rpc.tls.files.Reloading._stamp"])
 def test_scrape_blocks_no_client_while_a_file_system_hangs(tmp_path, monkeypatch, hanging) -> None:
     [address], authority = free_addresses(1), Authority(tmp_path)
     cert, key = authority.issue("member")
     settings = {"PEER_TLS_CA": authority.ca, "PEER_TLS_CERT": cert, "PEER_TLS_KEY": key}
-    original, calls, is_over = os.statvfs if hanging == "os.statvfs" else expiry_times, [], threading.Event()
+    original, calls, is_over = os.statvfs if hanging == "os.statvfs" else Reloading._stamp, [], threading.Event()
 
     def hang(path):
         calls.append(path)

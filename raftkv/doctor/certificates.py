@@ -1,0 +1,106 @@
+"""Asks the members for their certificates, CAs, revocation lists and recent clients. Only an administrator may."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from raftkv.doctor.view import ExaminedMember, look
+from raftkv.rpc.tls.trust import is_signed_by
+from raftkv.wire.raft_pb2 import Certificates
+
+if TYPE_CHECKING:
+    from raftkv.client.client import Client
+
+
+@dataclass(frozen=True, slots=True)
+class TlsInUse:
+    certificate: x509.Certificate
+    cas: Sequence[x509.Certificate]
+    revoked: frozenset[int] | None
+    """Serial numbers; None: the node was started without a list."""
+    crl_file: str = ""
+    refused: Sequence[str] = ()
+    """Why the node does not use newer files."""
+
+
+@dataclass(frozen=True, slots=True)
+class SeenClient:
+    name: str
+    host: str
+    certificate: x509.Certificate
+    is_connected: bool
+    idle_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class MemberCertificates:
+    id: int
+    name: str
+    error: str = ""
+    """Why there is no report. It continues a sentence that begins with `name`."""
+    for_clients: TlsInUse | None = None
+    for_members: TlsInUse | None = None
+    clients: Sequence[SeenClient] = ()
+    has_more_clients: bool = False
+
+
+def ask_members(client: Client) -> list[MemberCertificates]:
+    """Takes about a second, and needs no leader."""
+    return [*map(reported_by, look(client).members)]
+
+
+def reported_by(member: ExaminedMember) -> MemberCertificates:
+    report = member.reply.certificates
+    if not member.reply.role:
+        return MemberCertificates(member.id, member.name, f"does not respond: {member.error}")
+    if not member.reply.HasField("certificates"):
+        return MemberCertificates(member.id, member.name, "is too old to report its certificates")
+    if report.is_denied:
+        return MemberCertificates(member.id, member.name, "reports its certificates only to an administrator")
+    clients = [
+        SeenClient(each.name, each.host, certificate, each.is_connected, each.idle_s)
+        for each in report.clients
+        for certificate in load_certificates([each.certificate])
+    ]
+    sides = _in_use(report.for_clients), _in_use(report.for_members)
+    return MemberCertificates(member.id, member.name, "", *sides, clients, report.has_more_clients)
+
+
+def _in_use(side: Certificates.InUse) -> TlsInUse | None:
+    own = load_certificates(side.chain[:1])
+    revoked = frozenset(int(serial, 16) for serial in side.revoked) if side.crl_file else None
+    return TlsInUse(own[0], load_certificates(side.cas), revoked, side.crl_file, [*side.refused]) if own else None
+
+
+def load_certificates(encoded: Iterable[bytes]) -> list[x509.Certificate]:
+    """Decode DER. Leaves out the malformed certificates that only OpenSSL accepts."""
+    loaded = []
+    for der in encoded:
+        with suppress(ValueError, x509.InvalidVersion):
+            loaded.append(x509.load_der_x509_certificate(der))
+    return loaded
+
+
+def recent_clients(members: Iterable[MemberCertificates]) -> list[SeenClient]:
+    """The clients of all members, each certificate once for each host. A member may remember a certificate whose
+    successor only another member has seen since; that one is left out."""
+    by_client: defaultdict[tuple[str, str], list[SeenClient]] = defaultdict(list)
+    everywhere = (client for member in members for client in member.clients)
+    for seen in sorted(everywhere, key=lambda each: (not each.is_connected, each.idle_s)):
+        later = [each.certificate for each in by_client[seen.name, seen.host]]
+        is_replaced = any(each.not_valid_before_utc >= seen.certificate.not_valid_before_utc for each in later)
+        if seen.certificate not in later and (seen.is_connected or not is_replaced):
+            by_client[seen.name, seen.host].append(seen)
+    return [seen for client in sorted(by_client) for seen in by_client[client]]
+
+
+def is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
+    """By the signature, since a CA and its successor may have the same name."""
+    return is_signed_by(certificate.public_bytes(Encoding.DER), ca.public_bytes(Encoding.DER))

@@ -1,0 +1,90 @@
+"""Remembers the certificates that clients have presented lately, so that a node can warn before one expires.
+
+A client is a common name at an IP address. A later certificate replaces its earlier ones, even on open connections,
+which outlive a renewal. If an earlier one is presented again, another process still has it, and it counts again.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+from raftkv.rpc.tls.trust import Peer, Trust
+
+MAX_CLIENTS: Final = 1000
+REMEMBERED_S: Final = 25 * 3600.0
+"""Long enough for a daily job."""
+_UPDATE_S: Final = 10.0
+
+
+class Sighting(NamedTuple):
+    peer: Peer
+    is_connected: bool
+    idle_s: float
+
+
+class RecentClients:
+    """Safe from any thread."""
+
+    def __init__(self, trust: Trust, clock: Callable[[], float] = time.monotonic) -> None:
+        self._trust = trust
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._seen_at: dict[Peer, float] = {}
+        self._updated_at = self._overflowed_at = -math.inf
+
+    @property
+    def has_more(self) -> bool:
+        """Whether a recent certificate was left out, because of MAX_CLIENTS."""
+        return self._clock() < self._overflowed_at + REMEMBERED_S
+
+    def add(self, peer: Peer) -> None:
+        """The client has opened a connection."""
+        with self._lock:
+            own = [each for each in self._seen_at if each.host == peer.host and each.name == peer.name]
+            earlier = {each for each in own if each.chain[0].not_before <= peer.chain[0].not_before} - {peer}
+            if earlier and peer in own:
+                earlier -= self._connected()
+            for each in earlier:
+                del self._seen_at[each]
+            self._seen_at[peer] = self._clock()
+            if len(self._seen_at) > MAX_CLIENTS:
+                self._evict()
+
+    def _evict(self) -> None:
+        """Keep each certificate once if possible, and otherwise those that expire first."""
+        [(der, count)] = Counter(each.chain[0].der for each in self._seen_at).most_common(1)
+        if count > 1:
+            victim = min((each for each in self._seen_at if each.chain[0].der == der), key=self._seen_at.__getitem__)
+        else:
+            victim = max(self._seen_at, key=lambda each: each.chain[0].not_after)
+            self._overflowed_at = self._clock()
+        del self._seen_at[victim]
+
+    def keep(self, peers: Iterable[Peer]) -> None:
+        """These clients are still there."""
+        with self._lock:
+            self._seen_at.update({peer: self._clock() for peer in peers if peer in self._seen_at})
+
+    def keep_expired(self, host: str) -> None:
+        """A handshake from this host has failed with an expired certificate. OpenSSL does not tell with which."""
+        self.keep(peer for peer in self._seen_at if peer.host == host and peer.has_expired())
+
+    def tick(self) -> None:
+        if self._clock() >= self._updated_at + _UPDATE_S:
+            self.sightings()
+
+    def sightings(self) -> list[Sighting]:
+        self.keep(connected := self._connected())
+        with self._lock:
+            now = self._updated_at = self._clock()
+            recent = ((peer, at) for peer, at in self._seen_at.items() if now < at + REMEMBERED_S)
+            self._seen_at = {peer: at for peer, at in recent if not self._trust.objection(peer)}
+            return [Sighting(peer, peer in connected, now - at) for peer, at in self._seen_at.items()]
+
+    def _connected(self) -> set[Peer]:
+        return {peer for _, peer in self._trust.connections()}
