@@ -7,6 +7,7 @@ responses.py writes the responses.
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
@@ -71,6 +72,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     if sys.stdout is None:  # closed by the caller; the commands are run all the same
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115 (open to the end)
     disable_fork_handlers()
+    if sys.stderr is None or not sys.stderr.isatty():  # a script may take any output there for a failure
+        logging.getLogger("raftkv.client.certificate").addHandler(logging.NullHandler())
     try:
         arguments = _parse_arguments(program, sys.argv[1:] if argv is None else argv)
         access = access_in(arguments, os.environ, _password_of)

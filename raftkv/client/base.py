@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Literal, cast
 
 from raftkv.client.access.access import Access, FilePath, make_access
-from raftkv.client.access.profile import choose_target
+from raftkv.client.access.profile import addresses_in, choose_target
 from raftkv.client.administration import Administration
 from raftkv.client.arguments import Seconds, checked_timeout
 from raftkv.client.cluster import Cluster
@@ -68,10 +68,10 @@ class BaseClient:
         `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
         """
         given = {"profile": profile, "ca": ca, "cert": cert, "key": key, "tls": tls, "user": user, "password": password}
-        self._addresses, options, self._profile, self._has_default_addresses = choose_target(addresses, given)
+        self._addresses, options, self._profile, self._has_default_addresses, follows = choose_target(addresses, given)
         self._timeout = checked_timeout(options.pop("timeout", timeout))
         self._fails_fast = bool(options.pop("fail_fast", fail_fast))
-        self._open(make_access(**options, transport=transport), None)
+        self._open(make_access(**options, transport=transport, profile=self._profile if follows else None), None)
 
     def _open(self, access: Access, before: Cluster | None) -> None:
         """Create the client's parts. `_cluster` must be the last: other threads then use the client."""
@@ -99,7 +99,7 @@ class BaseClient:
     def _replace_inherited(self) -> None:
         old = self._cluster
         if old.worker.is_inherited() and not old.worker.is_closed:
-            access = make_access(**old.access.arguments)  # the old one has locks
+            access = make_access(**old.access.arguments, profile=old.access.profile)  # the old one has locks
             keep(self)
             self._open(access, old)
 
@@ -115,12 +115,16 @@ class BaseClient:
     def __getstate__(self) -> tuple[list[str], float, dict[str, Any]]:
         """A copy, as for a spawned process, has only the arguments, including the password."""
         options = {"fail_fast": True} if self._fails_fast else {}  # so that earlier releases can load other clients
-        return self._addresses, self._timeout, {**self._cluster.access.arguments, **options}
+        access = self._cluster.access
+        return addresses_in(access.profile) or self._addresses, self._timeout, {**access.arguments, **options}
 
     def __setstate__(self, state: tuple[list[str], float, dict[str, Any]]) -> None:
         self._addresses, self._timeout, arguments = state
         self._fails_fast = arguments.pop("fail_fast", False)
-        self._open(make_access(**arguments), None)
+        # The state does not name the profile, since earlier releases could not load it then.
+        folders = (arguments[name].parent for name in ("ca", "cert") if arguments.get(name))
+        profile = next((folder for folder in folders if addresses_in(folder) == self._addresses), None)
+        self._open(make_access(**arguments, profile=profile), None)
 
     def __repr__(self) -> str:
         if "_cluster" not in vars(self):  # the constructor has failed

@@ -25,6 +25,7 @@ A search changes only under the client's lock, and only the worker's thread runs
 
 from __future__ import annotations
 
+import math
 import random
 import socket
 from collections.abc import Callable, Iterable
@@ -46,6 +47,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.connecting import avoid
+from raftkv.rpc.sockets.portable import start_thread
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2 import StatusReply
 
@@ -68,6 +70,9 @@ SHORTEST_ATTEMPT_S: Final = 0.1
 left. With less, a call might be sent and then time out: a definite failure would become an unknown outcome."""
 DISTANT_S: Final = 0.25
 """A member whose status takes longer than this is so far away that each round trip counts."""
+_FILES_S: Final = 5.0
+"""How often a client that gets responses reads its files again (access/renewal.py)."""
+_FILES_IN_OUTAGE_S: Final = 1.0
 _NO_LOGIN: Final = "cannot confirm the password, which may be wrong or new: it needs a leader for that"
 OTHER_CLUSTER: Final = "belongs to another cluster"
 _CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")
@@ -131,15 +136,16 @@ class Search:
         self._has_found_none = False
         self._round_s = FIRST_ROUND_S
         self._backoff = Backoff()
+        self._files_due = math.inf if access.renewal is None else monotonic() + _FILES_S
+        self._files_read_at = -math.inf
+        self._is_reading_files = False
         worker.at_end.append(self._close)
         if before is not None:
             self._identity, self.origin = before._identity, before.origin
-            given = {member.address: member for member in self.members}
-            for known in before.members:
-                if known.is_given:
-                    given[known.address].id, given[known.address].status = known.id, known.status
-                else:
-                    self.members += (KnownMember(known.address, known.id),)
+            earlier = before.members
+            self.members = tuple(KnownMember(known.address, known.id) for known in earlier)
+            for member, known in zip(self.members, earlier, strict=True):
+                member.is_given, member.status = known.is_given, known.status if known.is_given else None
 
     def trusted(self) -> KnownMember | None:
         """Return the leader if it has responded recently, and otherwise None."""
@@ -158,6 +164,10 @@ class Search:
         """If the member is the leader, trust it for another second, since it has just responded."""
         if member is self.leader:
             self._heard_at = monotonic()
+            if self._heard_at > self._files_due:
+                self._files_due = self._heard_at + _FILES_S
+                with suppress(RuntimeError):  # the system cannot start a thread
+                    self._worker.post(self._read_files)
 
     def is_own_cluster(self, etcd_id: int) -> bool:
         """Whether a response with this cluster id in its header is from the client's cluster. Safe from any thread."""
@@ -324,6 +334,8 @@ class Search:
             self._has_found_none = True
             pause = _PROBE_INTERVAL_S if self.leader else self._backoff.next_seconds()
             self._next_round = monotonic() + pause
+            if self.leader is None and monotonic() > self._files_read_at + _FILES_IN_OUTAGE_S:
+                self._read_files()
 
     def _follow(self, reply: StatusReply, member: KnownMember) -> None:
         if member.route is Route.DIRECT and (route := route_to(member, reply)) is not Route.DIRECT:
@@ -342,6 +354,40 @@ class Search:
         self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, STATUS_MARGIN_S)
         self._round, self._has_found_none = None, False
         self._round_s, self._backoff = FIRST_ROUND_S, Backoff()
+
+    # ---- the client's files ------------------------------------------------------------------------------------------
+
+    def _read_files(self) -> None:
+        """In another thread, so that a hanging disk delays no call."""
+        renewal = self._access.renewal
+        if renewal is None or self._is_reading_files:
+            return
+
+        def read() -> None:
+            try:
+                addresses, leader = renewal.read(), self.leader
+                with suppress(RuntimeError):  # the system cannot start a thread
+                    if leader is None and addresses:
+                        self._worker.post(lambda: self._give(addresses))
+                    elif leader is not None and not self._worker.is_closed:
+                        renewal.present(leader.address, (m.address for m in self.members if m.error != OTHER_CLUSTER))
+            finally:
+                self._is_reading_files = False
+
+        self._is_reading_files, self._files_read_at = True, monotonic()
+        try:
+            start_thread("files", read)
+        except RuntimeError:
+            self._is_reading_files = False
+
+    def _give(self, addresses: list[str]) -> None:
+        """Replace the addresses that the user gave. The cluster's identity stays, and the former addresses are asked
+        until its leader lists others."""
+        with self._worker.lock:
+            known = {member.address for member in self.members}
+            self.members += tuple(KnownMember(address) for address in dict.fromkeys(addresses) if address not in known)
+            for member in self.members:
+                member.is_given = member.address in addresses
 
     # ---- responses ---------------------------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ LEADER, FOLLOWER = "kv:1", "kv:2"
 class Members:
     """They respond when the test says so, by its clock."""
 
-    login, has_tls, now = None, True, 100.0
+    login, renewal, has_tls, now = None, None, True, 100.0
 
     def __init__(self):
         self.search = Search(OneThread(), [LEADER, FOLLOWER], self)

@@ -499,7 +499,7 @@ class Rounds:
     """A search whose members respond when the test says so."""
 
     login = None
-    has_tls = False
+    has_tls, renewal = False, None
 
     def __init__(self, *addresses: str) -> None:
         self.search = Search(OneThread(), addresses, cast(Any, self))

@@ -20,6 +20,7 @@ from raftkv.rpc.transports import BUILTIN, TRANSPORTS, stream_type
 
 if TYPE_CHECKING:
     from raftkv.client.access.login import Login
+    from raftkv.client.access.renewal import Renewal
     from raftkv.rpc.tls.client import ClientTls, Connector
 
 FilePath: TypeAlias = "str | os.PathLike[str]"
@@ -43,6 +44,8 @@ class Access:
         """The arguments of `make_access`. The command-line client hands them on to the program that it runs while it
         holds a lock or a lease. If they contain the password, it is kept up to date."""
         self.has_tls = tls is not None
+        self.renewal: Renewal | None = None
+        """None: the client has no files for TLS."""
         self.login: Login | None = None
         stream = Stream if transport == BUILTIN else stream_type(transport)  # the simulator replaces `Stream` here
         self.open: OpenStream = partial(open_route, stream, tls=tls, metadata=metadata)
@@ -53,6 +56,11 @@ class Access:
             self.open = self.login.open
         self.call = partial(MemberCall, open_stream=self.open, needs_login=is_token_refused if self.login else None)
         """Sends one request message to a method of a member (see `MemberCall`)."""
+
+    @property
+    def profile(self) -> Path | None:
+        """As for `make_access`."""
+        return None if self.renewal is None else self.renewal.profile
 
     def renew_token(self, reason: str) -> bool:
         """Return whether `reason`, with which a member has refused a call, means that the user's token has expired. If
@@ -91,8 +99,10 @@ def make_access(
     user: str | None = None,
     password: FilePath | None = None,
     transport: str | None = None,
+    profile: Path | None = None,
 ) -> Access:
-    """Check the arguments of a client, which `Client` explains. Raises WrongValue and WrongType."""
+    """Check the arguments of a client, which `Client` explains. `profile` is the one from which the client has its
+    addresses. Raises WrongValue and WrongType."""
     chosen = transport or os.environ.get("RAFTKV_TRANSPORT", "").lower() or BUILTIN
     if chosen not in TRANSPORTS:
         source = "transport" if transport else "RAFTKV_TRANSPORT"
@@ -107,7 +117,12 @@ def make_access(
         password = Path(password).absolute()
     given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
     connector, login = _make_tls(*files) if has_tls else None, _checked_login(user, password)
-    return Access(connector, *login, transport=chosen, arguments={**given, "tls": has_tls, "transport": chosen})
+    access = Access(connector, *login, transport=chosen, arguments={**given, "tls": has_tls, "transport": chosen})
+    if connector is not None and any(files):
+        from raftkv.client.access.renewal import Renewal  # here, because most programs do not need it
+
+        access.renewal = Renewal(connector, access.call, profile)
+    return access
 
 
 def _checked_path(name: str, path: FilePath | None) -> Path | None:

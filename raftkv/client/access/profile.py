@@ -27,6 +27,8 @@ class Target(NamedTuple):
     profile: Path | None
     is_default: bool
     """Whether the program has named neither addresses nor a profile."""
+    follows_profile: bool = False
+    """Whether the addresses are those of the profile."""
 
 
 def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) -> Target:
@@ -51,7 +53,15 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
         options["ca"] = folder / "ca.pem"
     if options["cert"] is None and options["key"] is None:
         options |= {"cert": folder / "client.pem", "key": folder / "client.key"}
-    return Target(addresses or members, options, folder, is_default)
+    return Target(addresses or members, options, folder, is_default, not addresses)
+
+
+def addresses_in(profile: Path | None) -> list[str]:
+    """Empty if they can't be read, as while the profile is being copied."""
+    try:
+        return [] if profile is None else _read("profile", profile)[1]
+    except WrongValue:
+        return []
 
 
 def _is_other_local_cluster(addresses: list[str], members: list[str]) -> bool:

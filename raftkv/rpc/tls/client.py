@@ -8,8 +8,11 @@ from pathlib import Path
 from typing import Protocol
 
 from raftkv.rpc.tls.contexts import client_context
+from raftkv.rpc.tls.der import Fields
 from raftkv.rpc.tls.files import Pair, PemFile, Reloading, add_ca_certs, add_pair
+from raftkv.rpc.tls.names import refused
 from raftkv.rpc.tls.secure_socket import SecureSocket
+from raftkv.rpc.tls.trust import Trust
 
 
 class Connector(Protocol):
@@ -38,6 +41,21 @@ class ClientTls:
         self._server_name = server_name
         files = [*(self._pair or ()), *([self._ca_certs] if self._ca_certs else ())]
         self._reloading = Reloading(self._create, files)
+        self._trust = Trust(self._reloading, self._ca_certs, None, lambda level, line: None)
+
+    @property
+    def chain(self) -> tuple[Fields, ...]:
+        """The certificates that the client presents."""
+        return () if self._pair is None else self._reloading.certificates(self._pair.certificate)
+
+    @property
+    def refusal(self) -> str:
+        """Why newer files are not used; empty if there are none."""
+        return self._reloading.refusal
+
+    def refresh(self) -> None:
+        """Read the files again if they have changed, and end the connections to servers of a dropped CA."""
+        self._trust.refresh()
 
     @property
     def files(self) -> tuple[PemFile | None, Pair | None]:
@@ -56,9 +74,14 @@ class ClientTls:
         return context
 
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
-        self._reloading.refresh()
+        self.refresh()
         # A certificate names an IPv6 address without its zone.
-        return SecureSocket(connected, self._reloading.current, self._server_name or host.partition("%")[0])
+        name = self._server_name or host.partition("%")[0]
+        return SecureSocket(connected, self._reloading.current, name, check=self._check)
+
+    def _check(self, server: SecureSocket) -> None:
+        if self._ca_certs is not None and (reason := self._trust.admit(server, self._trust.peer_of(server))):
+            raise refused(reason)
 
     def may_be_plain(self, address: str, error: OSError) -> bool:
         return False

@@ -78,7 +78,7 @@ def test_https_address_trusts_the_systems_cas(cluster, authority, monkeypatch):
 def server(files, ca=None):
     """The address of a server that asks for a client's certificate of the CA `ca`."""
     pair = Pair(PemFile("TLS_CERT", files.cert), PemFile("TLS_KEY", files.key))
-    clients = ClientAccess(pair, ca and PemFile("TLS_CA", ca), ca is not None, note=lambda line: None)
+    clients = ClientAccess(pair, ca and PemFile("TLS_CA", ca), ca is not None, note=lambda level, line: None)
     with serving(tls=ServerTls(clients, None, accepts_plain=False)) as started:
         yield [started.address]
 
