@@ -330,6 +330,12 @@ def encode_operations(operations: Sequence[OperationLike], session: int, lowest_
     return b"".join(parts)
 
 
+def encode_only_pending(code: int, key: bytes, value: bytes, expected: bytes, session: int, sequence: int) -> bytes:
+    """Encode a batch of one operation, which is the only pending one of its session."""
+    header = _HEADER.pack(code, sequence, len(key), len(value), len(expected))
+    return b"".join((_BATCH.pack(FORMAT_VERSION, session, sequence, 1), header, key, value, expected))
+
+
 def session_of(batch: bytes) -> int:
     return int.from_bytes(batch[1:9], "little")
 

@@ -32,6 +32,7 @@ _PING_BYTES: Final = 8
 _NO_TABLE: Final = b"\x20"
 """The instruction that sets the size of HPACK's dynamic table to 0 (RFC 7541, section 6.3)."""
 
+_BOTH_HEADS: Final = frames.HEAD_BYTES + messages.HEAD_BYTES
 _MAX_LONG_STREAMS: Final = 10_000
 """The most streams of a connection that may stay open for long. Some clients have one for each watch."""
 
@@ -231,6 +232,18 @@ class Http2(Generic[S]):
         message_head = frames.pack_message_head(size << 8 | frames.DATA, 0, stream.id, 0, len(data))
         self.out.write(b"".join((head, message_head, data, tail)), sent)
 
+    def frame_message(self, stream: S, data: bytes) -> bytes | None:
+        """Like `send` on a stream of `begin`, but return the frame for the caller to send. Returns None, and has done
+        nothing, if the message has to wait or needs several frames."""
+        size = len(data) + messages.HEAD_BYTES
+        if stream.waiting or size > stream.send_window or size > self.send_window or size > self._max_frame:
+            return None
+        if stream.is_ending or self.out.parts:
+            return None
+        self.send_window -= size
+        stream.send_window -= size
+        return frames.pack_message_head(size << 8, 0, stream.id, 0, len(data)) + data
+
     def send_plain(
         self, stream: S, head: bytes, data: bytes, is_last: bool, sent: Sent | None, is_partial: bool
     ) -> None:
@@ -373,6 +386,20 @@ class Http2(Generic[S]):
         except ProtocolError as error:
             events.append((ERROR, None, error, True))
         return events
+
+    def receive_message(self, stream: S, data: bytes) -> bytes | None:
+        """Like `receive`, if `data` is exactly one frame with one message of this open stream: return the message.
+        Otherwise, or if a window needs attention, return None and leave the data to `receive`."""
+        size, length = len(data) - frames.HEAD_BYTES, len(data) - _BOTH_HEADS
+        if length < 0 or self._parts or self._headers is not None or size > stream.window:
+            return None
+        if not data.startswith(frames.pack_message_head(size << 8, 0, stream.id, 0, length)):
+            return None
+        if (pending := self._pending_window_update + size) >= self._connection_window // 2:
+            return None
+        self._pending_window_update = pending
+        stream.window -= size
+        return data[_BOTH_HEADS:]
 
     def _take_frames(self, events: list[Event], data: bytes, position: int) -> None:
         end = len(data)

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import errno
 import math
+import select
 import socket
 import ssl
 import struct
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.rpc import StatusCode, frames, headers, http2, messages
@@ -26,6 +28,7 @@ from raftkv.rpc.hpack import Decoder
 from raftkv.rpc.http2 import ERROR, Http2
 from raftkv.rpc.sockets import connecting
 from raftkv.rpc.sockets.portable import (
+    DONT_WAIT,
     PolledSocket,
     is_from_handler,
     is_green,
@@ -63,6 +66,7 @@ _PROBES: Final = {"TCP_KEEPIDLE": 1, "TCP_KEEPALIVE": 1, "TCP_KEEPINTVL": 1, "TC
 """TCP keep-alive, which is used while a response is late: it probes the other machine every second. Servers do not
 count these probes as pings. Some systems lack some of these options."""
 _WINDOW: Final = frames.LARGEST_WINDOW
+_MAX_UNCLAIMED: Final = _WINDOW // 4
 connect: Callable[[tuple[str, int], float], socket.socket] = connecting.connect
 route: Callable[[str, float, Any], str] | None = None
 """See `set_dialer`."""
@@ -145,6 +149,10 @@ class Stream(Channel):
         self._polls: set[object] = set()
         """The waits for the descriptor. After `finish`, the last of them closes it: a new connection could get its
         number, and gevent aborts the process if it finds it closed."""
+        self._poller: Any = None
+        """After `hand_over`, the system's poll object for reading. It serves one wait at a time."""
+        self._unread: bytes | None = None
+        """What `read_response` has received and left to `read`."""
         self._sent = self._response_count = 0
         """The number of messages sent, and how many of them have their responses."""
         self._asked_at = 0.0
@@ -220,14 +228,48 @@ class Stream(Channel):
         on one thread at a time has to `read`, and to `finish` after `cancel`."""
         self._successor = successor
 
+    def send_now(self, data: bytes) -> None:
+        """Like `send`, for the thread that may `read`. It needs no lock and no queue while the socket takes all."""
+        try:
+            framed = None if self.is_broken or self._has_writer else self._http2.frame_message(self._call, data)
+            if framed is None:
+                self.send(data)
+                return
+            if self._response_count >= self._sent:
+                self._asked_at = monotonic()
+            self._sent += 1
+            size = 0
+            try:
+                size = self.socket.send(framed, DONT_WAIT)
+            except OSError as error:
+                if is_from_handler(error):
+                    raise
+                if not isinstance(error, BlockingIOError):
+                    self.break_off()
+            if size < len(framed):
+                self.out.write(framed[size:])
+                self.push()
+        except BaseException:
+            self._discard()
+            raise
+
     def wait(self, seconds: float, to_write: bool = False) -> bool:
         """Wait until the socket can be read (or written), or the call has ended. Any thread may call this."""
-        poll = object()
+        poll, polls = object(), self._polls
         try:
-            self._polls.add(poll)
-            descriptor = self._plain.fileno()
-            is_ready = self._is_finished or descriptor < 0 or bool(wait_for((descriptor,), seconds, to_write))
-            self._end_poll(poll)
+            polls.add(poll)
+            # gevent and eventlet may have replaced or removed `poll` since the stream began.
+            is_native = self._poller is not None and type(getattr(select, "poll", None)) is BuiltinFunctionType
+            if self._is_finished:
+                is_ready = True
+            elif is_native and len(polls) == 1 and not to_write:
+                is_ready = bool(self._poller.poll(seconds * 1000))
+            else:
+                descriptor = self._plain.fileno()
+                is_ready = descriptor < 0 or bool(wait_for((descriptor,), seconds, to_write))
+            polls.discard(poll)
+            if self._is_finished:
+                self._end_poll(poll)
         except BaseException as error:
             self._end_poll(poll)
             if self.is_broken and isinstance(error, (OSError, ValueError)):  # another thread has closed the socket
@@ -250,9 +292,42 @@ class Stream(Channel):
         connecting.close_after_fork(duplicate)
         return duplicate
 
+    def read_response(self) -> bytes | None:
+        """If exactly one whole message has arrived, return it instead of passing it to `received`. Otherwise return
+        None, and `read` has to follow. It does not block."""
+        if self._assembly is not None or self._has_writer or self._probes or self._unclaimed > _MAX_UNCLAIMED:
+            return None
+        try:
+            data = self.socket.recv(_READ_BYTES)
+        except Incomplete:
+            self._is_pinged, self._silent_since = False, 0.0
+            return None
+        except BlockingIOError:
+            return None
+        except BaseException as error:
+            if not isinstance(error, OSError) or is_from_handler(error):
+                self._discard()
+                raise
+            self._end(RpcError(StatusCode.UNAVAILABLE, str(self._lost(error))))
+            data = b""
+        message = self._http2.receive_message(self._call, data) if len(data) <= self._max_message_bytes else None
+        if message is None:
+            self._unread = data
+            return None
+        self._unclaimed += len(data) - frames.HEAD_BYTES
+        if self._response_count < self._sent:
+            self._response_count += 1
+        self._silences, self._is_pinged = 0, False
+        self._silent_since = self._pings_from = 0.0
+        return message
+
     def read(self) -> None:
         """Process what has arrived, without blocking. Call this regularly while a response is due."""
         try:
+            is_due = self._response_count < self._sent and self._unread is None
+            if is_due and (message := self.read_response()) is not None:
+                self.received(message)
+                return
             size = self._receive()
             if size:
                 self._silent_since = 0.0
@@ -304,6 +379,10 @@ class Stream(Channel):
                 if not self._receive():
                     self._silences = self._count_silence(self._silences)
             self._plain.setblocking(False)
+            if type(getattr(select, "poll", None)) is BuiltinFunctionType:
+                poller: Any = cast(Any, select).poll()
+                poller.register(self._plain.fileno(), select.POLLIN)
+                self._poller = poller
             _HANDED_OVER.add(self._plain)
             successor = self._successor
         except ConnectionLost as error:
@@ -406,7 +485,8 @@ class Stream(Channel):
         """Read from the socket once, and process the data. Returns 0 if nothing has arrived, else about its size."""
         self._has_response, responses = False, self._response_count
         try:
-            data = self.socket.recv(_READ_BYTES)
+            data = self.socket.recv(_READ_BYTES) if self._unread is None else self._unread
+            self._unread = None
         except Incomplete:
             self._is_pinged = False
             return 1
@@ -479,7 +559,7 @@ class Stream(Channel):
     def _take_data(self, data: bytes) -> None:
         self._pings_from = 0.0
         self._unclaimed += len(data)
-        if self._unclaimed > _WINDOW // 4:
+        if self._unclaimed > _MAX_UNCLAIMED:
             with self.lock:
                 self._http2.consumed(self._call, self._unclaimed)
             self.push()
