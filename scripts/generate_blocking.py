@@ -60,6 +60,8 @@ def blocking_client(client: str, source: str) -> str:
 
 
 def return_blocking_object(method: Function, twin: str, lines: list[str]) -> None:
+    if f"self._new_{method.name}(" in ast.unparse(method):
+        return  # that method creates the object, and this one keeps it
     for node in ast.walk(method):
         if isinstance(node, ast.Return):
             first = node.lineno - 1

@@ -43,6 +43,8 @@ def as_bytes(name: str, argument: str | bytes) -> bytes:
 
 def checked_key(key: str | bytes) -> bytes:
     """Check the key of a read, a watch or a permission. The server checks the keys of writes."""
+    if type(key) is str and key and key.isascii():
+        return key.encode()
     checked = as_bytes("key", key)
     if not checked:
         raise WrongValue(f"a key must not be empty; {NOT_DONE}")

@@ -431,6 +431,12 @@ class AsyncClient(BaseClient):
     ) -> AsyncQueue[Any]:
         """The work queue of this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is free
         again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
+        kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
+        if kept and kept[0] is codec and kept[1] is ttl and kept[2] is max_attempts:
+            return kept[3]  # type: ignore[no-any-return]
+        return self._keep_queue(name, codec, ttl, max_attempts, self._new_queue(name, codec, ttl, max_attempts))
+
+    def _new_queue(self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None) -> AsyncQueue[Any]:
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts)
 
@@ -622,9 +628,11 @@ class AsyncClient(BaseClient):
 
     # ---- primitives --------------------------------------------------------------------------------------------------
 
-    async def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+    async def _call(
+        self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"", kind: type[PendingCall] = PendingCall
+    ) -> Any:
         """Send an operation in the session, and return its result."""
-        return await self._send(PendingCall(code, key, value, expected, monotonic() + self._timeout))
+        return await self._send(kind(code, key, value, expected, monotonic() + self._timeout))
 
     async def _send(self, call: PendingCall) -> Any:
         if self._loop is not (loop := asyncio.get_running_loop()) or TEST_ADDRESSES:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, ClassVar, Literal, cast
+from typing import Any, ClassVar, Final, Literal, TypeVar, cast
 
 from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.access.profile import addresses_in, choose_target
@@ -17,8 +17,12 @@ from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.inheritance import TEST_ADDRESSES, keep, renewal_lock
 from raftkv.client.interrupts import call_locked
 from raftkv.client.old_nodes import StoreOfAnyRelease
+from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.store import RemoteStore
+
+T = TypeVar("T")
+_MAX_KEPT_QUEUES: Final = 256
 
 
 class BaseClient:
@@ -77,6 +81,8 @@ class BaseClient:
         """Create the client's parts. `_cluster` must be the last: other threads then use the client."""
         cluster = Cluster(self._addresses, self._timeout, access, before)
         self._driver = self._driver_type(cluster, self._fails_fast)
+        self._queues: dict[object, tuple[object, object, object, Any]] = {}
+        """Name -> the other arguments of the latest `queue`, and its result. Programs call that for each job."""
         if renewer := self._used_renewer:
             keep(renewer)
             renewer.reset()
@@ -103,13 +109,20 @@ class BaseClient:
             keep(self)
             self._open(access, old)
 
+    def _keep_queue(self, name: str | bytes, codec: object, ttl: object, max_attempts: object, queue: T) -> T:
+        if len(self._queues) >= _MAX_KEPT_QUEUES:
+            self._queues.clear()
+        self._queues[type(name), name] = codec, ttl, max_attempts, queue
+        return queue
+
     def _close_parts(self) -> None:
         self._driver.close()
         if self._used_store and not self._driver.is_nested():
             self._used_store.background.join()
 
-    def _send(self, call: Any) -> Any:
-        """Send a call in the session, and return its result; an `AsyncClient` returns a coroutine."""
+    def _call(self, code: int, key: bytes, value: bytes, expected: bytes, kind: type[PendingCall]) -> Any:
+        """Make a call in the session, and return its result; an `AsyncClient` returns a coroutine. `kind` words its
+        errors."""
         raise NotImplementedError
 
     def __getstate__(self) -> tuple[list[str], float, dict[str, Any]]:

@@ -60,7 +60,19 @@ from raftkv.client.keys.transactions import (
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import View
 from raftkv.client.pipeline.blocking import BlockingDriver
-from raftkv.client.pipeline.calls import CALL, EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall, UnattendedCall
+from raftkv.client.pipeline.calls import (
+    CALL,
+    EXISTS,
+    GET,
+    KEYS,
+    PENDING,
+    TTL,
+    LoneCall,
+    ManyKeysCall,
+    PendingCall,
+    UnattendedCall,
+    call_of,
+)
 from raftkv.client.portal import Portal
 from raftkv.client.threads import start
 from raftkv.client.users import Users
@@ -449,6 +461,12 @@ class Client(BaseClient):
     ) -> Queue[Any]:
         """The work queue of this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is free
         again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
+        kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
+        if kept and kept[0] is codec and kept[1] is ttl and kept[2] is max_attempts:
+            return kept[3]  # type: ignore[no-any-return]
+        return self._keep_queue(name, codec, ttl, max_attempts, self._new_queue(name, codec, ttl, max_attempts))
+
+    def _new_queue(self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None) -> Queue[Any]:
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return Queue(self._portal, AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts))
 
@@ -716,8 +734,14 @@ class Client(BaseClient):
     def _portal(self) -> Portal:
         return self._used_portal or vars(self).setdefault("_used_portal", Portal(self._store))
 
-    def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
-        return self._send(PendingCall(code, key, value, expected, monotonic() + self._timeout))
+    def _call(
+        self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"", kind: type[PendingCall] | None = None
+    ) -> Any:
+        if TEST_ADDRESSES:
+            self._renew()
+        lone: LoneCall = code, key, value, expected, monotonic() + self._timeout, kind or PendingCall, []
+        result = self._driver.exchange(lone, self._timeout)
+        return self._send(call_of(lone)) if result is PENDING else result
 
     def _send(self, call: PendingCall) -> Any:
         if TEST_ADDRESSES:

@@ -401,19 +401,19 @@ class AsyncQueue(Generic[V]):
         self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
     ) -> str:
         """As `Queue.put`."""
-        id, call = self._prepare_put(value, delay, id, priority, expires)
-        await self._store.finish(call)
+        id, fields = self._prepare_put(value, delay, id, priority, expires)
+        await self._store.finish(self._store.new_call(*fields))
         return id
 
     def _prepare_put(
         self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
-    ) -> tuple[str, StoreCall]:
+    ) -> tuple[str, tuple[int, bytes, bytes, bytes]]:
         name, id, data, seconds, priority, ttl = self._checked_job(value, delay, id, priority, expires)
         operation: tuple[Any, ...] = ops.PutJob(name, data, seconds or 0, id.encode())
         if priority or ttl:
             operation = ops.PutJobWithOptions(name, data, seconds or 0, priority, ttl or 0, id.encode())
         self._jobs.seems_empty &= seconds is not None
-        return id, self._store.new_call(*encode_arguments(operation))
+        return id, encode_arguments(operation)
 
     def putting(
         self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
@@ -424,10 +424,12 @@ class AsyncQueue(Generic[V]):
     def _checked_job(
         self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
     ) -> tuple[bytes, str, bytes, int | None, int, int | None]:
-        check_type("priority", priority, int)
+        if type(priority) is not int:
+            check_type("priority", priority, int)
         if abs(priority) > MAX_PRIORITY:
             raise WrongValue(f"priority must be from -{MAX_PRIORITY} to {MAX_PRIORITY}, not {priority}; {NOT_DONE}")
-        seconds, ttl = _checked_delay(delay), None if expires is None else checked_ttl(expires, "expires")
+        seconds = None if type(delay) is int and not delay else _checked_delay(delay)
+        ttl = None if expires is None else checked_ttl(expires, "expires")
         if seconds and ttl and ttl <= seconds:
             raise WrongValue(f"the job would expire before its delay ends: expires counts from the put; {NOT_DONE}")
         return self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl
@@ -530,8 +532,8 @@ class Queue(Blocking[AsyncQueue[V]]):
 
         Jobs with a higher `priority`, from -255 to 255, are taken first. A job that no worker has taken after `expires`
         seconds is deleted."""
-        id, call = self._twin._prepare_put(value, delay, id, priority, expires)
-        self._portal.store.client._send(call)
+        id, (code, key, data, rest) = self._twin._prepare_put(value, delay, id, priority, expires)
+        self._portal.store.client._call(code, key, data, rest, StoreCall)
         return id
 
     def putting(

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from raftkv.client.cluster import Cluster
-from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
-from raftkv.client.pipeline.driver import IDLE_TICK_S, TICK_S, Driver
+from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall, as_lone
+from raftkv.client.pipeline.driver import IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
 from raftkv.client.tasks import EVENT_LOOP, RUNNER, wake_tasks
 from raftkv.client.waiting import NEVER, call_soon
 from raftkv.rpc.stream import Stream
@@ -52,6 +52,8 @@ class LoopDriver(Driver):
         return await call.ended(seconds)
 
     def _begin(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> None:
+        if not self._is_busy and self._ended_together <= 1 and self._try_exchange(call, loop):
+            return
         needs_step = self._enqueue(call)
         if (reader := self._readers.get(loop)) is None:
             reader = self._readers[loop] = _LoopReader(self, loop)
@@ -62,6 +64,15 @@ class LoopDriver(Driver):
             reader.run_step(False)
         elif needs_step or (self._readable is not None and not reader.is_ticking()):
             reader.send_soon()
+
+    def _try_exchange(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> bool:
+        """Returns whether the call has been sent. The loop's reader ends the exchange."""
+        reader, stream = self._readers.get(loop), self._readable
+        if reader is None or stream is None or reader.next_step or call.is_submitted or self.worker.loss():
+            return False
+        is_sent = self._locked(self._begin_exchange, as_lone(call), stream, 0) is True
+        reader.plan_steps()
+        return is_sent
 
     def _step(self, reads: bool, work: Callable[[], object] | None) -> None:
         self._has_new_holder = False
@@ -119,7 +130,14 @@ class _LoopReader:
 
     def run_step(self, reads: bool) -> None:
         driver = self._driver
-        driver.run_step(reads)
+        if reads and (lone := driver._session.exchange) is not None and (stream := driver._readable) is not None:
+            driver._locked(driver._end_exchange, lone, stream, LONG_TICK_S)
+        else:
+            driver.run_step(reads)
+        self.plan_steps()
+
+    def plan_steps(self) -> None:
+        driver = self._driver
         if driver._has_new_holder:
             self.send_soon()
         if self.stream is not (stream := driver._readable):

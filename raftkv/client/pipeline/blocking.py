@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.client.cluster import Cluster
-from raftkv.client.pipeline.calls import PENDING, PendingCall
+from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall, as_lone, call_of
 from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
 from raftkv.client.pipeline.futures import CallFuture, Futures
 from raftkv.client.tasks import CALLERS_THREAD, RUNNER
@@ -44,7 +44,7 @@ class BlockingDriver(Driver):
         self._callers: dict[PendingCall, Wakeup | None] = {}
         """The calls whose threads are ready to read. A thread that sleeps has a wakeup."""
         self._reader: dict[None, object] = {}
-        """Holds the reader's call, or the reader thread. `setdefault` takes the role atomically."""
+        """Holds the reader's call, a `LoneCall`, or the reader thread. `setdefault` takes the role atomically."""
         self._futures = Futures(self.worker, cluster.timeout)
         self._reader_thread = self._new_reader_thread()
         self._spare: BlockingDriver | None = None
@@ -54,13 +54,50 @@ class BlockingDriver(Driver):
 
     # ---- calls that wait ---------------------------------------------------------------------------------------------
 
+    def exchange(self, lone: LoneCall, seconds: float) -> Any:
+        """If the driver is idle, send the call, and wait for at most this time. Returns the result of a plain response.
+        Otherwise it returns PENDING, and `call_of(lone)` tells whether the call has begun, and how it has ended."""
+        stream, worker, reader = self._readable, self.worker, self._reader
+        if self._is_busy or stream is None or self.io.owners or self._diverted or self._futures.pending:
+            return PENDING
+        if len(self._callers) >= _FEW_CALLERS or threading.get_ident() in worker.threads or worker.loss():
+            return PENDING
+        result = PENDING
+        try:
+            if reader.setdefault(None, lone) is not lone:
+                return PENDING
+            if self._locked(self._begin_exchange, lone, stream, 0) is True:
+                began, tick_s = monotonic(), self._spaced(TICK_S) if _WAITING else TICK_S
+                stream.wait(tick_s if tick_s < seconds else seconds)
+                if (result := self._locked(self._end_exchange, lone, stream, LONG_TICK_S)) is PENDING:
+                    self._attend(self._leave_exchange(lone), began + seconds - monotonic())
+                    return PENDING
+            reader.clear()
+            if self._callers or self._is_busy or self.waits:
+                self._find_reader()
+        except BaseException:
+            self.abandon(call := self._leave_exchange(lone))
+            self._leave(call)
+            raise
+        return result
+
+    def _leave_exchange(self, lone: LoneCall) -> PendingCall:
+        """Become an ordinary caller. This needs no lock: the next step adopts the call, unless one has done so."""
+        call = call_of(lone)
+        if self._session.exchange is lone:
+            call.claim()
+            call.is_submitted = True
+        self._callers[call] = None
+        self._resign(lone)
+        return call
+
     def run(self, call: PendingCall) -> Any:
         """Block until the call has ended, and return its result."""
         driver = self
         try:
-            if self.io.owners or self._diverted:
+            if (self.io.owners or self._diverted) and not call.is_submitted:
                 driver = self.for_caller()
-            has_ended = driver._wait(call, call.deadline - monotonic())
+            has_ended = call.outcome is not PENDING or driver._wait(call, call.deadline - monotonic())
             has_ended = has_ended or any(map(partial(driver._wait, call), GRACE_S))
         except BaseException:
             driver.abandon(call)
@@ -82,12 +119,21 @@ class BlockingDriver(Driver):
 
     def _wait(self, call: PendingCall, seconds: float) -> bool:
         """Begin the call unless it has begun, and return whether it ends within this time."""
+        is_new = not call.is_submitted
+        if is_new and not self._is_busy and seconds > 0:
+            self.exchange(as_lone(call), seconds)
+            if call.is_submitted:
+                return call.outcome is not PENDING
         if threading.get_ident() in self.worker.threads and not self.worker.is_inherited():
             reason = why_own_thread("a future's callback must not wait for a call: use the _async form")
             raise call.error("FAILED_PRECONDITION", reason)
         if self._futures.pending:
             self.submit(call)
             return call.wait(seconds)
+        return self._attend(call, seconds)
+
+    def _attend(self, call: PendingCall, seconds: float) -> bool:
+        """`_wait` on the general path, for a caller that may run steps."""
         try:
             self._callers[call] = None
             if self._enqueue(call):
@@ -150,7 +196,7 @@ class BlockingDriver(Driver):
         return False
 
     def _is_attended(self) -> bool:
-        return bool(self._callers)
+        return bool(self._callers) or type(self._reader.get(None)) is tuple
 
     def _notify(self, calls: list[PendingCall]) -> None:
         futures = self._futures
@@ -225,7 +271,10 @@ class BlockingDriver(Driver):
         """Wait for the unfinished futures, and the calls of other threads, but at most for the timeout."""
         if self.worker.refusal() is None and not self.is_nested():
             until = monotonic() + self.cluster.timeout + sum(GRACE_S)
-            for call in [*self._futures.pending.copy(), *self._callers.copy()]:
+            adopted: list[PendingCall] = []
+            if type(lone := self._reader.get(None)) is tuple:
+                adopted = [call for call in self.unfinished_calls() if call in lone[-1]]
+            for call in [*adopted, *self._futures.pending.copy(), *self._callers.copy()]:
                 call.wait(until - monotonic())
         if self._spare is not None:
             self._spare.wait_for_calls()

@@ -33,7 +33,7 @@ READS: Final = {GET: wire.VALUES, EXISTS: wire.EXISTENCE, TTL: wire.TIMES_TO_LIV
 
 WRITE, READ, METHOD = range(3)
 """The kinds of calls. Each has its own queue, and a request has calls of one kind."""
-_KINDS: Final = {**dict.fromkeys(READS, READ), KEYS: READ, CALL: METHOD}
+KINDS: Final = {**dict.fromkeys(READS, READ), KEYS: READ, CALL: METHOD}
 
 PENDING: Final = object()
 CANCELLED: Final = object()
@@ -78,7 +78,7 @@ class PendingCall:
         self.value = value
         self.expected = expected
         self.deadline = deadline
-        self.kind = _KINDS.get(code, WRITE)
+        self.kind = KINDS.get(code, WRITE)
         self.size = len(key) + len(value) + len(expected)
         self.outcome: Any = PENDING
         """Once the call has ended: its result, an Error, or CANCELLED."""
@@ -156,6 +156,23 @@ class ManyKeysCall(PendingCall):
     def __init__(self, keys: list[bytes], deadline: float) -> None:
         super().__init__(GET_MANY, b"", b"", b"", deadline)
         self.keys, self.size = keys, sum(map(len, keys))
+
+
+LoneCall = tuple[int, bytes, bytes, bytes, float, type[PendingCall], list[PendingCall]]
+"""A call that may take an exchange (driver.py), and so may never need an object: the arguments of `PendingCall`, the
+class for the object, and a list whose first item is the object once it exists."""
+
+
+def as_lone(call: PendingCall) -> LoneCall:
+    return call.code, call.key, call.value, call.expected, call.deadline, PendingCall, [call]
+
+
+def call_of(lone: LoneCall) -> PendingCall:
+    """All threads get the same object, even if they ask at once."""
+    code, key, value, expected, deadline, call_type, calls = lone
+    if not calls:
+        calls.append(call_type(code, key, value, expected, deadline))
+    return calls[0]
 
 
 def keys_of(calls: Sequence[PendingCall]) -> list[bytes]:

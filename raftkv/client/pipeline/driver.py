@@ -5,6 +5,10 @@ holds the client's lock, and neither blocks nor runs code of the program. Caller
 (blocking.py) or in their event loop (awaiting.py), so interrupts.py applies. While a response is due they only append
 their calls to an inbox, and the step that reads the response sends them together.
 
+A call that finds the driver idle takes an *exchange* instead: one short step sends it, and another returns its plain
+response. An exchange handles no failure. Any other step, or any other response, first makes the call an ordinary one
+that has been sent. docs/maintaining/architecture.md has the table of these states.
+
 The worker's thread runs only to find the leader and connect, while responses are late, and for calls that no caller
 waits for. A new stream has a thread until its first response; one of grpcio keeps it.
 """
@@ -19,7 +23,7 @@ from collections import deque
 from collections.abc import Callable, Container
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -30,7 +34,7 @@ from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.interrupts import IoState
 from raftkv.client.known_member import KnownMember
 from raftkv.client.outage import Outage
-from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall
+from raftkv.client.pipeline.calls import CALL, KINDS, PENDING, READ, WRITE, LoneCall, PendingCall
 from raftkv.client.pipeline.circuit_breaker import CircuitBreaker
 from raftkv.client.pipeline.connection import SLOW_S, Connection, ConnectionState, Health, HealthCheck
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
@@ -45,6 +49,9 @@ from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.portable import release_if_held
 from raftkv.rpc.stream import Stream
 from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
+
+A = TypeVar("A")
+B = TypeVar("B")
 
 PATH: Final = "/RaftNode/ServeClientStream"
 _PROBE_INTERVAL_S: Final = 2.0
@@ -67,6 +74,9 @@ GRACE_S: Final = (0.1,) * 4
 only one of these waits."""
 _OUTAGE_S: Final = 10.0
 """A client without a timeout assumes an outage after this time without a response."""
+_BATCHED_KINDS: Final = {code: (READ,) if kind == READ else () for code, kind in KINDS.items()}
+"""The code of a lone call -> `_responses_due` during its exchange, unless it is a write."""
+_WRITES: Final = (WRITE,)
 
 
 class _Notice(PendingCall):
@@ -263,17 +273,23 @@ class Driver(ABC):
 
     def run_step(self, reads: bool, work: Callable[[], object] | None = None, seconds: float = LONG_TICK_S) -> None:
         """`reads`: something may have arrived. If the lock is not free within `seconds`, the worker runs the step."""
+        self._locked(self._step, reads, work, seconds)
+
+    def _locked(self, step: Callable[[A, B], Any], first: A, second: B, seconds: float) -> Any:
+        """Run a step with these two arguments, and return its result; PENDING if it has not got the lock."""
         thread, lock, owners = threading.get_ident(), self.worker.lock, self.io.owners
         if thread in owners:
-            return self._wake_worker()
+            self._wake_worker()
+            return PENDING
         try:
             owners.add(thread)
             if lock.acquire(False) or lock.acquire(True, seconds):
                 self.io.holder = thread
-                self._step(reads, work)
+                result = step(first, second)
                 self.io.holder = 0
                 lock.release()
             else:
+                result = PENDING
                 self._wake_worker()
             owners.discard(thread)
         except BaseException as error:
@@ -283,7 +299,7 @@ class Driver(ABC):
             owners.discard(thread)
             self._wake_worker()
             raise
-        return None
+        return result
 
     def _run_own_step(self, work: Callable[[], object], reads: bool = False) -> None:
         """Run a step in a thread that does not wait for the socket afterwards."""
@@ -292,17 +308,20 @@ class Driver(ABC):
 
     def _step(self, reads: bool, work: Callable[[], object] | None) -> None:
         io, health = self.io, self._health
-        if io.step == "running" or io.bug is not None:
-            self._repair()
+        needs_repair = io.step == "running" or io.bug is not None
         io.step, io.is_suspended = "running", False
+        if self._session.exchange is not None:
+            self._session.adopt_exchange()
+        if needs_repair:
+            self._repair()
         now = monotonic()
         if self._readable is not None and (reads or not (self._is_busy or 0 < now - health.responded_at < _FRESH_S)):
             self._readable.read()
         if not self._is_busy:
             self._breaker.waiting_since = now
-            if work is None and len(self._inbox) == 1 and self._send_alone(self._inbox[0], now):
-                io.step = "complete"
-                return
+        self._complete_step(now, work)
+
+    def _complete_step(self, now: float, work: Callable[[], object] | None = None) -> None:
         self._responses_due = ()  # first: a call that is not in the inbox yet needs another step
         if self._inbox or self._abandoned:
             self._read_inbox()
@@ -319,21 +338,55 @@ class Driver(ABC):
         if session.finished:
             self._notify(session.finished)
             session.finished = []
-        io.step = "complete"
+        self.io.step = "complete"
 
-    def _send_alone(self, call: PendingCall, now: float) -> bool:
-        stream = self._readable
-        if stream is None or self._breaker.why_open or now > self._health.status_due_at:
+    def _begin_exchange(self, lone: LoneCall, stream: Stream) -> bool:
+        """A step that sends the call if the driver is idle. Returns whether it has."""
+        io, health, now = self.io, self._health, monotonic()
+        if self._is_busy or self._inbox or io.step == "running" or io.bug is not None or self.worker.is_closed:
             return False
-        if (request := self._session.submit_alone(call, now)) is None:
+        if stream is not self._readable or self._breaker.why_open or now > health.status_due_at:
             return False
-        self._inbox.popleft()
-        self._is_busy, self._responses_due = True, (call.kind,)
-        stream.send(request)
-        return True
+        io.step, io.is_suspended = "running", False
+        if not 0 < now - health.responded_at < _FRESH_S:
+            stream.read()
+        if (request := self._session.begin_exchange(lone, now)) is not None:
+            self._is_busy, self._breaker.waiting_since = True, now
+            self._responses_due = _BATCHED_KINDS.get(lone[0], _WRITES)
+            stream.send_now(request)
+        io.step = "complete"
+        return request is not None
+
+    def _end_exchange(self, lone: LoneCall, stream: Stream) -> Any:
+        """A step that reads. It returns the call's result, or PENDING if the call has become an ordinary one."""
+        io, session, connection = self.io, self._session, self._connection
+        if session.exchange is not lone or connection is None or io.step == "running" or io.bug is not None:
+            self._step(True, None)
+            return PENDING
+        io.step, io.is_suspended = "running", False
+        data, now, result = stream.read_response(), monotonic(), PENDING
+        try:
+            reply = None if data is None else ClientReply.FromString(data)
+        except DecodeError:
+            reply = None
+        if reply is not None and not (self.waits and reply.wakeups):
+            result = session.end_exchange(lone, reply, now)
+        if result is PENDING:
+            session.adopt_exchange()
+            stream.read() if data is None else self._receive(connection, data)
+        else:
+            self._health.on_response(connection, True, now)
+            self._search.heard_from(connection.leader)
+            if self._timeout >= NO_TIMEOUT_S:
+                self.outage.end()
+            self._breaker.waiting_since, self._responses_due = now, ()  # before the inbox is read
+            if not (self._inbox or session.finished):
+                self._is_busy, io.step = False, "complete"
+                return result
+        self._complete_step(now)
+        return result
 
     def _repair(self) -> None:
-        self.io.step = "running"
         self._session.repair(submitted := self._inbox.copy())
         for _ in submitted:
             self._inbox.popleft()
@@ -378,8 +431,9 @@ class Driver(ABC):
             kinds, waited = session.awaited(now)
             if waited < TICK_S:  # before sending, which lets other threads run
                 self._responses_due = kinds
+            send = self._connection.stream.send if self._readable is None else self._readable.send_now
             for request in requests:
-                self._connection.stream.send(request)
+                send(request)
         if not self._is_supervised and self._needs_worker(waited, now):
             try:
                 self.worker.wake()

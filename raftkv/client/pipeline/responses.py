@@ -8,7 +8,17 @@ from typing import Any, Final
 
 from raftkv.client.errors import OutcomeUnknown
 from raftkv.client.failures import FailureKind, kind_of, plain
-from raftkv.client.pipeline.calls import READS, WRITE, Applied, PendingCall, RequestOutcome, keys_of
+from raftkv.client.pipeline.calls import (
+    CALL,
+    GET_MANY,
+    PENDING,
+    READS,
+    WRITE,
+    Applied,
+    PendingCall,
+    RequestOutcome,
+    keys_of,
+)
 from raftkv.protocol.errors import ERRORS, error_of
 from raftkv.protocol.operations import (
     ASK_AGAIN,
@@ -35,6 +45,9 @@ _OLD_REFUSALS: Final[dict[object, str]] = {
 """A node of 1.1.0 sends only the text."""
 _STATUSES: Final = frozenset([*Status, REFUSED])
 _FOUND: Final = frozenset([MISSING, FOUND, ASK_AGAIN, REFUSED])
+_IS_DONE: Final = {bytes([Status.DONE]): True, bytes([Status.NOT_DONE]): False}
+_ONE_FOUND, _ONE_MISSING = bytes([FOUND]), bytes([MISSING])
+NO_RESULT: Final = OperationResult()
 _NOTHING: Final = Returns.NOTHING  # access to the members of an Enum is slow
 
 
@@ -53,9 +66,29 @@ def matches(reply: ClientReply, calls: Sequence[PendingCall]) -> bool:
     return True
 
 
-def write_result(call: PendingCall, is_done: bool, result: OperationResult) -> Any:
+def lone_result(code: int, calls: Sequence[PendingCall], reply: ClientReply) -> Any:
+    """The result of a `LoneCall` with this code and list. PENDING unless the response is a plain success."""
+    if code >= 0:
+        if (is_done := _IS_DONE.get(reply.statuses)) is None or len(results := reply.results) > 1:
+            return PENDING
+        result = write_result(code, is_done, results[0] if results else NO_RESULT)
+        return PENDING if type(result) is OutcomeUnknown else result
+    if code == CALL:
+        return results[0].response if len(results := reply.results) == 1 and not results[0].status else PENDING
+    found, values = reply.found, reply.values
+    if code == GET_MANY:
+        if REFUSED in found or ASK_AGAIN in found or not matches(reply, calls):
+            return PENDING
+        rest = iter(values[:])
+        return [next(rest) if each == FOUND else None for each in found]
+    if found == _ONE_FOUND and len(values) == 1:
+        return values[0]
+    return None if found == _ONE_MISSING and not values else PENDING
+
+
+def write_result(code: Any, is_done: bool, result: OperationResult) -> Any:
     """The result of a write that was applied. `is_done`: its condition held."""
-    returns = OPERATIONS[call.code].returns
+    returns = OPERATIONS[code].returns
     if returns is _NOTHING:
         return None
     if returns is Returns.NUMBER:

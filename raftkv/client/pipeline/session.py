@@ -4,6 +4,8 @@
     connect(address), disconnect()         a stream to the leader has begun, has ended
     next_request(now)                      -> the bytes to send
     receive(reply, now)                    a response of the leader
+    begin_exchange, end_exchange           the same for a lone call, while the session is idle
+    adopt_exchange()                       makes that an ordinary call; before any other method, if `exchange` is set
     late_calls(now), fail(call, ...)       timeouts
     repair()                               an exception has interrupted one of these methods
     finished                               the calls that have got their outcome
@@ -30,11 +32,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, takewhile
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from raftkv.client.failures import NO_EFFECT, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
 from raftkv.client.pipeline.calls import (
+    CALL,
     CANCELLED,
     GET,
     GET_MANY,
@@ -45,9 +48,11 @@ from raftkv.client.pipeline.calls import (
     READS,
     TTL,
     WRITE,
+    LoneCall,
     ManyKeysCall,
     PendingCall,
     UnattendedCall,
+    call_of,
     keys_of,
 )
 from raftkv.client.pipeline.responses import CODE_NAMES
@@ -63,6 +68,7 @@ from raftkv.protocol.operations import (
     Code,
     Operation,
     Status,
+    encode_only_pending,
     encode_operations,
 )
 from raftkv.protocol.versions import OLDEST_VERSION, QUEUES_VERSION, TOO_OLD
@@ -116,8 +122,6 @@ _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
 _NEW_STATUS_S: Final = 1.0
 """How long an `UnattendedCall` waits for a status with its version. An idle client's status may predate an upgrade."""
-_ONE_DONE, _ONE_FOUND = bytes([_DONE]), bytes([FOUND])
-_NO_RESULT: Final = OperationResult()
 
 
 @dataclass(slots=True)
@@ -186,6 +190,10 @@ class ClientSession:
         """When to call `late_calls`."""
         self.response_s = 0.0
         """How long the last response took."""
+        self.exchange: LoneCall | None = None
+        """The lone call that may have been sent. It is in no queue, and not `in_flight`."""
+        self._exchanged = 0, 0, 0.0
+        """The id of its request, its sequence number or 0, and when it was sent."""
         self._timeout = timeout
         self._backoff = Backoff()
         self._stream: _Stream | None = None
@@ -373,30 +381,71 @@ class ClientSession:
             return 0.0
         return min(stream.bytes_in_flight() / stream.link_bytes, 2) * min(self._timeout / 3, _SLOWEST_REQUEST_S)
 
-    # ---- requests ----------------------------------------------------------------------------------------------------
+    # ---- the exchange of a lone call ---------------------------------------------------------------------------------
 
-    def submit_alone(self, call: PendingCall, now: float) -> bytes | None:
-        """A shortcut for `submit` and `next_request` while the session is idle, which most calls of a web server take.
-        Returns None, and has done nothing, unless this fast path applies."""
-        stream, code, is_write = self._stream, call.code, call.kind == WRITE
-        if stream is None or stream.is_draining or stream.reads_paused_until or not self.etcd_api_enabled:
+    def begin_exchange(self, lone: LoneCall, now: float) -> bytes | None:
+        """Return the request for the only call of an idle session. Returns None, and has done nothing, if the call
+        has to wait or to fail."""
+        code, key, value, expected, deadline, _, calls = lone
+        stream, sequence = self._stream, 0
+        if stream is None or stream.is_draining or stream.reads_paused_until or now >= deadline:
             return None
-        if self.state_version < _VERSIONS.get(code, 0) or not (self.id if is_write else code in READS):
+        if code in _VERSIONS and self.state_version < _VERSIONS[code]:
             return None
-        if is_write and now - stream.responded_at > HEALTH_CHECK_INTERVAL_S:
+        if code >= 0:
+            is_supported = self.etcd_api_enabled or code not in NEED_HISTORY
+            if not (self.id and is_supported) or now - stream.responded_at > HEALTH_CHECK_INTERVAL_S:
+                return None
+            sequence = self._next_sequence
+        elif code not in READS and not (code == CALL and self.etcd_api_enabled):
             return None
-        if now >= call.deadline or (call.is_void is not None and call.is_void()) or not call.claim():
-            return None
-        self._submitted = call.order = self._submitted + 1
-        self.next_deadline, call.was_sent, call.in_doubt = call.deadline, True, 1
+        if calls:
+            call = calls[0]
+            if (call.is_void is not None and call.is_void()) or not call.claim():
+                return None
+            call.is_submitted = True
         stream.last_id = id = stream.last_id + 1
-        if is_write:
-            call.sequence = self._next_sequence
-            self._next_sequence += 1
-        stream.in_flight[id] = _Request(call.kind, calls := [call], now, call.sequence, call.size, now, call.size)
-        if is_write:
-            return ClientRequest(id=id, batch=encode_operations(calls, self.id, call.sequence)).SerializeToString()
-        return ClientRequest(id=id, get=keys_of(calls), read=READS[code]).SerializeToString()
+        self._exchanged = id, sequence, now
+        self.exchange = lone  # before the number is used up, so that an interrupt leaves no gap
+        if sequence:
+            self._next_sequence = sequence + 1
+            request = ClientRequest(id=id, batch=encode_only_pending(code, key, value, expected, self.id, sequence))
+        elif code == GET:
+            request = ClientRequest(id=id, get=(key,))
+        elif code in READS:
+            request = ClientRequest(id=id, get=keys_of(calls) if calls else (key,), read=READS[code])
+        else:
+            request = ClientRequest(id=id, call=key.decode(), message=value)
+        return request.SerializeToString()
+
+    def end_exchange(self, lone: LoneCall, reply: ClientReply, now: float) -> Any:
+        """Return the call's result. Returns PENDING, and has done nothing, unless this is its plain response."""
+        code, key, value, expected, _, _, calls = lone
+        stream, (id, _, sent_at) = self._stream, self._exchanged
+        if stream is None or reply.id != id or reply.code:
+            return PENDING
+        if (result := responses.lone_result(code, calls, reply)) is not PENDING:
+            stream.responded_at, self.response_s, self.failure = now, now - sent_at, None
+            if value and (size := len(key) + len(value) + len(expected)) > SMALL_BYTES:
+                self._measure_link(stream, _Request(WRITE, [], sent_at, 0, size, sent_at, size), id, now)
+            if calls:
+                self._finish(calls[0], result)
+            self.exchange = None
+        return result
+
+    def adopt_exchange(self) -> None:
+        """Make the lone call an ordinary one that has been sent. After an interrupt, this may be repeated."""
+        assert self.exchange is not None
+        assert self._stream is not None
+        call, (id, sequence, sent_at) = call_of(self.exchange), self._exchanged
+        call.claim()
+        call.is_submitted, call.was_sent, call.in_doubt, call.sequence = True, True, 1, sequence
+        self._submitted = call.order = self._submitted + 1
+        self._next_sequence, self.next_deadline = max(self._next_sequence, sequence + 1), call.deadline
+        self._stream.in_flight[id] = _Request(call.kind, [call], sent_at, sequence, call.size, sent_at, call.size)
+        self.exchange = None
+
+    # ---- requests ----------------------------------------------------------------------------------------------------
 
     def next_requests(self, now: float) -> list[bytes]:
         requests = []
@@ -528,8 +577,6 @@ class ClientSession:
             pass  # even a refusal proves the connection
         elif reply.code:
             still_leads = self._on_error(stream, request, reply, now)
-        elif len(request.calls) == 1 and self._on_plain_result(stream, request.calls[0], reply):
-            self.failure = None
         elif not responses.matches(reply, request.calls):
             text = f"{stream.address}: the response can't be understood: is the server of another version?"
             for call in request.calls:
@@ -545,18 +592,6 @@ class ClientSession:
         del stream.in_flight[reply.id]
         self._measure_link(stream, request, reply.id, now)
         return still_leads
-
-    def _on_plain_result(self, stream: _Stream, call: PendingCall, reply: ClientReply) -> bool:
-        """A shortcut for the usual response to a single call. Returns whether this is one."""
-        if call.outcome is not PENDING:
-            return False
-        if call.kind == WRITE and reply.statuses == _ONE_DONE and len(results := reply.results) < 2 and self.id:
-            self._finish(call, responses.write_result(call, True, results[0] if results else _NO_RESULT))
-        elif (
-            call.code == GET and reply.found == _ONE_FOUND and len(reply.values) == 1 and not stream.reads_paused_until
-        ):
-            self._finish(call, reply.values[0])
-        return call.outcome is not PENDING
 
     def _measure_link(self, stream: _Stream, request: _Request, id: int, now: float) -> None:
         self.response_s = now - request.waiting_since
@@ -586,13 +621,13 @@ class ClientSession:
 
     def _on_writes(self, stream: _Stream, request: _Request, reply: ClientReply, now: float) -> None:
         calls, reasons, again = request.calls, responses.refusals(stream.address, reply), list[PendingCall]()
-        results = reply.results or [_NO_RESULT] * len(calls)
+        results = reply.results or [responses.NO_RESULT] * len(calls)
         for call, status, result in zip(calls, reply.statuses, results, strict=True):
             refusal = next(reasons) if status == REFUSED else None
             if call.outcome is not PENDING:
                 continue
             if status <= _NOT_DONE:
-                self._finish(call, responses.write_result(call, status == _DONE, result))
+                self._finish(call, responses.write_result(call.code, status == _DONE, result))
             elif status == Status.FAILED and result.value in _RIGHTS_CHANGED:
                 is_overtaken = call.in_doubt > 1 and self._may_be_overtaken(call, calls, reply)
                 call.in_doubt, stream.is_draining = 0, True  # the leader accepts no more writes on this stream

@@ -39,7 +39,7 @@ def handle_signal_in(method, client, handler):
         wait_until(lambda: client.set("key", "2"), "the handler runs")
 
 
-@pytest.mark.parametrize("method", ["wait", "read"])
+@pytest.mark.parametrize("method", ["wait", "read", "send_now", "read_response"])
 def test_background_and_futures_go_on_during_a_signal_handler(own, method):
     def handler():
         assert own._portal.run(own._store.time_to_live(1)) is None
@@ -49,7 +49,7 @@ def test_background_and_futures_go_on_during_a_signal_handler(own, method):
     handle_signal_in(method, own, handler)
 
 
-@pytest.mark.parametrize("method", ["wait", "read"])
+@pytest.mark.parametrize("method", ["wait", "read", "send_now", "read_response"])
 def test_signal_handler_that_closes_the_client_releases_its_locks(client, own, method):
     def handler():
         own.close()

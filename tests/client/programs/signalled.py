@@ -1,6 +1,7 @@
 """Interrupts a client's calls with real signals, and checks after each that another thread can use the client.
 
-Arguments: the number of signals, a seed, and the client's arguments as JSON.
+Arguments: the number of signals, a seed, and the client's arguments as JSON. It prints how many signals have struck
+an exchange.
 """
 
 import _thread
@@ -10,10 +11,13 @@ import os
 import random
 import signal
 import sys
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 from raftkv import Client
 from tests.support.processes import wait_until
+
+in_exchange = []
 
 
 class TimeLimit(Exception):
@@ -23,7 +27,9 @@ class TimeLimit(Exception):
 def interrupt(call, seconds):
     """Repeat the call until a signal has come. Returns False if its exception was ignored, as in a finalizer."""
 
-    def on_alarm(*_):
+    def on_alarm(_, frame):
+        callers = {each.f_code.co_name for each, _ in traceback.walk_stack(frame)}
+        in_exchange.append("_attend" not in callers and "exchange" in callers and bool({"_locked", "wait"} & callers))
         armed.clear()
         raise TimeLimit
 
@@ -61,6 +67,7 @@ def main(signals, rng, arguments):
         assert len(acknowledged) <= client.incr("count", 0) <= len(begun)
     wait_until(lambda: not _thread._count(), "no thread waits for a lock")
     wait_until(lambda: len(os.listdir("/dev/fd")) <= descriptors + 5, "the discarded connections are closed")
+    print(sum(in_exchange))
 
 
 if __name__ == "__main__":

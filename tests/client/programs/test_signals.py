@@ -28,3 +28,5 @@ def test_client_works_after_each_signal(is_secured, transport, signals):
         command = [sys.executable, "-m", "tests.client.programs.signalled", str(signals), "1", json.dumps(arguments)]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
+    print(f"{int(done.stdout)} of {signals} signals have struck an exchange")
+    assert (int(done.stdout) > 0) == (transport == "builtin")
