@@ -109,7 +109,7 @@ def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> st
     is_directory = os.path.isdir(place)
     if keep and not is_directory:
         raise UsageError(f"--keep needs a directory, and {place} is none: make it first")
-    made = _with_progress(partial(client.backup, place))
+    made = _with_progress(partial(_leaving_space, client, place, keep))
     text = _summary(made)
     try:
         for old in earlier_backups(made)[keep - 1 :] if keep else ():
@@ -120,6 +120,21 @@ def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> st
         problem = f"{error.filename or metrics}: {error.strerror}"
         raise OutcomeUnknown(f"{problem}; the backup {made.path} is complete", "FAILED_PRECONDITION") from None
     return f"{text}: {made.path}" if is_directory else text
+
+
+def _leaving_space(client: Client, place: str, keep: int, progress: Progress, saving: Progress) -> BackupInfo:
+    from raftkv.cli.commands.backup_space import make_space
+
+    directory, is_checked = place if os.path.isdir(place) else os.path.dirname(os.path.abspath(place)), False
+
+    def check_first(done: int, size: int) -> None:
+        nonlocal is_checked
+        if size and not is_checked:
+            is_checked = True
+            make_space(client._cluster, directory, size, may_delete=bool(keep))
+        progress(done, size)
+
+    return client.backup(place, check_first, saving)
 
 
 def metrics_file(text: str) -> Path:

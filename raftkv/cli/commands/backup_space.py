@@ -1,0 +1,103 @@
+"""Keeps a backup from taking the disk space of a node that uses the same file system.
+
+A confined service or a container does not see the node's directory, and device numbers differ among volumes that share
+their space. So the sign of a shared file system is that a member reports the same free space.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import sys
+from concurrent.futures import wait
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from raftkv.cli.responses import notify
+from raftkv.client.backup_file import BackupInfo, earlier_backups
+from raftkv.client.cluster import Cluster
+from raftkv.client.errors import NotApplied
+from raftkv.client.known_member import KnownMember
+from raftkv.client.threads import start
+from raftkv.rpc.clock import monotonic
+from raftkv.rpc.errors import RpcError
+from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
+
+_STATES: Final = 3
+"""A node's log, its next snapshot, and one from the leader may each be as large as a backup."""
+_LOG_BYTES: Final = 128 << 20
+"""For the log of a small state."""
+_TOLERANCE_BYTES: Final = 32 << 20
+"""Log segments come and go between two readings."""
+_ASK_S: Final = 4.0
+"""The download pauses meanwhile, and the leader ends it after 20 s."""
+
+
+def make_space(cluster: Cluster, directory: str, size: int, may_delete: bool) -> None:
+    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough. With `may_delete`, the oldest backups
+    go first if that is enough, but never the latest."""
+    reserve = _LOG_BYTES + _STATES * size
+    try:
+        total, _, free = shutil.disk_usage(directory)
+    except OSError:
+        return
+    missing = size + reserve - free
+    if missing <= 0 or not total:  # some file systems report no sizes
+        return
+    try:
+        address = _node_beside(cluster, directory)
+        if address is None:
+            return
+        old = _dispensable(cluster, directory, missing) if may_delete else []
+        for path in old:
+            path.unlink(missing_ok=True)
+            notify(f"warning: deleted {path} early, to leave disk space for the node at {address}")
+    except OSError as error:
+        raise NotApplied(f"{error.filename}: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
+    if not old:
+        raise NotApplied(
+            f"{directory}: has {free >> 20} MiB free, but the backup takes {size / (1 << 20):.1f} MiB, and the node at "
+            f"{address}, which seems to use the same file system, needs {reserve >> 20} MiB of room to work; free some "
+            "space, or use another disk; no backup was made, and the earlier ones are kept",
+            "FAILED_PRECONDITION",
+        )
+
+
+def _node_beside(cluster: Cluster, directory: str) -> str | None:
+    calls = {member.address: start(_shares_space, cluster, member, directory) for member in cluster.search.members}
+    wait(calls.values(), 2 * _ASK_S)  # a name server may take longer
+    return next((address for address, call in calls.items() if call.done() and call.result()), None)
+
+
+def _shares_space(cluster: Cluster, member: KnownMember, directory: str) -> bool:
+    before, reported = shutil.disk_usage(directory).free, None
+    with suppress(RpcError):
+        response = cluster.call(member, "Status", StatusRequest(examine=True), monotonic() + _ASK_S)
+        reported = StatusReply.FromString(response).examination.metrics.get("raftkv_disk_free_bytes")
+    if reported is None:  # a node that is down needs the space to start again
+        return _is_local(member.address)
+    least, most = sorted((before, shutil.disk_usage(directory).free))
+    return least - _TOLERANCE_BYTES <= reported <= most + _TOLERANCE_BYTES
+
+
+def _is_local(address: str) -> bool:
+    for family in socket.AF_INET, socket.AF_INET6:
+        with suppress(OSError), socket.socket(family) as probe:
+            probe.bind((address.rpartition(":")[0].strip("[]"), 0))
+            return True
+    return False
+
+
+def _dispensable(cluster: Cluster, directory: str, missing: int) -> list[Path]:
+    """The oldest backups of this cluster that free so many bytes; none if all but the latest do not."""
+    status = cluster.leader(monotonic() + _ASK_S, "no backup was made").status
+    assert status is not None, "a leader is found by its status"
+    chosen, coming = [], BackupInfo(sys.maxsize, 0, 0, 0, status.cluster_id, os.path.join(directory, "new"))
+    for path in reversed(earlier_backups(coming)[1:]):
+        if (found := path.lstat()).st_nlink == 1:
+            chosen.append(path)
+            if (missing := missing - found.st_size) <= 0:
+                return chosen
+    return []
