@@ -31,6 +31,7 @@ from raftkv.cli.arguments import (
     path,
     whole_number,
 )
+from raftkv.cli.backup_source import read_source
 from raftkv.cli.dump import add_dump_arguments, print_directory
 from raftkv.cli.etcd.directory import MemberDirectory
 from raftkv.cli.etcd.members import initial_cluster
@@ -46,7 +47,6 @@ from raftkv.cli.restore import (
     make_directory,
     new_cluster_id,
     opened_storage,
-    read_backup,
     read_survivor,
 )
 from raftkv.peers.belonging.lineage import Lineage, lineage_of
@@ -57,6 +57,10 @@ from raftkv.raft.types import Configuration
 from raftkv.state.machine import FrozenState
 
 CONFIRMATION: Final = "--accept-that-acknowledged-writes-may-be-lost"
+_SAME_REVISIONS: Final = (
+    "warning: if the old cluster had later writes, their revisions are used twice, so watches may miss changes and "
+    "tokens of locks go back; to prevent that, use `raftkv recover`, or begin again with --bump-revision 1000000000"
+)
 _MAX_BUMP: Final = 10**16 - 1
 """Above the revisions that `raftkv recover` sets, and small enough for 64 bits after hundreds of restores."""
 
@@ -178,6 +182,7 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
         f"restored {_describe(found, state)}, into {directory}",
         f"it belongs to member {member} of the new cluster {cluster_id.hex()}",
         *notes_on(lineage_of(found.configuration, members, None, arguments.replaces_original)),
+        *([] if arguments.bump_revision else [_SAME_REVISIONS]),
     ]
     others = [other for other in sorted(members) if other != member]
     is_first = others and arguments.cluster_id is None and not arguments.together
@@ -231,7 +236,7 @@ def _make_member(
 
         hands_out = arguments.together and member == first and others
         listener = opened.enter_context(id_exchange.listen(members[first])) if hands_out else None
-        found = read_backup(str(arguments.backup), progress)
+        found = read_source(str(arguments.backup), progress)
         # All members need the same bump. It is part of the checksum in the cluster's id, so another one is refused.
         fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
         state = bumped(found.state, bump)
@@ -306,6 +311,7 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
         f"made a new cluster {cluster_id.hex()} of member {member} alone, with {keys}, in {new}",
         f"{old} is unchanged; do not start a node on it, or any other member of the old cluster",
         *notes_on(lineage),
+        *([] if arguments.bump_revision else [_SAME_REVISIONS]),
         "start the new one with",
         f"  {_start(member, [f'{member}={address}'], new)}",
         'then restart your programs, and add the other members, as "Loss of a majority" in the manual says',

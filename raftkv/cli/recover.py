@@ -11,18 +11,20 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from raftkv.cli.admin import add_replaces_original, notes_on
 from raftkv.cli.arguments import Parser, WrongUsage, default_directory, path
+from raftkv.cli.backup_source import doubts, kept_folders, read_source
 from raftkv.cli.daemon.arguments import AUTO, add_node_arguments, with_environment
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.cli.recovery_token import name_directory, token_for, use_up
 from raftkv.cli.responses import shown_keys
-from raftkv.cli.restore import Backup, Survivor, bumped, new_cluster_id, read_backup, read_until_damage, write_member
-from raftkv.config import load_config
+from raftkv.cli.restore import Backup, Survivor, bumped, new_cluster_id, read_until_damage, write_member
+from raftkv.config import ConfigError, NodeConfig, load_config
 from raftkv.node.discovery import find_address, find_id
 from raftkv.node.joining import RemotePeers
 from raftkv.node.tls import server_tls
@@ -38,6 +40,7 @@ from raftkv.peers.belonging.succession import is_new_cluster
 from raftkv.peers.belonging.types import Peers, Stop
 from raftkv.protocol.addresses import parse_members
 from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, LogPosition
+from raftkv.rpc.tls.members import MemberTls
 from raftkv.state.machine import FrozenState
 from raftkv.storage.damage import is_damage
 from raftkv.storage.data_directory import (
@@ -45,7 +48,6 @@ from raftkv.storage.data_directory import (
     DataDirectory,
     NoStoppedNode,
     files_of,
-    is_replaced,
     make_directories,
     read_identity,
 )
@@ -62,6 +64,10 @@ the arguments or the environment of the stopped node. It only reports, until you
 report. Recover exactly one member, and run it with --set-aside for all others. The old files are kept."""
 _AGAIN: Final = "run the command without --confirm for a new report"
 _MAY_SERVE: Final = "the old cluster may still serve there: stop it, or give this command the node's TLS settings"
+_UNUSABLE_TLS: Final = (
+    "make sure that all old members are stopped, since this command may be unable to ask them; the node starts only "
+    "with valid TLS files"
+)
 _OWNED_BY_ROOT: Final = (
     "the directory and its files belong to root; if the node has another user, give them to that one"
 )
@@ -113,7 +119,7 @@ def _parser() -> Parser:
     parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
     parser.add_argument("--confirm", metavar="TOKEN", help="do what the report with this token has described")
     source = parser.add_mutually_exclusive_group()
-    source.add_argument("--backup", type=path, metavar="FILE", help="take the data from this backup or snapshot")
+    source.add_argument("--backup", type=path, metavar="FILE", help="take the data from this backup or data directory")
     source.add_argument("--set-aside", action="store_true", help="only move the old data aside, so that it can join")
     parser.add_argument("--even-if-superseded", action="store_true", help="although its cluster has given way")
     parser.add_argument("--address", help="host:port of the recovered member (default: as before)")
@@ -125,6 +131,8 @@ def _parser() -> Parser:
 def _run(argv: Sequence[str]) -> list[str]:
     arguments = with_environment(_parser().parse_intermixed_args(argv), os.environ)
     node = _node_in(arguments)
+    if arguments.backup and os.path.realpath(files_of(str(arguments.backup))) == os.path.realpath(node.directory):
+        arguments.backup = None  # this command's own lock would pass for a running node
     try:
         with disk_errors(str(node.directory)):
             name = "" if arguments.confirm is None else use_up(node.directory, arguments.confirm)
@@ -168,9 +176,9 @@ def _require_directory(directory: Path, may_create: bool) -> None:
 def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> list[str]:
     """`name` is that of the directory in the token; empty for a report."""
     config = load_config(arguments.config, os.environ)
-    tls = server_tls(config)
+    tls, tls_problem = _member_tls(config)
     refusals: list[str] = []
-    peers = RemotePeers(tls.members if tls else None, config.transport, refusals.append)
+    peers = RemotePeers(tls, config.transport, refusals.append)
     old, has_files = _read(node), bool(member_files(node.directory))
     if arguments.set_aside and not has_files:
         return [*old.report, "there is nothing to set aside"]
@@ -178,6 +186,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
         old = replace(old, state=None)  # the node's memory need not hold both states
     plan = _plan_setting_aside(node, old, peers) if arguments.set_aside else _plan_recovery(arguments, node, old, peers)
     warnings = [*_warn_of_founding(arguments, node)] if config.founding == "auto" else []
+    if tls_problem:
+        warnings.append(f"warning: {_UNUSABLE_TLS}: {tls_problem}")
     details = plan.details, old.identity and old.identity.incarnation
     token = token_for(node.id, name or name_directory(node.directory), old.last, details)
     if not name:
@@ -195,11 +205,27 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
     owner = kept.stat()
     return [
         *([f"the old files of member {node.id} are in {kept}"] if has_files else []),
+        *([f"`raftkv EXPORT --backup {kept}` prints their keys"] if old.last.index else []),
         *([] if owner.st_uid or owner.st_gid else [_OWNED_BY_ROOT]),
         *plan.result,
         *([_RUN_INIT] if config.founding == "init" and not arguments.set_aside else []),
         *warnings,
     ]
+
+
+def _member_tls(config: NodeConfig) -> tuple[MemberTls | None, str]:
+    """Return how to ask the old members, and what is wrong with the TLS files. An expired certificate must not prevent
+    a recovery. A member that runs then refuses the call, and the report warns of that."""
+    tls, problem = None, ""
+    try:
+        tls = server_tls(config)
+    except ConfigError as error:
+        problem = str(error)
+        with suppress(ConfigError):  # the members may have a certificate of their own
+            tls = server_tls(
+                replace(config, tls_cert=None, tls_key=None, tls_crl=None, client_certs="off", founding="auto")
+            )
+    return tls.members if tls else None, problem
 
 
 def _warn_of_founding(arguments: argparse.Namespace, node: _Node) -> Iterator[str]:
@@ -238,24 +264,15 @@ def _read(node: _Node) -> _Contents:
 
 
 def _except_set_aside(directory: Path) -> str:
-    names = sorted(name for name in os.listdir(directory) if is_replaced(name) and any((directory / name).glob("*")))
+    names = kept_folders(directory)
     return f", except those that were set aside in {', '.join(names)}" if names else ""
 
 
 def _doubts(found: Survivor, directory: Path) -> Iterator[str]:
-    identity, last, committed = found.identity, found.last.index, found.commit_index
     if found.state.ancestors:
         ancestors = ", ".join(each.hex()[:8] for each in found.state.ancestors)
         yield f"that cluster is later than {ancestors}, whatever their members' terms and entries are"
-    if found.damage:
-        yield f"warning: the rest of its log can't be read: {found.damage}"
-    if committed > last:
-        yield f"warning: it has lost the committed entries {last + 1} to {committed}, and any later ones"
-    configuration, member = found.configuration, identity.member_id
-    if member not in configuration.voters or not configuration.allows_incarnation(member, identity.incarnation):
-        yield "warning: it has no vote, so it may lack much of the data, even the users; prefer a voter or a backup"
-    if (directory / DIVERGED).exists():
-        yield "warning: its data have differed from those of the majority"
+    yield from (f"warning: {doubt}" for doubt in doubts(found, directory))
 
 
 # ---- the plans -------------------------------------------------------------------------------------------------------
@@ -291,7 +308,7 @@ def _plan_recovery(arguments: argparse.Namespace, node: _Node, old: _Contents, p
             f"{old.report[0]}, but it is superseded: another cluster has taken its place, and may have newer writes; "
             "recover a member of that one, or add --even-if-superseded"
         )
-    backup = read_backup(str(arguments.backup), _no_progress) if arguments.backup else None
+    backup = read_source(str(arguments.backup), _no_progress) if arguments.backup else None
     if (state := backup.state if backup else old.state) is None:
         raise Failed(f"{old.report[0]}; recover another member, or give --backup")
     members = parse_members([f"{node.id}={arguments.address or _own_address(node, old, backup)}"])

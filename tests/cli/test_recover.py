@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli import admin, recover
+from raftkv.cli import admin, client, recover
 from raftkv.cli.restore import read_survivor
 from raftkv.node.joining import RemotePeers
 from raftkv.raft.configuration import encode_configuration
@@ -23,6 +23,7 @@ from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.replacement import complete_replacement
 from tests.support.long_tests import slow_test
+from tests.support.programs import run_main
 from tests.support.snapshots import file_with
 from tests.support.state_driver import SETTINGS, Driver, set_
 
@@ -305,3 +306,61 @@ def test_failure_at_any_step_leaves_the_old_state_or_the_new_one(run, monkeypatc
             break
     assert outcomes == sorted(outcomes)
     assert (outcomes[0], outcomes[-2]) == (False, True)
+
+
+def exported(path):
+    done = run_main(client.main, "EXPORT", "--backup", str(path))
+    return done.status, done.out.count(b'"key"'), (done.out + done.errors).decode()
+
+
+def test_kept_files_are_read_with_their_log_and_stay_as_they_are(run):
+    run.confirmed("--set-aside")
+    kept = DATA / "replaced-1"
+    before = files(kept), sorted(os.listdir(kept))
+    assert "name its folder replaced-1" in exported(DATA)[2]
+    assert exported(kept)[:2] == (0, 10)
+    assert "warning" not in run(f"--backup={kept}") + exported(kept)[2]
+    run.confirmed(f"--backup={kept}")
+    assert len(state().records) == 10
+    assert (files(kept), sorted(os.listdir(kept))) == before
+
+
+def test_own_directory_as_the_backup_is_a_plain_recovery(run):
+    assert run("--backup=data") == run()
+
+
+def test_directory_as_a_backup_must_be_stopped_and_its_damage_is_named(run):
+    elsewhere = "--backup=data", "--data-dir=new"
+    with opened():
+        assert "its node is running" in run(*elsewhere, status=1)
+        assert exported(DATA)[:2] == (1, 0)
+    token = run.token(*elsewhere)
+    damage(b"key-7")
+    assert "other options" in run(*elsewhere, token, status=1)
+    assert exported(DATA)[:2] == (0, 7)
+    for text in exported(DATA)[2], run(*elsewhere):
+        assert "warning: data: the rest of its log can't be read" in text
+
+
+def test_snapshot_within_a_data_directory_gets_a_warning(run):
+    run.confirmed()
+    [snapshot] = DATA.glob("snapshot-*")
+    for text in exported(snapshot)[2], run(f"--backup={snapshot}"):
+        assert f"name the directory {DATA.resolve()}" in text
+    assert "warning" not in exported(shutil.copy(snapshot, "."))[2]
+
+
+def test_folder_of_backups_lists_the_newest(run):
+    Path("hourly").mkdir()
+    for name in "2029.raftkv", "2026.raftkv", "2028.raftkv", "2027.raftkv", "raftkv.part":
+        Path("hourly", name).touch()
+    for text in exported("hourly")[2], run("--backup=hourly", status=1):
+        assert "newest are hourly/2029.raftkv, hourly/2028.raftkv, hourly/2027.raftkv" in text
+
+
+@pytest.mark.parametrize("bump", [0, 1000])
+@pytest.mark.parametrize("words", ["restore backup 2 2=b:1", f"force-new-cluster data {admin.CONFIRMATION}"])
+def test_other_commands_keep_the_revision_by_default_and_warn_of_that(words, bump, capsys):
+    assert not admin.main([*words.split(), "--data-dir=new", *([f"--bump-revision={bump}"] if bump else [])])
+    assert ("revisions are used twice" in capsys.readouterr().out) == (not bump)
+    assert read_survivor("new").state.revision == state().revision + bump

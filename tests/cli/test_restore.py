@@ -207,7 +207,7 @@ def test_ctrl_c_ends_a_restore_without_a_traceback(backup: Path, tmp_path: Path,
     def interrupted(*arguments: object) -> NoReturn:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("raftkv.cli.admin.read_backup", interrupted)
+    monkeypatch.setattr("raftkv.cli.backup_source.read_backup", interrupted)
     assert main(["restore", str(backup), "1", ADDRESSES[0], "--data-dir", str(tmp_path / "new")]) == 130
 
 

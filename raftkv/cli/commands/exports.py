@@ -29,7 +29,7 @@ from raftkv.wire.raft_pb2 import OldKey
 
 EXPORT_DETAILS: Final = """\
 --revision N: the keys as they were at that revision
---backup FILE: the keys in a backup, without a cluster; with --revision, from the backup's history
+--backup FILE: the keys in a backup or a stopped node's directory; with --revision, from its history
 Both leave out locks, other keys of leases and expired keys, and jobs unless --jobs is given."""
 _BATCH_BYTES: Final = 512 << 10
 _BASE64: Final = "_base64"

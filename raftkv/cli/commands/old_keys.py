@@ -79,13 +79,16 @@ def _read_state(path: Path) -> FrozenState:
         raise UsageError("--backup needs a system on which a node runs: on Windows, use WSL")
     if os.path.exists(path) and not (os.path.isfile(path) or os.path.isdir(path)):
         raise UsageError(f"{path} is not a regular file: save the backup in one first")
-    from raftkv.cli.program import Failed  # here, since a node's code takes long to import
-    from raftkv.cli.restore import read_backup
+    from raftkv.cli.backup_source import read_source  # here, since a node's code takes long to import
+    from raftkv.cli.program import Failed
 
     try:
-        return read_backup(str(path), lambda step, done, total: None).state
+        backup = read_source(str(path), lambda step, done, total: None)
     except Failed as error:
         raise NotApplied(f"{error}; {NOT_READ}", "FAILED_PRECONDITION") from None
+    for warning in () if backup.is_from_etcd else backup.warnings:  # those of etcd's files concern a new cluster
+        notify(f"warning: {warning}")
+    return backup.state
 
 
 def restorable(keys: Iterable[OldKey], with_jobs: bool) -> Iterator[OldKey]:
