@@ -27,7 +27,7 @@ from raftkv.cli.restore import Backup, Survivor, bumped, new_cluster_id, read_un
 from raftkv.config import ConfigError, NodeConfig, load_config
 from raftkv.node.discovery import find_address, find_id
 from raftkv.node.joining import RemotePeers
-from raftkv.node.tls import server_tls
+from raftkv.node.tls import member_tls, server_tls
 from raftkv.peers.belonging.lineage import (
     Lineage,
     check_recovery,
@@ -40,6 +40,7 @@ from raftkv.peers.belonging.succession import is_new_cluster
 from raftkv.peers.belonging.types import Peers, Stop
 from raftkv.protocol.addresses import parse_members
 from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, LogPosition
+from raftkv.rpc.tls.files import TlsError
 from raftkv.rpc.tls.members import MemberTls
 from raftkv.state.machine import FrozenState
 from raftkv.storage.damage import is_damage
@@ -176,7 +177,7 @@ def _require_directory(directory: Path, may_create: bool) -> None:
 def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> list[str]:
     """`name` is that of the directory in the token; empty for a report."""
     config = load_config(arguments.config, os.environ)
-    tls, tls_problem = _member_tls(config)
+    tls, tls_problem = _usable_tls(config)
     refusals: list[str] = []
     peers = RemotePeers(tls, config.transport, refusals.append)
     old, has_files = _read(node), bool(member_files(node.directory))
@@ -213,19 +214,16 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
     ]
 
 
-def _member_tls(config: NodeConfig) -> tuple[MemberTls | None, str]:
+def _usable_tls(config: NodeConfig) -> tuple[MemberTls | None, str]:
     """Return how to ask the old members, and what is wrong with the TLS files. An expired certificate must not prevent
     a recovery. A member that runs then refuses the call, and the report warns of that."""
-    tls, problem = None, ""
     try:
         tls = server_tls(config)
     except ConfigError as error:
-        problem = str(error)
-        with suppress(ConfigError):  # the members may have a certificate of their own
-            tls = server_tls(
-                replace(config, tls_cert=None, tls_key=None, tls_crl=None, client_certs="off", founding="auto")
-            )
-    return tls.members if tls else None, problem
+        with suppress(ConfigError, TlsError):  # the members may have a certificate of their own
+            return member_tls(config, None), str(error)
+        return None, str(error)
+    return tls.members if tls else None, ""
 
 
 def _warn_of_founding(arguments: argparse.Namespace, node: _Node) -> Iterator[str]:

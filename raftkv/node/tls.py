@@ -25,7 +25,7 @@ def server_tls(config: NodeConfig) -> ServerTls | None:
     """Return how the node uses TLS; None if it does not. Raises ConfigError, which names the setting."""
     try:
         clients = _client_access(config)
-        members = _member_tls(config, clients)
+        members = member_tls(config, clients)
     except TlsError as error:
         raise ConfigError(str(error)) from None
     if clients is None and members is None:
@@ -101,7 +101,7 @@ def _policy(config: NodeConfig) -> Policy:
     return policy._replace(newest=ssl.TLSVersion.TLSv1_2) if config.tls_max_version == "1.2" else policy
 
 
-def _member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls | None:
+def member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls | None:
     """The TLS between members; None if there are no files for it."""
     if not config.peer_tls:
         return None
