@@ -1,0 +1,54 @@
+"""A Kubernetes of one node in a test host, with a real kubelet, containerd and CoreDNS."""
+
+import os
+import shlex
+import shutil
+
+from tests.hosts.cache import HERE, NoHosts, cached, execute, this_tree
+from tests.hosts.hosts import FOR_CONTAINERS, Computer
+from tests.hosts.images import IMAGE, OLD_IMAGE, archive
+from tests.hosts.writer import Writer
+
+_PACKAGES = "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "coredns", "etcd"
+_IN_USER_NAMESPACE = "--private-users=identity", "--private-users-ownership=off", "--network-namespace-path="
+"""Only in a user namespace does the kubelet accept a read-only /proc/sys."""
+
+
+def _fetch_tools(place):
+    if not shutil.which("micromamba"):
+        raise NoHosts("Kubernetes is installed by micromamba, which is not on PATH")
+    execute("micromamba", "create", "-qy", "-p", place / "conda", "-c", "conda-forge", *_PACKAGES, error=NoHosts)
+    (place / "bin").symlink_to("conda/bin")
+    execute("sh", "-ec", 'cd "$0"; apt-get download containernetworking-plugins; dpkg -x *.deb cni', place)
+
+
+class Kubernetes(Computer):
+    """Commands run on the node, which has kubectl and raftkv, and resolves the pods' names."""
+
+    def __init__(self, network):
+        self.network, host = network, network.host(1)
+        for number, name in enumerate((OLD_IMAGE, IMAGE)):
+            os.link(archive(name), network.share / f"image-{number}.tar")
+        shutil.copy(HERE / "kubernetes.sh", network.share)
+        tools = f"--bind-ro={cached('kubernetes', _PACKAGES, _fetch_tools)}:/mnt/kubernetes"
+        volumes = [host.volume(f"/var/lib/{name}") for name in ("containerd", "kubelet", "volumes")]
+        # The host does not own its network namespace. So sshd can't have port 22, and Kubernetes gets a new namespace.
+        host.prepare("/etc/ssh/sshd_config.d/port.conf", "Port 2222\n")
+        host.boot(this_tree(), [*_IN_USER_NAMESPACE, *FOR_CONTAINERS, tools, *volumes])
+        assert {options[:2] for options in host.run("findmnt -Rno OPTIONS /proc/sys").split()} == {"ro"}
+        host.run("touch /run/node && unshare --net=/run/node true")
+        self.run("/mnt/share/kubernetes.sh", 600)
+
+    def __str__(self):
+        return "node"
+
+    def start(self, script, log):
+        """As `Admin.start`."""
+        return self.network.admin.start(f"exec {shlex.join(self._command(script))}", log)
+
+    def writer(self):
+        command = self._command('exec /opt/raftkv/bin/python /mnt/share/writing.py "$0" "$@"')
+        return Writer(self.network, command=shlex.join(command))
+
+    def _command(self, script):
+        return self.network.command("on", 1, "nsenter", "--net=/run/node", "bash", "-ec", f"cd; {script}")

@@ -1,0 +1,159 @@
+"""The manual's steps for Kubernetes, under a real kubelet. Each test leaves a healthy cluster for the next one."""
+
+import re
+import shutil
+
+import pytest
+
+from tests.hosts.cache import release
+from tests.hosts.hosts import Network
+from tests.hosts.images import IMAGE, OLD_IMAGE
+from tests.hosts.kubernetes import Kubernetes
+from tests.support.long_tests import long_test
+from tests.support.processes import ROOT, wait_until
+
+pytestmark = long_test
+
+KUBECTL = "kubectl --namespace store"
+RAFTKV = "raftkv --profile cluster/admin --timeout 60"
+APPLY = "kubectl apply -f cluster/kubernetes"
+ROLLED_OUT = f"{KUBECTL} rollout status statefulset kv --timeout 200s"
+STOP = f"{KUBECTL} scale statefulset kv --replicas=0"
+PODS = "kv-0", "kv-1", "kv-2"
+
+
+def commands_of_the_manual():
+    page = (ROOT / "docs/operating/setup.md").read_text()
+    return re.search(r"^## Kubernetes$.*?```sh\n(.*?)```", page, re.S | re.M)[1].replace("8GiB", "1GiB")
+
+
+@pytest.fixture(scope="module")
+def kubernetes():
+    with Network() as network:
+        yield Kubernetes(network)
+
+
+@pytest.fixture
+def node(kubernetes):
+    """It has the manual's cluster, and runs forward.sh."""
+    if not kubernetes.succeeds("test -e cluster"):
+        kubernetes.run(commands_of_the_manual() + ROLLED_OUT, 600)
+    yield kubernetes
+    kubernetes.attempt(f"{KUBECTL} get pods,jobs,pvc; {KUBECTL} logs --selector app=raftkv --prefix --tail 15")
+
+
+def wait_for_voters(node, count=3):
+    check = f"test $({RAFTKV} MEMBERS | grep -cE 'voter|leader') = {count}"
+    wait_until(lambda: node.succeeds(check), f"there are {count} voters", 180)
+    node.run(ROLLED_OUT)
+
+
+def assert_all_pods_respond(node, count=3):
+    report = node.attempt("raftkv doctor --profile cluster/admin").stdout
+    assert not re.search("critical|does not respond|TLS handshake|out of reach", report, re.I), report
+    assert len(re.findall("leader|follower", node.run(f"{RAFTKV} STATUS").partition("\n")[2], re.I)) >= count
+
+
+def back_up(node):
+    """Returns the backup's name."""
+    node.run(f"{KUBECTL} create job now --from cronjob/kv-backup")
+    node.run(f"{KUBECTL} wait --for condition=complete job/now --timeout 200s; {KUBECTL} delete job/now")
+    return node.run("cluster/admin/backups").split()[-1]
+
+
+def recover(node, words):
+    token = node.run(f"cluster/admin/recover {words}").split()[-1]
+    node.run(f"cluster/admin/recover {words} --confirm={token}")
+
+
+def start_beside(node, recovered):
+    node.run(f"{KUBECTL} scale statefulset kv --replicas=3")
+    for id, pod in enumerate(PODS, 1):
+        if pod != recovered:
+            node.run(f"{RAFTKV} ADD {id}={pod}.kv.store.svc.cluster.local:2380")
+    wait_for_voters(node)
+    node.run("raftkv init --profile cluster/admin")
+
+
+def test_cluster_of_the_last_release_is_upgraded_under_a_writer(kubernetes):
+    node = kubernetes
+    shutil.copytree(release().source / "raftkv", node.network.share / "released/raftkv")
+    commands = commands_of_the_manual().replace(IMAGE, OLD_IMAGE).replace("&\n", "& trap 'kill $!; wait' EXIT\n")
+    node.run(f"export PYTHONPATH=/mnt/share/released\n{commands}{ROLLED_OUT}; test ! -e cluster/admin/recover", 600)
+    with node.writer():
+        node.run(f"raftkv setup cluster --image {IMAGE}")
+        forward = node.start("cluster/admin/forward.sh", "forward.log")
+        node.run(f"{APPLY}; {ROLLED_OUT}")
+        assert_all_pods_respond(node)
+    assert node.run(f"{KUBECTL} get pods -l app=raftkv -o jsonpath={{..containers[0].image}}").split() == [IMAGE] * 3
+    assert back_up(node).endswith(".raftkv")
+    node.network.admin.stop(forward)
+    node.run("kubectl delete namespace/store secret/raftkv-shop; rm -r cluster")
+
+
+def test_typo_stops_the_rollout_at_the_first_pod(node):
+    others = f"{KUBECTL} get pods kv-0 kv-1 -o jsonpath={{..containerID}}"
+    before = node.run(others)
+    with node.writer():
+        node.run(f"sed -i s/RAFTKV_HISTORY_RETENTION/RAFTKV_HISTORY_RETENSION/ cluster/kubernetes/nodes.yaml; {APPLY}")
+        has_failed = f"{KUBECTL} logs kv-2 --previous | grep RETENSION"
+        wait_until(lambda: node.succeeds(has_failed), "the pod names the typo", 180)
+        assert node.run(others) == before
+        node.run(f"sed -i s/RETENSION/RETENTION/ cluster/kubernetes/nodes.yaml; {APPLY}")
+        node.run(f"{KUBECTL} delete pod kv-2; {ROLLED_OUT}")
+
+
+def test_pod_that_has_lost_its_volume_is_repaired(node):
+    with node.writer():
+        node.run(f"{KUBECTL} delete pvc/data-kv-1 pod/kv-1; {ROLLED_OUT}")
+        wait_for_voters(node)
+        assert_all_pods_respond(node)
+
+
+def test_added_pod_is_forwarded_too(node):
+    def follow(option):
+        printed = node.run(f"raftkv setup cluster {option} kv-3")
+        node.run("\n".join(line for line in printed.splitlines() if line.startswith("  ")))
+
+    with node.writer():
+        follow("--add")
+        wait_for_voters(node, 4)
+        assert_all_pods_respond(node, 4)
+        follow("--remove")
+        wait_for_voters(node)
+
+
+def test_cluster_is_recovered_from_a_survivor(node):
+    with node.writer() as writer:
+        refused = node.attempt("cluster/admin/recover kv-1")
+        assert (refused.status, STOP in refused.stderr) == (1, True)
+    node.run(f"{STOP}; {KUBECTL} delete pvc data-kv-0; kubectl cordon host1")
+    assert "kv-0 has no volume" in node.attempt("cluster/admin/recover kv-0").stderr
+
+    waiting, log = node.start("cluster/admin/recover kv-1", "recover.log"), node.network.admin.directory / "recover.log"
+    wait_until(lambda: "unschedulable" in log.read_text() or waiting.poll() is not None, "it says why it waits", 120)
+    assert waiting.poll() is None, log.read_text()
+    node.run("kubectl uncordon host1")
+    assert waiting.wait(180) == 0, log.read_text()
+    assert "its log ends with entry" in log.read_text()
+
+    failed = node.attempt("cluster/admin/recover kv-1 '--confirm=\"wrong\\, token'")
+    assert (failed.status, "the token is mistyped" in failed.stdout) == (1, True)
+    recover(node, "kv-1")
+    recover(node, "kv-2 --set-aside")
+    assert "kv-recover" not in node.run(f"{KUBECTL} get jobs,pods")
+    start_beside(node, "kv-1")
+    assert writer.lost() == []
+
+
+def test_cluster_is_recovered_from_a_backup(node):
+    with node.writer() as writer:
+        saved = writer.acknowledged()
+        name = back_up(node)
+    node.run(f"{RAFTKV} SET later lost; cluster/admin/backups {name} >'a copy'; {STOP}")
+    node.run(f"{KUBECTL} delete pvc data-kv-1 data-kv-2")
+    assert "from the backup" in node.run("cluster/admin/recover kv-0 --backup 'a copy'")
+    recover(node, f"kv-0 --backup={name}")
+    start_beside(node, "kv-0")
+    assert set(writer.lost()).isdisjoint(saved)
+    assert "lost" not in node.attempt(f"{RAFTKV} GET later").stdout
