@@ -12,6 +12,7 @@ x-node: &node
     RAFTKV_ADDRESSES: kv1:2379 kv2:2379 kv3:2379 # for the client
   restart: unless-stopped
   stop_grace_period: 30s
+  logging: { driver: json-file, options: { max-size: 10m, max-file: "5" } }
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

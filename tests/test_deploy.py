@@ -126,9 +126,17 @@ def test_systemd_unit_waits_for_the_clock_once_and_not_for_ever(server_responds,
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
     environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    for _ in "boot", "restart":
-        subprocess.call(shlex.split(line), cwd=tmp_path, env=environment, start_new_session=True, timeout=60)
+    for start in "boot", "restart":
+        how = {"cwd": tmp_path, "env": environment, "start_new_session": True, "timeout": 60}
+        said = subprocess.run(shlex.split(line), stdout=subprocess.PIPE, check=False, **how).stdout
+        assert said.startswith(b"<4>the clock is not synchronized") == (start == "boot")
         assert (tmp_path / "asked").read_text() == "xxx"
+
+
+def test_backups_are_confined_like_the_node():
+    """Except for the umask, since the node exporter reads their metrics."""
+    confinement = (DEPLOY / "raftkv.service").read_text().split("UMask=0077\n")[1].split("\n\n")[0].splitlines()
+    assert {"ProtectSystem=strict"} < {*confinement} < {*(DEPLOY / "raftkv-backup.service").read_text().splitlines()}
 
 
 def test_only_the_readiness_probe_needs_a_leader():

@@ -29,7 +29,8 @@ from typing import Final, NoReturn
 
 from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, default_directory
 from raftkv.cli.daemon.arguments import AUTO, parse_arguments
-from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog
+from raftkv.cli.daemon.check import check_start, identity_at_start
+from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
 from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, missing_package, require_packages_of_node
@@ -93,13 +94,14 @@ class NodeProgram:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the program, which is also installed as `raftkv-node`. Returns the exit status: 0 stopped by a signal, 1
-    cannot run, 2 wrong arguments or settings. With --health or --live: 0 yes, 1 no."""
+    cannot run, 2 wrong arguments or settings. With --health or --live: 0 yes, 1 no. With --check: 0, or the status
+    with which a start would fail."""
     try:
         arguments = parse_arguments(_program(), argv, os.environ)
         config = load_config(arguments.config, os.environ)
         config = replace(config, listen=arguments.listen or config.listen)
     except (ConfigError, WrongUsage) as error:
-        print(f"{_program()}: {error}", file=sys.stderr)
+        print_error(f"{_program()}: {error}")
         return 2
     ignored = ", ".join(etcd_variables(os.environ))
     warnings = [f"ignores {ignored}: only raftkv-etcd takes etcd's variables, also those for TLS"] if ignored else []
@@ -110,13 +112,14 @@ def main(argv: Sequence[str] | None = None) -> int:
 def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig) -> int:
     """Run a node with the arguments that `parse_arguments` returns. Returns the exit status, as `main` does."""
     words = arguments.addresses or arguments.join or []
+    is_check = getattr(arguments, "check", False)
     try:
         if is_auto := arguments.id == AUTO:
             arguments.id = find_id(socket.gethostname(), words, parse_members(words))
         directory = Path(files_of(str(arguments.data_dir or default_directory(arguments.id))))
-        if not (arguments.health or arguments.live):
+        if not (arguments.health or arguments.live or is_check):
             complete_replacement(directory)
-        found = read_identity(directory)
+        found = identity_at_start(directory) if is_check else read_identity(directory)
         known = found if found and found.member_id == arguments.id else None  # `locate` refuses another member's
         if arguments.health or arguments.live:
             return _probe(arguments, config, known, is_auto)
@@ -127,11 +130,16 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         members = _members_given(arguments, known)
         if members is None or len(members) > 1:
             check_members_can_connect(config, tls)
+        require_packages_of_node(has_tls=tls is not None)
+        if is_check:
+            members = members and _as_known(members, known, directory)
+            return _check(program, Start(arguments.id, directory, found, members, given.values(), config, tls))
     except (AddressError, ConfigError, WrongUsage, StorageError) as error:
-        print(f"{program.name}: {program.reword(error)}", file=sys.stderr)
+        print_error(f"{program.name}: {program.reword(error)}")
         return 1 if isinstance(error, StorageError) else 2
-    require_packages_of_node(has_tls=tls is not None)
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
+    if [*program.log_outputs] == [sys.stderr] and is_journal():
+        node_log.use_journal()
     signals = _StopSignals()
     fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log, program.owns_process)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
@@ -197,6 +205,15 @@ def _exit_status(status: int, node_log: TextLog) -> int:
     if not node_log.flush():
         os._exit(status)
     return status
+
+
+def _check(program: NodeProgram, start: Start) -> int:
+    """Handle --check. Raises ConfigError or StorageError."""
+    check_start(start)
+    for warning in (*program.warnings, *unusual(start.config), *(start.tls.warnings if start.tls else ())):
+        print(f"{program.name}: warning: {warning}", file=sys.stderr)
+    print(f"node {start.id} can start with these settings")
+    return 0
 
 
 def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | None, is_auto: bool) -> int:

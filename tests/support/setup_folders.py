@@ -27,22 +27,11 @@ def write_script(path, text):
 
 
 class FakeMachine:
-    """Its programs that would change the system only record their arguments."""
+    """A folder below which install.sh copies its files. tests/hosts has machines with users and services."""
 
     def __init__(self, root):
-        self.root, self.programs = root, root / "usr/local/bin"
-        for name in "systemctl", "docker", "useradd", "chown", "raftkv", "raftkv-node":
-            write_script(self.programs / name, f'echo {name} "$@" >>"$ROOT/calls"')
-        write_script(self.programs / "id", '[ "$1" = -u ] && echo 0 || grep -qs useradd "$ROOT/calls"')
+        self.root = root
 
-    @property
-    def calls(self):
-        return (self.root / "calls").read_text().replace(str(self.root), "").splitlines()
-
-    def install(self, folder):
-        """With DESTDIR, the script would leave out the users and the services."""
-        script = (folder / "install.sh").read_text()
-        assert "\nroot=${DESTDIR-}\n" in script
-        command = ["sh", "-c", script.replace("\nroot=${DESTDIR-}\n", "\nroot=$ROOT\n"), folder / "install.sh"]
-        environment = {"PATH": f"{self.programs}:{os.defpath}", "ROOT": str(self.root)}
+    def install(self, folder, *options):
+        command, environment = [folder / "install.sh", *options], {"PATH": os.defpath, "DESTDIR": str(self.root)}
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)

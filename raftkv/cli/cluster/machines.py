@@ -6,7 +6,7 @@ from typing import Final
 
 from raftkv.cli.cluster.folder import Description, Machine
 from raftkv.cli.cluster.node_settings import BACKUP_PROFILE, INSTALLED, common_settings
-from raftkv.cli.cluster.templates import as_yaml, documents_in, template
+from raftkv.cli.cluster.templates import as_yaml, documents_in, script, template
 from raftkv.protocol.addresses import is_numeric
 
 OWN_SETTINGS: Final = (
@@ -23,7 +23,8 @@ def files(cluster: Description) -> dict[str, str]:
         own = _units() if cluster.form == "systemd" else {"compose.yaml": _compose(cluster, machine)}
         own["node.env"] = _node_env(cluster, machine)
         own["backup.env"] = f"RAFTKV_PROFILE={INSTALLED}/{BACKUP_PROFILE}\n"
-        own["install.sh"] = template("install.sh").replace("form=systemd", f"form={cluster.form}")
+        own["install.sh"] = script("install.sh").replace("form=systemd", f"form={cluster.form}")
+        own["raftkv-machine"] = script("machine.sh")
         found |= {f"{machine.name}/{name}": text for name, text in own.items()}
     return found
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,15 @@ from raftkv.cli.cluster.folder import file_errors
 def template(name: str) -> str:
     with file_errors(path := Path(__file__).parent / name, "install raftkv again"):
         return path.read_text(encoding="utf-8")
+
+
+def script(name: str) -> str:
+    """A shell script in one piece: each line `. ./FILE` is replaced by that file, without its line for ShellCheck."""
+
+    def included(line: re.Match[str]) -> str:
+        return textwrap.indent(script(line[2]).partition("\n")[2], line[1])
+
+    return re.sub(r"^( *)\. \./(\S+)\n", included, template(name), flags=re.MULTILINE)
 
 
 def documents_in(name: str) -> list[Any]:

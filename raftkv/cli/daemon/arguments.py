@@ -69,6 +69,13 @@ def _parser(program: str) -> Parser:
         action="store_true",
         help="like --health, but ask only whether the node's process works, with or without a leader (liveness)",
     )
+    probes.add_argument(
+        "--check",
+        action="store_true",
+        help="do not start a node, but read its settings, its TLS files and its directory's identity as a start would; "
+        "this changes nothing, and works while the node runs; exit status 0: they are right",
+    )
+    parser.add_argument("--c", dest="config", type=path, help=argparse.SUPPRESS)  # it was short for --config
     parser.add_argument("--version", action="version", version=version())
     return parser
 

@@ -9,20 +9,42 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 from collections.abc import Callable, Sequence
 from datetime import datetime, timezone
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftkv.node.log_queue import LogQueue
 
 log = logging.getLogger("raftkv")
 
+_PRIORITIES: Final = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
+
 
 class Output(Protocol):
     def write(self, text: str, /) -> object: ...
     def flush(self) -> object: ...
+
+
+def is_journal() -> bool:
+    """Whether standard error leads to systemd's journal. The variable alone may be inherited from another service."""
+    try:
+        stream = os.fstat(sys.stderr.fileno())
+    except (OSError, ValueError):
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
+
+
+def _with_priority(level: int, text: str) -> str:
+    """As in sd-daemon(3). The journal makes an entry of each line."""
+    return "\n".join(f"<{_PRIORITIES.get(level, 6)}>{line}" for line in text.split("\n"))
+
+
+def print_error(text: str) -> None:
+    """For a mistake that is found before there is a log."""
+    print(_with_priority(logging.ERROR, text) if is_journal() else text, file=sys.stderr)
 
 
 def _write_line(output: Output, line: str) -> None:
@@ -49,10 +71,22 @@ class TextLog(logging.Formatter):
         super().__init__(f"%(asctime)s node {node} %(levelname)s %(message)s")
         self._node = node
         self._queues: dict[Output, LogQueue[str]] = {}
+        self._is_journal = False
+
+    def use_journal(self) -> None:
+        """Give each line a priority, and leave the time of a text to the journal."""
+        self._is_journal = True
+        logging.Formatter.__init__(self, f"node {self._node} %(levelname)s %(message)s")
+
+    def _marked(self, level: int, text: str) -> str:
+        return _with_priority(level, text) if self._is_journal else text
+
+    def _text_of(self, record: logging.LogRecord) -> str:
+        return self._marked(record.levelno, self.format(record))
 
     def start(self, level: str, outputs: Sequence[Output]) -> None:
         """Write the records of `logging` to these files from now on."""
-        handler = _Handler(lambda record: self._put(self.format(record), *outputs))
+        handler = _Handler(lambda record: self._put(self._text_of(record), *outputs))
         logging.basicConfig(handlers=[handler], level=level.upper())
         logging.captureWarnings(True)
 
@@ -62,7 +96,7 @@ class TextLog(logging.Formatter):
 
     def _put(self, line: str, *outputs: Output) -> None:
         for output in dict.fromkeys(outputs):
-            self._queues.setdefault(output, LogQueue(partial(_write_line, output), self.format)).put(line)
+            self._queues.setdefault(output, LogQueue(partial(_write_line, output), self._text_of)).put(line)
 
     def _say(self, line: str, *outputs: Output) -> None:
         """Write a line after which the process may end."""
@@ -80,14 +114,14 @@ class TextLog(logging.Formatter):
 
     def refuse(self, program: str, text: str) -> None:
         """Say why the node can't start. `program` is the name of the command that the user has run."""
-        self._say(f"{program}: {text}", sys.stderr)
+        self._say(self._marked(logging.ERROR, f"{program}: {text}"), sys.stderr)
 
     def fail(self, text: str, bug: BaseException | None) -> None:
         """Say why the node has stopped by itself. `bug` is the unexpected exception that has stopped it, if there was
         one."""
         if bug is not None:
             log.critical("an unexpected exception has stopped the node", exc_info=bug)
-        self.note(text)
+        self._say(self._marked(logging.CRITICAL, f"node {self._node} {text}"), sys.stderr)
 
 
 class JsonLog(TextLog):
@@ -103,7 +137,7 @@ class JsonLog(TextLog):
         self._write(logging.CRITICAL, text, bug)
 
     def _write(self, level: int, text: str, error: BaseException | None = None) -> None:
-        self._say(self._line(level, text, error), sys.stderr)
+        self._say(self._marked(level, self._line(level, text, error)), sys.stderr)
 
     def _line(self, level: int, text: str, error: BaseException | None = None) -> str:
         exception = None if error is None else (type(error), error, error.__traceback__)

@@ -37,20 +37,29 @@ def output_of(*command):
     return done.stdout
 
 
-def test_script_installs_what_the_units_name_and_never_restarts_the_node(folder, machine):
+def test_script_installs_what_the_units_name_and_says_when_a_restart_is_needed(folder, machine):
     set_up(folder, *HOSTS)
-    assert machine.install(folder / "kv-0").stdout == "kv-0 is installed and started\n"
-    assert machine.calls[-1] == "systemctl enable --now raftkv-backup.timer raftkv.service"
     installed = machine.root / "etc/raftkv"
+    assert machine.install(folder / "kv-0").stdout == f"kv-0 is copied to {installed}\n"
     assert {key.stat().st_mode & 0o777 for key in installed.rglob("*.key")} == {0o600}
-    assert {f"chown raftkv /etc/raftkv/{key}.new" for key in contents(installed, "*.key")} < {*machine.calls}
-    assert (machine.root / "opt/raftkv/bin/raftkv").samefile(machine.programs / "raftkv")
     assert unit_environment(machine.root, "raftkv-backup.service") == {"RAFTKV_PROFILE": str(installed / "backup")}
+    assert output_of(machine.root / "usr/local/sbin/raftkv-machine", "--help").startswith("usage: raftkv-machine")
 
-    set_up(folder, "--renew", "--memory", "1GiB")
-    assert "one machine at a time: systemctl restart raftkv" in machine.install(folder / "kv-0").stdout
+    set_up(folder, "--renew")
+    assert "restart" not in machine.install(folder / "kv-0").stdout.replace(str(installed), "")
     assert contents(installed, "*.pem") == contents(folder / "kv-0", "*.pem")
-    assert [call.split()[0] for call in machine.calls if "restart" in call or "useradd" in call] == ["useradd"]
+    set_up(folder, "--memory", "1GiB")
+    assert "one machine at a time: raftkv-machine restart" in machine.install(folder / "kv-0").stdout
+
+
+def test_script_replaces_no_file_unless_it_can_write_all(folder, machine):
+    set_up(folder, "kv-0")
+    machine.install(folder / "kv-0")
+    before = contents(machine.root)
+    set_up(folder, "--renew")
+    (machine.root / "etc/raftkv/node.env.new").mkdir()
+    assert "cannot write" in machine.install(folder / "kv-0").stderr
+    assert contents(machine.root) == before
 
 
 def test_script_refuses_another_member_another_cluster_and_half_a_folder(folder, machine, tmp_path):
@@ -89,13 +98,14 @@ def test_script_points_out_settings_that_the_node_would_not_read(folder, machine
     assert "write RAFTKV_LEASES=" in done.stderr
 
 
-def test_script_refuses_a_program_that_the_unit_would_hide(folder, machine):
+@pytest.mark.parametrize("line", ["export RAFTKV_TLS_CRL=/a", "RAFTKV_LEASES: off", "\ufeffRAFTKV_LEASES=off"])
+def test_script_refuses_a_line_that_systemd_would_drop(line, folder, machine):
     set_up(folder, "kv-0")
-    write_script(hidden := machine.root / "home" / "venv/bin/raftkv-node", "")
-    (machine.programs / "raftkv-node").unlink()
-    (machine.programs / "raftkv-node").symlink_to(hidden)
-    assert "python3 -m venv /opt/raftkv" in machine.install(folder / "kv-0").stderr
-    assert not (machine.root / "etc").exists()
+    path = folder / "kv-0/node.env"
+    lines = [*path.read_text().splitlines(), "# export RAFTKV_LEASES=off", " RAFTKV_LEASES = on", line]
+    path.write_text("\n".join(lines), "utf-8")
+    assert f"systemd would ignore line {len(lines)} of" in machine.install(path.parent).stderr
+    assert not machine.root.exists()
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed: scripts/install_clients.sh")
@@ -103,7 +113,9 @@ def test_systemd_accepts_the_units(folder, machine):
     set_up(folder, "kv-0")
     machine.install(folder / "kv-0")
     units = [*machine.root.glob("etc/systemd/system/*")]
-    for unit in units:  # it checks that the programs exist
+    for name in "raftkv", "raftkv-node":  # it checks that the programs exist
+        write_script(machine.root / "opt/raftkv/bin" / name, "")
+    for unit in units:
         unit.write_text(unit.read_text().replace("=/opt/", f"={machine.root}/opt/"))
     assert (len(units), output_of("systemd-analyze", "verify", "--recursive-errors=no", *units)) == (3, "")
 
@@ -113,15 +125,12 @@ def test_compose_accepts_the_file_and_reads_names_as_text(folder, machine):
     set_up(folder, "no", "fd00::1", "kv.example.com:7000", "--for", "compose", "--image", "1e3")
     for member in read_description(folder / "admin").members:
         assert machine.install(folder / member.name).returncode == 0
-        assert (
-            machine.calls[-1] == f"docker compose -f /etc/raftkv/{member.name}/compose.yaml up --detach --no-recreate"
-        )
-        assert f"chown 10001 /etc/raftkv/{member.name}/peer.key.new" in machine.calls
         installed = machine.root / "etc/raftkv" / member.name
         project = json.loads(output_of(COMPOSE, "-f", installed / "compose.yaml", "config", "--format", "json"))
         for name, mounted in ("node", ""), ("backup", "/backup"):
             service = project["services"][name]
             assert (service["image"], service["environment"]) == ("1e3", variables_in(installed / f"{name}.env"))
+            assert service["logging"]["options"].keys() == {"max-size", "max-file"}
             sources = {volume["target"]: volume["source"] for volume in service["volumes"]}
             assert sources[f"/etc/raftkv{mounted}"] == f"{installed}{mounted}"
             assert sources["/data"] in project["volumes"]

@@ -1,0 +1,40 @@
+"""Derives the texts that 1.3.0 wrote, since its folders have no record of them. A test compares them with that
+release's, so a later change of a template has to be undone here."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from raftkv.cli.cluster.folder import Description
+
+SCRIPTS: Final = {
+    "install.sh": "1933f1f8131dea58a6e9d7278c027b440e2cc6cd4ca40de4117d3aa11d8a1400",
+    "forward.sh": "2fdb4aef896c4f8f52f39d4ed7bb98a8e418d3226d19951af190624d5eb8afef",
+}
+"""The digest of the `common_part` of each."""
+_REVOCATION_LISTS: Final = r" *- name: RAFTKV_(PEER_)?TLS_CRL\n.*\n"
+_ADDED: Final = {
+    "node.env": r"RAFTKV_(PEER_)?TLS_CRL=.*\n",
+    "raftkv.service": r"    timedatectl .*\n    echo .*\n",
+    "raftkv-backup.service": r"CapabilityBoundingSet=\n(.*\n)*",
+    "compose.yaml": r"    logging:\n(      .*\n)*",
+    "nodes.yaml": _REVOCATION_LISTS,
+    "recover.yaml": _REVOCATION_LISTS,
+}
+
+
+def common_part(script: str) -> str:
+    """Without the lines that differed between clusters."""
+    return re.sub("(?m)^(form=|forward ).*\n", "", script)
+
+
+def first_text(name: str, text: str, cluster: Description) -> str:
+    """`text` is today's for this path in the folder. For a script, the result is a digest."""
+    folder, _, file = name.partition("/")
+    if file in _ADDED:
+        text = re.sub(f"(?m)^{_ADDED[file]}", "", text)
+    if file == "node.env" and any(each.name == folder and each.is_founder for each in cluster.members):
+        founders = " ".join(each.peer_address for each in cluster.founders)
+        text = re.sub("(?m)^RAFTKV_JOIN=.*", f'RAFTKV_MEMBERS="{founders}"', text)
+    return SCRIPTS.get(file, text)
