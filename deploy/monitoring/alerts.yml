@@ -118,14 +118,22 @@ groups:
             If RaftkvSlowDisk is silent, look at the network between the members and at the load of the leader's
             processor.
 
-      # After its end, no new connection succeeds. Renewal by a program usually happens a month before.
+      # After its end, no new connection succeeds. If a program renews your certificates later, lower both limits.
       - alert: RaftkvCertificateEnds
-        expr: raftkv_certificate_expiry_timestamp_seconds{job=~"raftkv.*"} - time() < 14 * 86400
+        expr: raftkv_certificate_expiry_timestamp_seconds{job=~"raftkv.*"} - time() < 30 * 86400
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.certificate }} ends in {{ $value | humanizeDuration }}"
           description: >-
-            Replace the files. The node reads them again by itself.
+            Replace the files; see "Certificates" in the manual. The node reads them again by itself.
+
+      - alert: RaftkvClientCertificateEnds
+        expr: min by (job) (raftkv_client_certificate_expiry_timestamp_seconds{job=~"raftkv.*"}) - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a client's certificate ends in {{ $value | humanizeDuration }}"
+          description: >-
+            Run raftkv doctor as the administrator, which names the client. Renew its profile, and copy it there.
 
       # At the limit, all writes that need more space are refused. A fifth of it leaves time to delete keys.
       - alert: RaftkvStateNearlyFull

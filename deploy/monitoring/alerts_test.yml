@@ -354,14 +354,19 @@ tests:
   - interval: 15s
     input_series:
       - series: 'raftkv_certificate_expiry_timestamp_seconds{job="raftkv",instance="1",certificate="TLS_CERT"}'
-        values: '1209600x8'
+        values: '2592000x8'
       - series: 'raftkv_certificate_expiry_timestamp_seconds{job="raftkv",instance="1",certificate="TLS_CA"}'
-        values: '2000000x8'
+        values: '2600000x8'
+      - series: 'raftkv_client_certificate_expiry_timestamp_seconds{job="raftkv",instance="1"}'
+        values: '2592000x8'
+      - series: 'raftkv_client_certificate_expiry_timestamp_seconds{job="raftkv",instance="2"}'
+        values: '2600000x8'
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1m
         exp_samples:
           - { labels: '{alertname="RaftkvCertificateEnds"}', value: 1 }
+          - { labels: '{alertname="RaftkvClientCertificateEnds"}', value: 1 }
 
   # The disk is nearly full.
   - interval: 15s

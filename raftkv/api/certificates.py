@@ -17,6 +17,8 @@ def describe_certificates(tls: ServerTls | None) -> wire.Certificates:
             report.clients.add(
                 name=peer.name, host=peer.host, certificate=peer.chain[0].der, is_connected=is_connected, idle_s=idle_s
             )
+        for (host, reason), age_s in tls.clients.recent.refusals().items():
+            report.refusals.add(host=host, reason=reason, age_s=age_s)
         report.has_more_clients = tls.clients.recent.has_more
     return report
 

@@ -13,6 +13,13 @@ from raftkv.doctor.view import ExaminedCluster, look
 if TYPE_CHECKING:
     from raftkv.client.client import Client  # which a node does not need
 
+
+def _check_certificates(view: ExaminedCluster) -> Iterable[Finding]:
+    from raftkv.doctor.certificate_checks import check_certificates  # here, because other commands start without it
+
+    return check_certificates(view)
+
+
 CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_clusters,
     cluster_checks.check_founding,
@@ -30,7 +37,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     space_checks.check_quotas,
     space_checks.check_task_data,
     member_checks.check_disk_space,
-    member_checks.check_certificates,
+    _check_certificates,
     cluster_checks.check_progress,
     member_checks.check_history,
     member_checks.check_protobuf,

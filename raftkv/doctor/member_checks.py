@@ -1,20 +1,17 @@
-"""Checks what the members report: alarms, certificates, disks, leader changes, bugs, and who can reach them."""
+"""Checks what the members report: alarms, disks, leader changes, bugs, and who can reach them."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
 from raftkv.doctor.report import CRITICAL, WARNING, Finding, sentence
-from raftkv.doctor.view import ExaminedCluster, ExaminedMember
+from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
 
 _LEADER_CHANGES: Final = 5
 """Fewer leader changes per hour, on average, are not reported: a rolling restart may cause them."""
-CERTIFICATE_DAYS: Final = 14
-_DAY_S: Final = 86400
 _GIB: Final = 1 << 30
 
 
@@ -34,7 +31,7 @@ def check_force_flags(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
-    alarms = {name for member in view.members for name in _labelled(member, "raftkv_alarm", "alarm")}
+    alarms = {name for member in view.members for name in member.labelled("raftkv_alarm", "alarm")}
     for alarm in sorted(alarms):
         yield Finding(
             CRITICAL,
@@ -46,7 +43,7 @@ def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_states(view: ExaminedCluster) -> Iterator[Finding]:
     """What the members have found when they compared their states."""
-    differing = {int(id) for member in view.members for id in _labelled(member, "raftkv_peer_state_differs", "peer")}
+    differing = {int(id) for member in view.members for id in member.labelled("raftkv_peer_state_differs", "peer")}
     for id in sorted(differing):
         yield Finding(
             CRITICAL,
@@ -86,26 +83,6 @@ def check_files(view: ExaminedCluster) -> Iterator[Finding]:
                 "Check the disk. When the member has its vote, move the folders damaged-* out of its data directory.",
                 [member.id],
             )
-
-
-def _labelled(member: ExaminedMember, name: str, label: str) -> dict[str, float]:
-    """Value of `label` -> that of the metric `name`, unless it is 0."""
-    pattern = re.compile(rf'{name}{{{label}="(.*)"}}')
-    return {found[1]: value for key, value in member.metrics.items() if value and (found := pattern.fullmatch(key))}
-
-
-def check_certificates(view: ExaminedCluster) -> Iterator[Finding]:
-    for member in view.responding:
-        ends = _labelled(member, "raftkv_certificate_expiry_timestamp_seconds", "certificate")
-        left = sorted(((end - member.clocks[-1].time) / _DAY_S, setting) for setting, end in ends.items())
-        if near := [(days, setting) for days, setting in left if days < CERTIFICATE_DAYS]:
-            listed = ", ".join(
-                f"{setting} expired {-days:.0f} days ago" if days < 0 else f"{setting} expires in {days:.0f} days"
-                for days, setting in near
-            )
-            level = CRITICAL if near[0][0] < 1 else WARNING
-            advice = "Replace the files; the node reads them again by itself."
-            yield Finding(level, "certificate", f"{member.name}: {listed}", advice, [member.id])
 
 
 def check_history(view: ExaminedCluster) -> Iterator[Finding]:

@@ -5,22 +5,19 @@ A warning is a point that is not met, or whose check has failed. A notice is lef
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import Final
 
 from raftkv.client.arguments import NO_END
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
-from raftkv.doctor.member_checks import CERTIFICATE_DAYS
-from raftkv.doctor.report import NOTICE, WARNING, Finding
+from raftkv.doctor.certificate_checks import check_lockouts
+from raftkv.doctor.report import NOTICE, WARNING, Finding, some
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.addresses import canonical, is_loopback
 from raftkv.protocol.key_ranges import describe_keys
 from raftkv.protocol.units import show_bytes
-from raftkv.rpc.tls.der import parse_pem
 from raftkv.wire.raft_pb2 import Deployment
 
 _BACKUP_USER: Final = "raftkv.backup"
@@ -29,7 +26,6 @@ _BACKUP_HOURS: Final = 25
 _EPHEMERAL_PORTS: Final = 32768
 _USABLE_MEMORY: Final = 0.9
 """A machine reports less than its nominal memory."""
-_NAMED: Final = 5
 _FOR_THE_OPERATOR: Final = {
     "the machines": "They must not fail together, their disks must honour fsync and never be put back to an older "
     "copy, and a service manager must restart the nodes. If a hypervisor may pause them, set LEASES = off.",
@@ -44,12 +40,10 @@ _FOR_THE_OPERATOR: Final = {
 
 
 def check_production(view: ExaminedCluster) -> Iterator[Finding]:
-    for check in _check_tls, _check_nodes, _check_machines, _check_sizes:
+    for check in _check_tls, check_lockouts, _check_nodes, _check_machines, _check_sizes:
         yield from check(view)
-    if view.client is not None:
-        yield from _check_client_certificates(view.client)
-        if view.leader is not None:
-            yield from _check_contents(view, view.client)
+    if view.client is not None and view.leader is not None:
+        yield from _check_contents(view, view.client)
     for subject, advice in _FOR_THE_OPERATOR.items():
         yield Finding(NOTICE, "check_yourself", f"DOCTOR can't check {subject}", advice)
 
@@ -62,10 +56,6 @@ def _about(members: Sequence[ExaminedMember], level: str, name: str, problem: st
     if ids := [member.id for member in members if member.id]:
         subject = f"member{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}"
         yield Finding(level, name, f"{subject}: {problem}", advice, ids)
-
-
-def _some(names: Sequence[str]) -> str:
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
 
 
 def _check_tls(view: ExaminedCluster) -> Iterator[Finding]:
@@ -173,24 +163,6 @@ def _check_sizes(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding(WARNING, "small_disk", problem, advice, [member.id])
 
 
-def _check_client_certificates(client: Client) -> Iterator[Finding]:
-    """The nodes know only their own. The administrator's folder lies beside the other clients' profiles."""
-    files: list[Path] = [*filter(None, [client._cluster.access.arguments.get("cert")])]
-    if client._profile is not None and (client._profile / "cluster.json").exists():
-        files += sorted(client._profile.resolve().parent.glob("apps/*/client.pem"))
-    soon, ending = time.time() + CERTIFICATE_DAYS * 86400, []
-    for file in files:
-        try:
-            ends = [each.not_after for each in parse_pem(file.read_bytes())]
-            ending += [str(file)] if min(ends, default=0) < soon else []
-        except OSError as error:
-            yield Finding(WARNING, "not_checked", f"{file}: {error.strerror}", "Let this program read it.")
-    if ending:
-        problem = f"clients' certificates will not be valid in {CERTIFICATE_DAYS} days: {_some(ending)}"
-        advice = "Renew them (raftkv setup DIR --renew), and copy them to the clients, which need no restart."
-        yield Finding(WARNING, "client_certificate", problem, advice)
-
-
 def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     has_users = view.newest.reply.examination.has_users
     if not has_users:
@@ -228,10 +200,10 @@ def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int)
     broad |= {user for user, own in rights.items() if any(r.key <= b"\0" and r.end == NO_END for r in own)}
     if names := [*map(repr, sorted(broad - {"root", _BACKUP_USER}))]:
         advice = "Unless they are administrators, give each the rights to its own prefix only."
-        yield Finding(NOTICE, "broad_rights", f"these users may use all keys: {_some(names)}", advice)
+        yield Finding(NOTICE, "broad_rights", f"these users may use all keys: {some(names)}", advice)
     written = {r for user in users.keys() - broad for r in rights[user] if r.end and r.rights != "read"}
     if free := {describe_keys(r.key, r.end) for r in written if not any(r._overlaps(q.prefix) for q in quotas)}:
-        problem = f"one application can fill the store, since no quota limits {_some(sorted(free))}"
+        problem = f"one application can fill the store, since no quota limits {some(sorted(free))}"
         yield Finding(WARNING, "no_quota", problem, "Give each such prefix a QUOTA.")
     elif not quotas and (names or not users):
         yield Finding(NOTICE, "no_quota", "no prefix has a quota", "Give a QUOTA to each that can grow without bounds.")

@@ -25,6 +25,10 @@ def sentence(clause: str) -> str:
     return f"{clause[0].upper()}{clause[1:]}."
 
 
+def some(names: Sequence[str], limit: int = 5) -> str:
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A problem that DOCTOR has found. The option `--json` prints the fields under these names."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -63,6 +64,11 @@ class ExaminedMember:
     def metric(self, name: str, default: float = 0.0) -> float:
         """The value of a metric. `name` includes its labels."""
         return self.metrics.get(name, default)
+
+    def labelled(self, name: str, label: str) -> dict[str, float]:
+        """Value of `label` -> that of the metric `name`, unless it is 0."""
+        pattern = re.compile(rf'{name}{{{label}="(.*)"}}')
+        return {found[1]: value for key, value in self.metrics.items() if value and (found := pattern.fullmatch(key))}
 
     @property
     def metrics(self) -> Mapping[str, float]:

@@ -663,7 +663,7 @@ class StatusReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ...) -> None: ...
 
 class Certificates(_message.Message):
-    __slots__ = ("is_denied", "for_clients", "for_members", "clients", "has_more_clients")
+    __slots__ = ("is_denied", "for_clients", "for_members", "clients", "has_more_clients", "refusals")
     class InUse(_message.Message):
         __slots__ = ("chain", "cas", "crl_file", "revoked", "refused")
         CHAIN_FIELD_NUMBER: _ClassVar[int]
@@ -690,17 +690,28 @@ class Certificates(_message.Message):
         is_connected: bool
         idle_s: float
         def __init__(self, name: _Optional[str] = ..., host: _Optional[str] = ..., certificate: _Optional[bytes] = ..., is_connected: bool = ..., idle_s: _Optional[float] = ...) -> None: ...
+    class Refusal(_message.Message):
+        __slots__ = ("host", "reason", "age_s")
+        HOST_FIELD_NUMBER: _ClassVar[int]
+        REASON_FIELD_NUMBER: _ClassVar[int]
+        AGE_S_FIELD_NUMBER: _ClassVar[int]
+        host: str
+        reason: str
+        age_s: float
+        def __init__(self, host: _Optional[str] = ..., reason: _Optional[str] = ..., age_s: _Optional[float] = ...) -> None: ...
     IS_DENIED_FIELD_NUMBER: _ClassVar[int]
     FOR_CLIENTS_FIELD_NUMBER: _ClassVar[int]
     FOR_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    REFUSALS_FIELD_NUMBER: _ClassVar[int]
     is_denied: bool
     for_clients: Certificates.InUse
     for_members: Certificates.InUse
     clients: _containers.RepeatedCompositeFieldContainer[Certificates.Client]
     has_more_clients: bool
-    def __init__(self, is_denied: bool = ..., for_clients: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., for_members: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., clients: _Optional[_Iterable[_Union[Certificates.Client, _Mapping]]] = ..., has_more_clients: bool = ...) -> None: ...
+    refusals: _containers.RepeatedCompositeFieldContainer[Certificates.Refusal]
+    def __init__(self, is_denied: bool = ..., for_clients: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., for_members: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., clients: _Optional[_Iterable[_Union[Certificates.Client, _Mapping]]] = ..., has_more_clients: bool = ..., refusals: _Optional[_Iterable[_Union[Certificates.Refusal, _Mapping]]] = ...) -> None: ...
 
 class Reachability(_message.Message):
     __slots__ = ("followers",)

@@ -27,11 +27,11 @@ class Files(NamedTuple):
 class Authority:
     """Its own certificate is in the file `ca`."""
 
-    def __init__(self, folder: Path, name: str = "test CA", issuer: Authority | None = None) -> None:
+    def __init__(self, folder: Path, name: str = "test CA", issuer: Authority | None = None, days: float = 10) -> None:
         """With `issuer`, it is an intermediate CA."""
         self._folder = folder
         self._count = 0
-        self.own = new_ca(name, 10, issuer and issuer.own)
+        self.own = new_ca(name, days, issuer and issuer.own)
         self.ca = folder / f"{name.replace(' ', '-')}.pem"
         self.ca.write_bytes(self.own.certificate_pem())
 
@@ -46,6 +46,13 @@ class Authority:
         files.cert.write_bytes(made.certificate_pem())
         files.key.write_bytes(made.key_pem(password))
         return files
+
+    def revocation_list(self, *certificates: Path) -> bytes:
+        now = datetime.now(timezone.utc)
+        serials = [x509.load_pem_x509_certificate(each.read_bytes()).serial_number for each in certificates]
+        entries = [x509.RevokedCertificateBuilder(serial, now).build() for serial in serials]
+        builder = x509.CertificateRevocationListBuilder(self.own.certificate.subject, now, now, [], entries)
+        return builder.sign(self.own.key, SHA256()).public_bytes(Encoding.PEM)
 
     def issue_early(self, name: str, seconds: float = 3600) -> Files:
         """Write a certificate that becomes valid after this time, as if the clock were behind."""

@@ -18,6 +18,9 @@ from raftkv.rpc.tls.trust import Peer, Trust
 MAX_CLIENTS: Final = 1000
 REMEMBERED_S: Final = 25 * 3600.0
 """Long enough for a daily job."""
+MAX_REFUSALS: Final = 100
+_REFUSAL_S: Final = 4500.0
+"""Long enough for hourly backups."""
 _UPDATE_S: Final = 10.0
 
 
@@ -35,6 +38,7 @@ class RecentClients:
         self._clock = clock
         self._lock = threading.Lock()
         self._seen_at: dict[Peer, float] = {}
+        self._refused_at: dict[tuple[str, str], float] = {}
         self._updated_at = self._overflowed_at = -math.inf
 
     @property
@@ -73,6 +77,18 @@ class RecentClients:
     def keep_expired(self, host: str) -> None:
         """A handshake from this host has failed with an expired certificate. OpenSSL does not tell with which."""
         self.keep(peer for peer in self._seen_at if peer.host == host and peer.has_expired())
+
+    def add_refusal(self, host: str, reason: str) -> None:
+        with self._lock:
+            self._refused_at[host, reason] = self._clock()
+            if len(self._refused_at) > MAX_REFUSALS:
+                del self._refused_at[min(self._refused_at, key=self._refused_at.__getitem__)]
+
+    def refusals(self) -> dict[tuple[str, str], float]:
+        """Host and reason -> the seconds since the last such refusal."""
+        with self._lock:
+            now = self._clock()
+            return {each: now - at for each, at in self._refused_at.items() if now < at + _REFUSAL_S}
 
     def tick(self) -> None:
         if self._clock() >= self._updated_at + _UPDATE_S:

@@ -82,6 +82,10 @@ class ClientAccess:
 
     def note_failure(self, host: str, error: ssl.SSLError) -> None:
         """Log an expiry, and the causes that a client can't tell from the alert that it gets, at most once a minute."""
+        if isinstance(error, ssl.SSLCertVerificationError):
+            self.recent.add_refusal(host, why_refused(error))
+        elif error.reason == "TLSV1_ALERT_UNKNOWN_CA":
+            self.recent.add_refusal(host, "it does not trust the node's CA")
         if has_expired := getattr(error, "verify_code", 0) == HAS_EXPIRED:
             self.recent.keep_expired(host)
         if (has_expired or hint_for(error)) and time.monotonic() >= self._next_note:
@@ -93,6 +97,7 @@ class ClientAccess:
         """Why the client is not accepted after its handshake; empty if it is."""
         peer = self.trust.peer_of(connected)
         if reason := self.trust.admit(connected, peer, connected.is_resumed):
+            self.recent.add_refusal(peer.host, reason)
             return reason
         if self._names and not any(is_for_host(connected.certificate, name) for name in self._names):
             return "the client's certificate is for none of the allowed hosts"

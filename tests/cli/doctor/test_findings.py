@@ -252,7 +252,7 @@ TLS_CERT = 'raftkv_certificate_expiry_timestamp_seconds{certificate="TLS_CERT"}'
         (fill_the_state(99.9), ("critical", "state_full", [])),
         (change_metric("raftkv_history_cut_short", 1, (1, 2, 3)), ("warning", "history_short", [])),
         (change_metric("raftkv_disk_free_bytes", 5e8), ("warning", "disk_full", [2])),
-        (change_metric(TLS_CERT, NOW + 13 * 86400), ("warning", "certificate", [2])),
+        (change_metric(TLS_CERT, NOW + 29 * 86400), ("warning", "certificate", [2])),
         (change_metric(TLS_CERT, NOW - 86400), ("critical", "certificate", [2])),
         (change_reply(last_log_index=3000), ("warning", "behind", [2])),
         (change_metric(f'{SYNC}_bucket{{le="0.064"}}', 900), ("warning", "slow_disk", [2])),

@@ -4,15 +4,11 @@ import socket
 import ssl
 import time
 from contextlib import ExitStack
-from datetime import datetime, timezone
 from queue import SimpleQueue
 from types import SimpleNamespace
 
 import grpc
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding
 from grpc.experimental.session_cache import ssl_session_cache_lru
 
 from raftkv.node.certificates import new_ca
@@ -71,10 +67,7 @@ class Site:
         self.notes.append(line)
 
     def revoke(self, *revoked):
-        now = datetime.now(timezone.utc)
-        entries = [x509.RevokedCertificateBuilder(fields(each).serial, now).build() for each in revoked]
-        builder = x509.CertificateRevocationListBuilder(self.old.own.certificate.subject, now, now, [], entries)
-        replace(self.crl, builder.sign(self.old.own.key, SHA256()).public_bytes(Encoding.PEM))
+        replace(self.crl, self.old.revocation_list(*(each.cert for each in revoked)))
 
     def distrust(self, reason, files):
         if reason == REVOKED:
@@ -293,3 +286,8 @@ def test_memory_is_bounded_and_keeps_the_first_to_expire(site, monkeypatch):
     for issued in 7, 1, 8:
         memory.connect(f"app{issued}", issued)
     assert ([name for name, *_ in memory.listed()], memory.has_more) == (["app1", "app7", "pods"], True)
+    for host in range(1000):
+        memory.add_refusal(str(host), REVOKED)
+    assert len(memory.refusals()) == recent_clients.MAX_REFUSALS
+    memory.now += REMEMBERED_S
+    assert (memory.refusals(), memory.has_more) == ({}, False)

@@ -1,0 +1,53 @@
+"""Compares the folder of `raftkv setup` with what the members use. DOCTOR has it if it runs with DIR/admin."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from raftkv.doctor.view import ExaminedCluster
+from raftkv.rpc.tls.client import ClientTls
+from raftkv.rpc.tls.der import parse_pem
+from raftkv.rpc.tls.trust import is_signed_by
+from raftkv.wire.raft_pb2 import Certificates
+
+
+def admin_folder(view: ExaminedCluster) -> Path | None:
+    profile = None if view.client is None else view.client._profile
+    return profile.resolve() if profile is not None and (profile / "cluster.json").exists() else None
+
+
+def other_profiles(view: ExaminedCluster) -> list[Path]:
+    """Those of the applications and the backups, without copies such as shop.old, and without removed machines."""
+    if (admin := admin_folder(view)) is None:
+        return []
+    machines = ["kubernetes"]
+    with suppress(OSError, ValueError, TypeError, KeyError):  # `raftkv setup` explains a damaged description
+        machines += [str(each["name"]) for each in json.loads((admin / "cluster.json").read_bytes())["members"]]
+    apps = sorted(each for each in admin.parent.glob("apps/*") if re.fullmatch("[a-z0-9-]+", each.name))
+    folders = *apps, *(admin.parent / name / "backup" for name in machines)
+    return [each for each in folders if os.path.lexists(each / "client.pem")]
+
+
+def why_locked_out(profile: Path, member: Certificates.InUse) -> str:
+    """Why a client with this profile could not connect, apart from dates and host names; empty if it could."""
+    try:
+        chain = ClientTls(profile / "ca.pem", profile / "client.pem", profile / "client.key").chain
+        cas = parse_pem((profile / "ca.pem").read_bytes())
+    except (OSError, ValueError) as error:
+        return str(error)
+    if any(f"{each.serial:x}" in member.revoked for each in chain):
+        return "the certificate is revoked"
+    if member.cas and not _leads_to([each.der for each in chain], member.cas):
+        return "the node does not trust the CA of client.pem"
+    return (
+        "" if _leads_to(member.chain, [each.der for each in cas]) else "ca.pem lacks the CA of the node's certificate"
+    )
+
+
+def _leads_to(chain: Sequence[bytes], cas: Sequence[bytes]) -> bool:
+    return any(each == ca or is_signed_by(each, ca) for each in chain for ca in cas)

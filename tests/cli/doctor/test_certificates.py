@@ -1,0 +1,142 @@
+"""What DOCTOR says about the certificates of a real node, its clients, and the administrator's folder."""
+
+import json
+import shutil
+from contextlib import ExitStack
+
+import pytest
+
+from raftkv import Client, NotApplied, RaftNode
+from raftkv.doctor.certificate_checks import check_certificates, check_lockouts
+from raftkv.doctor.certificates import (
+    MemberCertificates,
+    SeenClient,
+    ask_members,
+    is_issued_by,
+    recent_clients,
+    reported_by,
+)
+from raftkv.doctor.diagnosis import diagnose
+from raftkv.doctor.view import look
+from raftkv.node.certificates import new_certificate
+from tests.support.certificates import Authority
+from tests.support.long_tests import slow_test
+from tests.support.processes import free_addresses, wait_until
+
+pytestmark = [slow_test, pytest.mark.builtin_transport]
+
+
+class Site:
+    def __init__(self, folder, stack):
+        self.folder, self.stack, [self.address] = folder, stack, free_addresses(1)
+        self.authority, self.crl = Authority(folder, days=100), folder / "installed.crl"
+        self.admin, self.own = self.profile("admin", "root"), self.authority.issue("node", valid_days=50)
+        (self.admin / "cluster.json").write_text(json.dumps({"members": [{"name": "kv1"}]}))
+        self.crl.write_bytes(self.authority.revocation_list())
+        files = {"TLS_CERT": self.own.cert, "TLS_KEY": self.own.key, "TLS_CA": self.authority.ca, "TLS_CRL": self.crl}
+        stack.enter_context(RaftNode(1, self.address, folder / "data", files))
+        self.root = self.client(self.admin)
+        self.root.get("key")
+
+    def profile(self, place, user, days=50, issuer=None):
+        (folder := self.folder / place).mkdir(parents=True, exist_ok=True)
+        cert, key = (issuer or self.authority).issue(user, valid_days=days)
+        for name, file in {"client.pem": cert, "client.key": key, "ca.pem": self.authority.ca}.items():
+            shutil.copy(file, folder / name)
+        (folder / "addresses").write_text(self.address)
+        return folder
+
+    def client(self, profile):
+        return self.stack.enter_context(Client(profile=profile, timeout=30))
+
+    def findings(self, client=None, check=check_certificates):
+        return [f"{each.level} {each.name}: {each.problem}" for each in check(look(client or self.root))]
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftkv.doctor.view.PAUSE_S", 0.01)
+    monkeypatch.setattr("raftkv.rpc.tls.server._CHECK_INTERVAL_S", 0.05)
+    with ExitStack() as stack:
+        yield Site(tmp_path, stack)
+
+
+def test_only_the_administrator_learns_whose_certificate_expires(site):
+    for user in "root", "shop", "blog":
+        site.root.users.add(user, "secret")
+    site.root.users.grant("root", "root")
+    site.root.users.enable()
+    blog = site.client(site.profile("apps/blog", "blog", 31))
+    assert site.findings(blog) == site.findings() == []
+    site.client(site.profile("copy", "shop", 29)).status()
+    start = "warning client_certificate:"
+    assert site.findings() == [f"{start} clients' certificates: 'shop' (at 127.0.0.1) expires in 29 days"]
+    assert site.findings(blog) == [f"{start} a client's certificate expires in 29 days"]
+    assert b"shop" not in look(blog).newest.reply.SerializeToString()
+    assert "only to an administrator" in ask_members(blog)[0].error
+    site.client(site.profile("copy", "shop")).status()
+    assert site.findings() == []
+
+
+def test_expired_profile_that_no_member_has_seen_is_named(site):
+    files = [site.profile(place, "shop", -1) / "client.pem" for place in ("apps/shop", "kv1/backup")]
+    for place in "apps/shop.old", "removed/backup":
+        site.profile(place, "shop", -1)
+    found = {each.name: each.problem for each in diagnose(site.root).findings}
+    assert found["client_certificate"].endswith(f"30 days: {files[0]}, {files[1]}")
+
+
+def test_refused_file_is_named_and_the_certificate_in_use_is_reported(site):
+    [before], good = ask_members(site.root), site.own.cert.read_bytes()
+    assert is_issued_by(before.for_clients.certificate, *before.for_clients.cas)
+    site.authority.issue("node", valid_days=1).cert.replace(site.own.cert)
+    [finding] = wait_until(site.findings, "the node has refused the file")
+    assert ("refused_files" in finding, "the key does not belong" in finding) == (True, True)
+    assert ask_members(site.root)[0].for_clients.certificate == before.for_clients.certificate
+    site.own.cert.write_bytes(good)
+    wait_until(lambda: not site.findings(), "the file is right again")
+
+
+def test_member_that_lacks_a_list_of_the_folder_is_named(site):
+    (site.admin / "crl.pem").write_bytes(site.authority.revocation_list(site.authority.issue("leaked").cert))
+    [finding] = site.findings()
+    assert finding.startswith(f"warning revocation_list: member 1 ({site.address}) accepts 1 of the certificates")
+    shutil.copy(site.admin / "crl.pem", site.crl)
+    wait_until(lambda: not site.findings(), "the node has read the list")
+    (site.admin / "peer-crl.pem").write_bytes(site.authority.revocation_list())
+    [finding] = site.findings()
+    assert finding.startswith(f"notice revocation_list: member 1 ({site.address}) was started without PEER_TLS_CRL")
+    (view := look(site.root)).newest.reply.ClearField("certificates")  # as 1.3.0 responds
+    assert ["too old" in each.problem for each in check_certificates(view)] == [True]
+    assert "too old" in reported_by(view.newest).error
+
+
+def test_production_names_the_profiles_that_are_locked_out(site):
+    other = Authority(site.folder, "other CA", days=100)
+    site.profile("apps/good", "good")
+    assert site.findings(check=check_lockouts) == []
+    shop, backup = site.profile("apps/shop", "shop", issuer=other), site.profile("kv1/backup", "raftkv.backup")
+    shutil.copy(other.ca, backup / "ca.pem")
+    assert site.findings(check=check_lockouts) == [
+        f"warning locked_out: {shop} can't connect to member 1: the node does not trust the CA of client.pem",
+        f"warning locked_out: {backup} can't connect to member 1: ca.pem lacks the CA of the node's certificate",
+    ]
+    for profile in backup, site.profile("copy", "late", -1):
+        with pytest.raises(NotApplied):
+            site.client(profile).get("key")
+    found = {each.name: each.problem for each in diagnose(site.root, production=True).findings}
+    assert "127.0.0.1 (it does not trust the node's CA" in found["refused_clients"]
+    assert "127.0.0.1 (certificate has expired" in found["refused_clients"]
+
+
+def test_renewal_that_only_one_member_has_seen_counts():
+    old, new = (new_certificate("shop", (), days, None).certificate for days in (-1, 5))
+
+    def merged(*clients):
+        members = [MemberCertificates(1, "", clients=[SeenClient("shop", *each)]) for each in clients]
+        return [each.certificate for each in recent_clients(members)]
+
+    assert merged(("a", old, False, 9), ("a", new, False, 1), ("a", new, True, 0)) == [new]
+    assert merged(("a", old, False, 1), ("a", new, False, 9)) == [old, new]
+    assert merged(("a", new, True, 0), ("a", old, True, 0)) == [new, old]
+    assert merged(("a", new, False, 1), ("b", old, False, 9)) == [new, old]
