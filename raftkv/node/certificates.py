@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from ipaddress import ip_address
@@ -17,6 +17,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+
+
+class ExpiredCa(ValueError):
+    pass
 
 
 class CertifiedKey(NamedTuple):
@@ -56,6 +60,21 @@ def common_name(certificate_pem: bytes) -> str:
     return ""
 
 
+def hosts_of(certificate: x509.Certificate) -> list[str]:
+    lists = [each.value for each in certificate.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
+    return [
+        str(name.value).lower() for each in lists for name in each if isinstance(name, x509.DNSName | x509.IPAddress)
+    ]
+
+
+def key_id(owner: x509.Certificate | PrivateKey) -> str:
+    return x509.SubjectKeyIdentifier.from_public_key(owner.public_key()).digest.hex()
+
+
+def as_pem(*parts: x509.Certificate | x509.CertificateRevocationList) -> bytes:
+    return b"".join(each.public_bytes(serialization.Encoding.PEM) for each in parts)
+
+
 def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
     """Raises ValueError."""
     try:
@@ -71,7 +90,7 @@ def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
         raise ValueError("the certificate is not a CA's")
     ca = CertifiedKey(certificate, key)
     if ca.days_left() <= 0:
-        raise ValueError(f"the certificate has expired on {certificate.not_valid_after_utc:%Y-%m-%d}")
+        raise ExpiredCa(f"the certificate has expired on {certificate.not_valid_after_utc:%Y-%m-%d}")
     return ca
 
 
@@ -91,6 +110,22 @@ def new_certificate(
     if hosts:
         others.append(x509.SubjectAlternativeName(map(_alternative_name, hosts)))
     return _sign(name, days, issuer, key, [x509.BasicConstraints(ca=False, path_length=None)], others)
+
+
+def new_revocation_list(ca: CertifiedKey, revoked: Mapping[int, datetime]) -> x509.CertificateRevocationList:
+    """`revoked`: serial number -> since when. The list lasts as long as its CA, since OpenSSL refuses all certificates
+    once it has expired."""
+    begin, end = datetime.now(timezone.utc) - timedelta(days=1), ca.certificate.not_valid_after_utc
+    entries = [x509.RevokedCertificateBuilder(serial, since).build() for serial, since in revoked.items()]
+    builder = x509.CertificateRevocationListBuilder(ca.certificate.subject, begin, end, [], entries)
+    for extension in (x509.CRLNumber(len(entries)), *_authority_key_ids(ca)):
+        builder = builder.add_extension(extension, critical=False)
+    return builder.sign(ca.key, hashes.SHA256())
+
+
+def _authority_key_ids(ca: CertifiedKey) -> list[x509.ExtensionType]:
+    ids = [each.value for each in ca.certificate.extensions if isinstance(each.value, x509.SubjectKeyIdentifier)]
+    return [x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(id) for id in ids]
 
 
 def _alternative_name(host: str) -> x509.GeneralName:
@@ -113,12 +148,7 @@ def _sign(
     end = now + timedelta(days=days)
     others = [*others, x509.SubjectKeyIdentifier.from_public_key(key.public_key())]
     if issuer is not None:
-        ids = [each.value for each in issuer.certificate.extensions]
-        others += [
-            x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(id)
-            for id in ids
-            if isinstance(id, x509.SubjectKeyIdentifier)
-        ]
+        others += _authority_key_ids(issuer)
     begin = min(end, now) - timedelta(days=1)  # other machines' clocks may be behind
     signer = subject if issuer is None else issuer.certificate.subject
     builder = x509.CertificateBuilder(signer, subject, key.public_key(), x509.random_serial_number(), begin, end)

@@ -181,6 +181,7 @@ class SecuredCluster(StandaloneCluster):
         self.raftkv("setup", self.folder, "--remove", node.address)
         with self.client() as client:
             client.remove_member(node.id)
+        self.raftkv("setup", self.folder, "--remove", node.address, "--timeout", 60)
         node.kill()
         self.nodes.remove(node)
         self.install()

@@ -19,22 +19,23 @@ from raftkv.cli.cluster.app_settings import prefixes_of, settings_for
 from raftkv.cli.cluster.folder import (
     ADMIN,
     ADMIN_USER,
+    AT_ONCE,
     Description,
     app_folder,
     locked,
     other_owner,
-    read_ca,
     read_description,
     read_key,
-    write_profile,
+    write_description,
 )
+from raftkv.cli.cluster.inventory import profile_leaf, remembered
+from raftkv.cli.cluster.issuing import Issuer
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.profile import VARIABLE
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, WrongValue
 from raftkv.client.keys.space import MIN_QUOTA_BYTES, checked_size
 from raftkv.client.users import Permission
-from raftkv.node.certificates import CertifiedKey
 from raftkv.protocol.key_ranges import prefix_range, quoted
 from raftkv.protocol.spared_keys import overlaps
 from raftkv.protocol.units import show_bytes
@@ -84,16 +85,25 @@ def _size(text: str) -> int:
 
 def _run(arguments: argparse.Namespace) -> str:
     admin, name = arguments.profile, arguments.name
-    cluster, ca, folder = read_description(admin), read_ca(admin), app_folder(admin, name)
+    read_description(admin)  # before the lock, which would create the folder
+    with locked(admin):
+        return _add(arguments, admin, name)
+
+
+def _add(arguments: argparse.Namespace, admin: Path, name: str) -> str:
+    cluster, folder = remembered(admin, read_description(admin)), app_folder(admin, name)
+    if cluster.ca_step in ("drop", AT_ONCE):
+        raise Failed(f"`raftkv setup DIR --replace-cas {cluster.ca_step}` was interrupted; repeat it first")
+    issuer = Issuer(admin, cluster)
     _check_name(name, cluster)
-    _check_folder(folder, ca)
+    _check_folder(folder, cluster)
     if cluster.cluster_id is None:
         raise Failed(f"{admin} records no cluster yet; {_NEEDS_INIT}")
     try:
         client = Client(arguments.address, arguments.timeout, profile=admin.absolute())
     except WrongValue as error:
         raise WrongUsage(str(error)) from None
-    with client, locked(admin):
+    with client:
         try:
             application = _Application(client, name, arguments.quota, arguments.cache_quota)
             application.check()
@@ -101,7 +111,9 @@ def _run(arguments: argparse.Namespace) -> str:
             application.create()
         except Error as error:
             raise Failed(f"{error._reason}; correct that, and repeat the command") from None
-        write_profile(folder, name, cluster.client_addresses, ca)
+    write_description(admin, cluster)
+    issuer.write_profile(profile_leaf(folder, name), cluster.client_addresses)
+    write_description(admin, remembered(admin, cluster))
     for warning in warnings:
         print(f"{PROGRAM}: warning: {warning}", file=sys.stderr)
     return settings_for(name, folder, *application.sizes.values())
@@ -114,11 +126,11 @@ def _check_name(name: str, cluster: Description) -> None:
         raise WrongUsage(f"{name} is the name of a member; choose another name")
 
 
-def _check_folder(folder: Path, ca: CertifiedKey) -> None:
+def _check_folder(folder: Path, cluster: Description) -> None:
     existing = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
     if not (os.path.isdir(existing) and os.access(existing, os.W_OK | os.X_OK)):
         raise Failed(f"{existing}: the profile can't be written there; make it a folder that you may write")
-    if owner := other_owner(folder, ca):
+    if owner := other_owner(folder, cluster):
         raise Failed(f"{folder} is a profile of {owner}; move it away")
     read_key(folder / "client.key")
 

@@ -4,22 +4,34 @@
     DIR/admin/          the profile of the user root, the keys of both CAs, and the cluster's description
     DIR/apps/<name>/    an application's profile
 
-Each file is replaced in one step, and a key is written before its certificate and never again. So a command that was
-interrupted can be repeated, and a renewal never leaves a certificate beside the wrong key. All functions raise Failed.
+Each file is replaced in one step, and a key is written before its certificate. So a command that was interrupted can be
+repeated. A command locks DIR/admin while it changes the folder. All functions raise Failed.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, fields
+from hashlib import sha256
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+from cryptography import x509
 
 from raftkv.cli.program import Failed
-from raftkv.node.certificates import CertifiedKey, PrivateKey, common_name, load_ca, load_key, new_certificate
+from raftkv.node.certificates import (
+    CertifiedKey,
+    ExpiredCa,
+    PrivateKey,
+    common_name,
+    load_ca,
+    load_key,
+    new_certificate,
+)
 from raftkv.storage.disk import OS_DISK
 
 ADMIN: Final = "admin"
@@ -30,9 +42,15 @@ PEER_CA: Final = "peer-ca"
 ADMIN_USER: Final = "root"
 BACKUP_USER: Final = "raftkv.backup"
 FORMS: Final = ("systemd", "compose", "kubernetes")
-DAYS: Final = 365
+REPLACED: Final = "replaced"
+REVOCATION_LISTS: Final = {CLIENT_CA: "crl.pem", PEER_CA: "peer-crl.pem"}
+CA_STEPS: Final = ("trust", "clients", "servers", "drop")
+AT_ONCE: Final = "now"
+DOMAIN: Final = "cluster.local"
+DAYS: Final = 5 * 365
+CA_DAYS: Final = 10 * 365
 SECRET: Final = 0o600
-_FORMAT: Final = 1
+_FORMAT: Final = 2
 _RESTORE: Final = "restore it from your copy of this folder"
 
 
@@ -49,6 +67,41 @@ class Machine:
     """Where the administrator's commands, such as `init`, reach its port for clients. In Kubernetes that is a forwarded
     port, and elsewhere `client_address`."""
     is_founder: bool
+    moving_from: tuple[str, ...] = ()
+    """Its earlier addresses for clients, until its move is complete."""
+    first_name: str = ""
+    """Empty unless it has moved. Compose finds its volumes by this name."""
+
+    @property
+    def hosts(self) -> list[str]:
+        return [self.host, *(each.rpartition(":")[0].strip("[]") for each in self.moving_from)]
+
+    @property
+    def peer_addresses(self) -> list[str]:
+        former = (each.rpartition(":") for each in self.moving_from)
+        return [self.peer_address, *(f"{host}:{int(port) + 1}" for host, _, port in former)]
+
+    @property
+    def holder(self) -> str:
+        """No application's name has a dot, so a certificate with this name logs in as nobody."""
+        return f"raftkv.member-{self.id}"
+
+
+@dataclass(frozen=True, slots=True)
+class Issued:
+    """A certificate that the folder has, or has had. If only a revocation list has named it, it has no holder."""
+
+    serial: str
+    """In hexadecimal."""
+    kind: str
+    """CLIENT_CA or PEER_CA."""
+    holder: str = ""
+    """A user, or `Machine.holder`."""
+    key: str = ""
+    issuer: str = ""
+    """Both as `key_id` returns them."""
+    revoked_at: int = 0
+    """In seconds since 1970; 0 if it is not revoked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +116,25 @@ class Description:
     namespace: str = "default"
     volume_bytes: int = 0
     """Does not follow a later change of the memory, since Kubernetes refuses to change a StatefulSet's volumes."""
+    domain: str = DOMAIN
+    days: int = 0
+    """The validity of new certificates. Format 1 lacks it, so it is 0 until it has been read from the certificates."""
+    names: tuple[str, ...] = ()
+    """Further names in the certificates that all nodes show to clients."""
+    peer_names: tuple[str, ...] = ()
+    ca_step: str = ""
+    """The latest of CA_STEPS, or AT_ONCE, until all files have only the new CAs."""
+    has_unknown_serials: bool = False
+    """Whether the present CAs may have signed certificates that `issued` lacks."""
+    cas: tuple[str, ...] = ()
+    peer_cas: tuple[str, ...] = ()
+    """All that the folder has ever trusted, in PEM."""
+    issued: tuple[Issued, ...] = ()
+
+    @property
+    def has_moved(self) -> bool:
+        """If so, the data directories may differ in the list of founders that they accept."""
+        return any(each.first_name for each in (*self.members, *self.removed))
 
     @property
     def founders(self) -> list[Machine]:
@@ -72,7 +144,15 @@ class Description:
     @property
     def client_addresses(self) -> list[str]:
         """For the profiles of applications."""
-        return [each.client_address for each in self.members]
+        return [each.client_address for each in self.members] + self._former_addresses
+
+    @property
+    def admin_addresses(self) -> list[str]:
+        return [each.admin_address for each in self.members] + self._former_addresses
+
+    @property
+    def _former_addresses(self) -> list[str]:
+        return [address for each in self.members for address in each.moving_from]
 
 
 def read_description(admin: Path) -> Description:
@@ -80,10 +160,11 @@ def read_description(admin: Path) -> Description:
     with file_errors(path, f"name the folder DIR/{ADMIN} that `raftkv setup DIR` has written"):
         content = path.read_bytes()
     try:
-        found = {**json.loads(content)}
-        if found.pop("format") != _FORMAT:
+        found = {**json.loads(content, object_hook=_with_tuples)}
+        if found.pop("format") not in range(1, _FORMAT + 1):
             raise Failed(f"{path}: a later version of raftkv has written it; use that version")
         found |= {key: tuple(Machine(**each) for each in found[key]) for key in ("members", "removed")}
+        found["issued"] = tuple(Issued(**each) for each in found.get("issued", ()))
         description = Description(**found)
         if _is_valid(description):
             return description
@@ -92,15 +173,30 @@ def read_description(admin: Path) -> Description:
     raise Failed(f"{path}: it is not the description of a cluster; {_RESTORE}")
 
 
-def _is_valid(description: Description) -> bool:
-    bytes.fromhex(description.cluster_id or "")
-    parts: list[Description | Machine] = [description, *description.members, *description.removed]
-    return bool(description.form in FORMS and description.members and description.founders) and all(
-        type(getattr(part, field.name)).__name__ == field.type
-        for part in parts
-        for field in fields(part)
-        if field.type in ("int", "str", "bool")
+def _with_tuples(found: dict[str, Any]) -> dict[str, Any]:
+    return {key: tuple(value) if isinstance(value, list) else value for key, value in found.items()}
+
+
+def _is_valid(cluster: Description) -> bool:
+    """May also raise ValueError or TypeError."""
+    bytes.fromhex(cluster.cluster_id or "")
+    parts: list[Description | Machine | Issued] = [cluster, *cluster.members, *cluster.removed, *cluster.issued]
+    return (
+        all(_has_type(getattr(part, field.name), field.type) for part in parts for field in fields(part))
+        and bool(cluster.form in FORMS and cluster.members and cluster.founders)
+        and cluster.ca_step in ("", *CA_STEPS, AT_ONCE)
+        and 0 <= cluster.days <= CA_DAYS
+        and all(each.peer_addresses for each in cluster.members)
+        and all(name.encode("idna") for name in (*cluster.names, *cluster.peer_names))
+        and all(known_cas(cluster, CLIENT_CA) + known_cas(cluster, PEER_CA))
+        and all(int(each.serial, 16) > 0 and each.kind in REVOCATION_LISTS for each in cluster.issued)
     )
+
+
+def _has_type(value: object, annotation: object) -> bool:
+    if annotation == "tuple[str, ...]":
+        return isinstance(value, tuple) and all(isinstance(each, str) for each in value)
+    return annotation not in ("int", "str", "bool") or type(value).__name__ == annotation
 
 
 def write_description(admin: Path, description: Description) -> None:
@@ -118,6 +214,9 @@ def read_ca(admin: Path, name: str = CLIENT_CA) -> CertifiedKey:
     certificate, key = admin / f"{name}.pem", admin / f"{name}.key"
     try:
         return load_ca(read_file(certificate), read_file(key))
+    except ExpiredCa as error:
+        advice = f"if this computer's clock is right, run `raftkv setup DIR --replace-cas {AT_ONCE}`"
+        raise Failed(f"{certificate}: {error}; {advice}") from None
     except ValueError as error:
         raise Failed(f"{certificate} and {key}: {error}; restore them from your copy of this folder") from None
 
@@ -130,11 +229,34 @@ def read_key(path: Path) -> PrivateKey | None:
         raise Failed(f"{path}: {error}; {_RESTORE}") from None
 
 
-def other_owner(folder: Path, ca: CertifiedKey) -> str:
+def read_certificates(path: Path) -> list[x509.Certificate]:
+    """Empty if the file is missing or damaged."""
+    try:
+        return x509.load_pem_x509_certificates(read_file(path)) if path.exists() else []
+    except (ValueError, x509.InvalidVersion):
+        return []
+
+
+def read_revocation_lists(path: Path) -> list[x509.CertificateRevocationList]:
+    """Empty if the file is missing or damaged."""
+    content = read_file(path) if path.exists() else b""
+    blocks = re.findall(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", content, re.DOTALL)
+    try:
+        return [*map(x509.load_pem_x509_crl, blocks)] or [x509.load_der_x509_crl(content)]
+    except (ValueError, x509.InvalidVersion):
+        return []
+
+
+def known_cas(cluster: Description, kind: str) -> list[x509.Certificate]:
+    texts = cluster.cas if kind == CLIENT_CA else cluster.peer_cas
+    return [x509.load_pem_x509_certificate(each.encode()) for each in texts]
+
+
+def other_owner(folder: Path, cluster: Description) -> str:
     """Whose profile has been copied or moved to this application's folder; empty if nobody's. A new certificate for its
     key would give the application's rights to all who have that key."""
     trusted, own = folder / "ca.pem", folder / "client.pem"
-    if trusted.exists() and b"".join(ca.certificate_pem().split()) not in b"".join(read_file(trusted).split()):
+    if trusted.exists() and {*read_certificates(trusted)}.isdisjoint(known_cas(cluster, CLIENT_CA)):
         return "another cluster"
     user = common_name(read_file(own)) if own.exists() else ""
     return "" if user in ("", folder.name) else f"the user {user!r}"
@@ -150,10 +272,17 @@ def write_profile(folder: Path, user: str, addresses: Sequence[str], ca: Certifi
 
 def write_certificate(path: Path, name: str, hosts: Sequence[str], ca: CertifiedKey, days: int | None = None) -> None:
     """Write a certificate and its key, unless they exist. With `days`, one that exists is renewed for the same key."""
-    with locked(path.parent):
-        key = read_key(path.with_suffix(".key"))
-        if key is None or days is not None or not path.exists():
-            write_pair(path, new_certificate(name, hosts, min(days or DAYS, ca.days_left()), ca, key))
+    key = read_key(path.with_suffix(".key"))
+    if key is None or days is not None or not path.exists():
+        write_pair(path, new_certificate(name, hosts, min(days or DAYS, ca.days_left()), ca, key))
+
+
+def replace_key(admin: Path, path: Path, content: bytes) -> None:
+    """The former key is kept in the administrator's folder, since all others are copied to their machines."""
+    if path.exists() and (former := read_file(path)) != content:
+        name = f"{path.parent.name}-{path.stem}-{sha256(former).hexdigest()[:12]}.key.old"
+        write_file(admin / REPLACED / name, former, SECRET)
+    write_file(path, content, SECRET)
 
 
 def write_pair(certificate: Path, pair: CertifiedKey) -> None:

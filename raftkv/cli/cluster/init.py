@@ -174,6 +174,10 @@ class _Founding:
                 f"founds no cluster, since the founder {self._name(removed[0])} was removed; to begin again, write a "
                 "new folder with `raftkv setup`"
             )
+        if self._description.has_moved:
+            raise Failed(
+                "founds no cluster, since members were moved; to begin again, write a new folder with `raftkv setup`"
+            )
         for member in founders:
             if member not in found.replies:
                 raise _NotYet(

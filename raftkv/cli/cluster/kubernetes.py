@@ -27,7 +27,7 @@ def peer_hosts(cluster: Description) -> list[str]:
 
 
 def server_hosts(cluster: Description) -> list[str]:
-    service = [f"kv-client.{cluster.namespace}{end}" for end in ("", ".svc", ".svc.cluster.local")]
+    service = [f"kv-client.{cluster.namespace}{end}" for end in ("", ".svc", f".svc.{cluster.domain}")]
     return [*peer_hosts(cluster), "kv-client", *service, "localhost", "127.0.0.1"]
 
 

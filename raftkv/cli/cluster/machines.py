@@ -31,11 +31,11 @@ def files(cluster: Description) -> dict[str, str]:
 
 def _node_env(cluster: Description, machine: Machine) -> str:
     others = [each for each in cluster.members if each != machine] or [machine]
-    key, listed = ("MEMBERS", cluster.founders) if machine.is_founder else ("JOIN", others)
+    key, listed = ("MEMBERS", cluster.founders) if machine.is_founder and not cluster.has_moved else ("JOIN", others)
     settings = {
         "ID": str(machine.id),
-        "NAME": machine.name,
-        key: " ".join(each.peer_address for each in listed),
+        "NAME": (cluster.form == "compose" and machine.first_name) or machine.name,
+        key: " ".join(address for each in listed for address in each.peer_addresses),
         "LISTEN": _listen(machine.peer_address),
         "CLIENT_LISTEN": _listen(machine.client_address),
         "CLIENT_ADVERTISE": machine.client_address,
@@ -77,7 +77,7 @@ def _compose(cluster: Description, machine: Machine) -> str:
         "volumes": ["backups:/data", f"./{BACKUP_PROFILE}:{INSTALLED}/{BACKUP_PROFILE}:ro"],
     }
     project = {
-        "name": f"raftkv-{machine.name.replace('.', '-')}",
+        "name": f"raftkv-{(machine.first_name or machine.name).replace('.', '-')}",
         "services": {"node": common | node, "backup": common | backup},
         "volumes": {"data": {}, "backups": {}},
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA
+from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA, REVOCATION_LISTS
 
 INSTALLED: Final = "/etc/raftkv"
 """Where a node finds the files of its folder."""
@@ -16,6 +16,8 @@ TLS_FILES: Final = {
     "PEER_TLS_CERT": "peer.pem",
     "PEER_TLS_KEY": "peer.key",
     "PEER_TLS_CA": f"{PEER_CA}.pem",
+    "TLS_CRL": REVOCATION_LISTS[CLIENT_CA],
+    "PEER_TLS_CRL": REVOCATION_LISTS[PEER_CA],
 }
 MIN_MEMORY: Final = 768 << 20
 MAX_MEMORY: Final = 2 << 40

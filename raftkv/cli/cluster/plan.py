@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from raftkv.cli.arguments import WrongUsage
-from raftkv.cli.cluster.folder import ADMIN, APPS, Description, Machine
+from raftkv.cli.cluster.folder import ADMIN, APPS, AT_ONCE, CA_STEPS, DAYS, Description, Machine
 from raftkv.cli.cluster.node_settings import limits_for
 from raftkv.protocol.addresses import canonical, is_loopback
 
@@ -32,6 +32,17 @@ def plan(arguments: argparse.Namespace, before: Description | None) -> Descripti
         raise WrongUsage("--namespace needs --for kubernetes")
     if arguments.image and cluster.form == "systemd":
         raise WrongUsage("--image needs --for kubernetes or --for compose")
+    if arguments.domain:
+        cluster = _with_domain(cluster, arguments.domain)
+    if arguments.days:
+        if not (arguments.renew or arguments.replace_cas) and (cluster.cluster_id or arguments.add or arguments.remove):
+            raise WrongUsage("--days needs --renew or --replace-cas, except for a new cluster")
+        cluster = replace(cluster, days=arguments.days)
+    cluster = _with_names(cluster, arguments.name, arguments.drop_name)
+    if arguments.replace_cas:
+        cluster = _at_step(cluster, arguments.replace_cas)
+    if arguments.move:
+        cluster = _with_moves(cluster, arguments.move)
     if arguments.add:
         cluster = _with(cluster, arguments.add)
     if arguments.remove:
@@ -43,7 +54,7 @@ def plan(arguments: argparse.Namespace, before: Description | None) -> Descripti
 
 
 def _new(arguments: argparse.Namespace) -> Description:
-    if arguments.add or arguments.remove or arguments.renew:
+    if any(getattr(arguments, each) for each in ("add", "remove", "renew", "move", "revoke", "replace_cas")):
         raise WrongUsage(f"{arguments.dir} describes no cluster: name the folder that `raftkv setup` has written")
     if not arguments.hosts:
         raise WrongUsage("name a folder and the machines, as in `raftkv setup cluster 10.0.0.1 10.0.0.2 10.0.0.3`")
@@ -53,7 +64,7 @@ def _new(arguments: argparse.Namespace) -> Description:
             f"{arguments.dir} seems to be a machine; name a folder first, as in `raftkv setup cluster ...`"
         )
     memory = arguments.memory or DEFAULT_MEMORY
-    cluster = Description((), arguments.form or "systemd", memory, volume_bytes=limits_for(memory).disk)
+    cluster = Description((), arguments.form or "systemd", memory, volume_bytes=limits_for(memory).disk, days=DAYS)
     cluster = replace(cluster, namespace=arguments.namespace or cluster.namespace)
     return replace(cluster, members=tuple(_machine(cluster, id, text) for id, text in enumerate(arguments.hosts, 1)))
 
@@ -69,8 +80,8 @@ def _same(arguments: argparse.Namespace, cluster: Description) -> Description:
     names = {_machine(cluster, id, text).name for id, text in enumerate(arguments.hosts, 1)}
     if names and all(names != {each.name for each in some} for some in (cluster.founders, cluster.members)):
         raise WrongUsage(
-            f"{arguments.dir} describes a cluster of {_names(cluster)}: change it with --add HOST or --remove HOST; "
-            + another
+            f"{arguments.dir} describes a cluster of {_names(cluster)}: change it with --add HOST, --remove HOST or "
+            f"--move OLD NEW; {another}"
         )
     return cluster
 
@@ -98,11 +109,90 @@ def _without(cluster: Description, text: str) -> Description:
     if cluster.form == "kubernetes" and (machine.is_founder or machine != cluster.members[-1]):
         raise WrongUsage(f"only the last added pod can be removed; to replace {machine.name}, delete it and its volume")
     if machine.is_founder and cluster.cluster_id is None:
-        raise WrongUsage(f"`raftkv init` still needs {machine.name}; to begin with other machines, name another folder")
+        raise WrongUsage(f"`raftkv init` still needs {machine.name}; to correct its host, use --move OLD NEW")
     if len(cluster.members) == 1:
         raise WrongUsage(f"{machine.name} is the last machine; add another one first")
     others = tuple(each for each in cluster.members if each != machine)
     return replace(cluster, members=others, removed=(*cluster.removed, machine))
+
+
+def _with_moves(cluster: Description, moves: Sequence[Sequence[str]]) -> Description:
+    if cluster.form == "kubernetes":
+        raise WrongUsage("pods keep their names wherever they run, so they need no --move")
+    names = [_named(cluster, text).name for move in moves for text in move]
+    if twice := [name for name in names if names.count(name) > 1]:
+        raise WrongUsage(f"--move names {twice[0]} twice; a machine can move only to an address that no member has")
+    for old, new in moves:
+        machine, target = find_machine(cluster.members, old), find_machine(cluster.members, new)
+        if machine and target:
+            raise WrongUsage(f"{target.name} is member {target.id}; move or remove that first")
+        if machine:
+            moved = _moved(cluster, machine, new)
+            cluster = replace(cluster, members=tuple(moved if each == machine else each for each in cluster.members))
+        elif not (target and (target.first_name or cluster.cluster_id is None)):  # else the command is repeated
+            raise WrongUsage(f"{old!r} is not one of the machines: {_names(cluster)}")
+    return cluster
+
+
+def _named(cluster: Description, text: str) -> Machine:
+    return find_machine(cluster.members, text) or _on_host(0, text)
+
+
+def _moved(cluster: Description, machine: Machine, text: str) -> Machine:
+    moved = replace(_on_host(machine.id, text), is_founder=machine.is_founder)
+    if cluster.cluster_id is None:
+        return moved
+    former = tuple(each for each in (*machine.moving_from, machine.client_address) if each != moved.client_address)
+    return replace(moved, moving_from=former, first_name=machine.first_name or machine.name)
+
+
+def _with_domain(cluster: Description, text: str) -> Description:
+    if cluster.form != "kubernetes":
+        raise WrongUsage("--domain needs --for kubernetes")
+    if not (host := _host(f"svc.{text}")):
+        raise WrongUsage(f"{text!r} is not a DNS domain, as in cluster.local")
+    domain = host.removeprefix("svc.")
+    if cluster.cluster_id and domain != cluster.domain:
+        raise WrongUsage(f"the cluster was founded with --domain {cluster.domain}; for another, name another folder")
+    return in_domain(cluster, domain)
+
+
+def in_domain(cluster: Description, domain: str) -> Description:
+    if domain == cluster.domain:
+        return cluster
+    cluster = replace(cluster, domain=domain)
+    pods = [
+        replace(_machine(cluster, each.id, each.name), is_founder=each.is_founder, admin_address=each.admin_address)
+        for each in cluster.members
+    ]
+    return replace(cluster, members=tuple(pods))
+
+
+def _with_names(cluster: Description, added: Sequence[str], dropped: Sequence[str]) -> Description:
+    gone = {text if text in cluster.names else _further_name(text) for text in dropped}
+    if own := gone.intersection(each.host for each in cluster.members).difference(cluster.names):
+        raise WrongUsage(f"{min(own)} is the host of a member; change it with --move OLD NEW")
+    names = dict.fromkeys([*cluster.names, *map(_further_name, added)])
+    return replace(cluster, names=tuple(each for each in names if each not in gone))
+
+
+def _further_name(text: str) -> str:
+    is_wildcard = text.startswith("*.")
+    if not (host := _host(f"a{text[1:]}" if is_wildcard else text)):
+        raise WrongUsage(f"{text!r} is not a host name or an IP address without a port, as in kv.example.com")
+    return f"*{host[1:]}" if is_wildcard else host
+
+
+def _at_step(cluster: Description, step: str) -> Description:
+    if step == "drop" and not cluster.ca_step and len(cluster.cas) > 1:  # the command is repeated
+        return cluster
+    if step not in (AT_ONCE, cluster.ca_step, next_step(cluster)):
+        raise WrongUsage(f"the next step is --replace-cas {next_step(cluster)}; the order is {', '.join(CA_STEPS)}")
+    return replace(cluster, ca_step=step)
+
+
+def next_step(cluster: Description) -> str:
+    return dict(zip(("", *CA_STEPS), CA_STEPS, strict=False)).get(cluster.ca_step, cluster.ca_step)
 
 
 def _names(cluster: Description) -> str:
@@ -116,7 +206,7 @@ def _machine(cluster: Description, id: int, text: str) -> Machine:
         raise WrongUsage(
             f"write kv-{id - 1} in place of {text!r}: in Kubernetes, the hosts are the pods kv-0 kv-1 kv-2"
         )
-    machine = _on_host(id, f"{text}.kv.{cluster.namespace}.svc.cluster.local")
+    machine = _on_host(id, f"{text}.kv.{cluster.namespace}.svc.{cluster.domain}")
     return replace(machine, name=text, admin_address=f"127.0.0.1:{_FIRST_FORWARDED_PORT + id - 1}")
 
 
@@ -156,6 +246,9 @@ def _check_addresses(machines: Sequence[Machine]) -> None:
                 "127.0.0.1:2379 127.0.0.1:2389"
             )
         taken |= own
+        for other in machines:
+            if each.client_address in other.moving_from:
+                raise WrongUsage(f"member {other.id} may still be at {each.name}; complete its --move first")
     local = [each for each in machines if is_loopback(each.peer_address)]
     if 0 < len(local) < len(machines):
         raise WrongUsage(f"other machines can't connect to {local[0].host}: give the address at which they reach it")

@@ -1,4 +1,4 @@
-"""The program `raftkv setup`, which writes the files of a secured cluster. It contacts no machine.
+"""The program `raftkv setup`, which writes the files of a secured cluster. It changes only its folder.
 
 Exit status 2: wrong arguments, and nothing has changed. 1: the command failed, and can be repeated.
 """
@@ -8,39 +8,41 @@ from __future__ import annotations
 import argparse
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from dataclasses import replace
 from pathlib import Path
-from shlex import quote
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, path, whole_number
-from raftkv.cli.cluster import kubernetes
+from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, whole_number
+from raftkv.cli.cluster import safety
 from raftkv.cli.cluster.folder import (
     ADMIN,
+    ADMIN_USER,
+    AT_ONCE,
+    CA_DAYS,
+    CA_STEPS,
     DAYS,
     DESCRIPTION,
     FORMS,
     Description,
-    Machine,
     file_errors,
     locked,
-    read_ca,
     read_description,
 )
-from raftkv.cli.cluster.machines import KEPT_BACKUPS
-from raftkv.cli.cluster.node_settings import MAX_MEMORY, MIN_MEMORY, limits_for
+from raftkv.cli.cluster.inventory import remembered, unrevoked_machines, with_revoked
+from raftkv.cli.cluster.next_steps import Report
+from raftkv.cli.cluster.node_settings import MAX_MEMORY, MIN_MEMORY
 from raftkv.cli.cluster.plan import CLIENT_PORT, DEFAULT_MEMORY, LABEL, find_machine, plan
-from raftkv.cli.cluster.writing import CA_DAYS, app_folders, write_folder
+from raftkv.cli.cluster.writing import write_folder
 from raftkv.cli.program import exit_status, print_result
-from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.units import parse_bytes, show_bytes
 
 _PROGRAM: Final = "raftkv setup"
 _ABOUT: Final = """\
 Writes the certificates, settings and services of a secured cluster: a folder for each machine, and one for the
-administrator. It contacts no machine, overwrites no key, and can be repeated."""
+administrator. It remembers your options, deletes no key, and can be repeated. It changes no machine, but --remove,
+--move and --replace-cas ask the members whether a step is safe."""
 
 
 def main(argv: Sequence[str]) -> int:
@@ -67,17 +69,49 @@ def _parser() -> Parser:
     parser.add_argument(
         "--days", type=whole_number(1, CA_DAYS), help=f"how long new certificates are valid (default: {DAYS})"
     )
-    later = parser.add_argument_group("later changes").add_mutually_exclusive_group()
-    later.add_argument("--add", action=_OneHost, metavar="HOST", help="write the folder of one more machine")
-    later.add_argument("--remove", action=_OneHost, metavar="HOST", help="take a machine out of the profiles")
-    later.add_argument("--renew", action="store_true", help="renew the certificates of all nodes and profiles")
+    add = parser.add_argument
+    add("--domain", help="the DNS domain of Kubernetes (default: cluster.local)")
+    add(
+        "--name", action="append", default=[], metavar="HOST", help="a further name of all nodes, as of a load balancer"
+    )
+    add("--drop-name", action="append", default=[], metavar="HOST", help="take such a name out of the certificates")
+    later = parser.add_argument_group("later changes")
+    add = later.add_mutually_exclusive_group().add_argument
+    add("--add", action=_Once, const="machine", metavar="HOST", help="write the folder of one more machine")
+    add(
+        "--remove",
+        action=_Once,
+        const="machine",
+        metavar="HOST",
+        help="take a machine out of the profiles; once it is no member, revoke its certificates",
+    )
+    add("--move", action="append", nargs=2, metavar=("OLD", "NEW"), help="change a machine's host; give it for each")
+    add("--renew", action="store_true", help="renew the certificates of all nodes and profiles")
+    add(
+        "--revoke",
+        action=_Once,
+        const="user",
+        metavar="NAME",
+        help=f"give an application or {ADMIN_USER} a new key, and revoke its earlier certificates",
+    )
+    add(
+        "--replace-cas",
+        action=_Once,
+        const="step",
+        choices=(*CA_STEPS, AT_ONCE),
+        help=f"replace both CAs and all keys: in these four steps without an outage, or {AT_ONCE}",
+    )
+    later.add_argument("--force", action="store_true", help="take the step without asking the members")
+    later.add_argument(
+        "--timeout", type=seconds, default=5.0, metavar="SECONDS", help="to wait until the step is safe (default: 5)"
+    )
     return parser
 
 
-class _OneHost(argparse.Action):
+class _Once(argparse.Action):
     def __call__(self, parser: object, namespace: argparse.Namespace, value: object, option: object = None) -> None:
         if not value or getattr(namespace, self.dest):
-            raise argparse.ArgumentError(self, "name one machine at a time")
+            raise argparse.ArgumentError(self, f"name one {self.const} at a time")
         setattr(namespace, self.dest, value)
 
 
@@ -103,23 +137,55 @@ def _namespace(text: str) -> str:
 
 def _run(arguments: argparse.Namespace) -> int:
     directory: Path = arguments.dir
+    if arguments.force and not (arguments.remove or arguments.move or arguments.replace_cas):
+        raise WrongUsage("--force needs --remove, --move or --replace-cas")
     with file_errors(directory):
         plan(arguments, _described_in(directory))  # before the lock, which creates the folder
-        with locked(directory):
+        with locked(directory / ADMIN):
             before = _described_in(directory)
-            cluster = plan(arguments, before)
-            if arguments.days and not arguments.renew and (cluster.cluster_id or arguments.add or arguments.remove):
-                raise WrongUsage("--days needs --renew, except for a new cluster")
-            days = arguments.days or (DAYS if arguments.renew else None)
-            notes = write_folder(directory, cluster, before, days)
-        lines = [*notes, *_report(arguments, cluster)]
+            cluster, obstacles = plan(arguments, before), list[str]()
+            if before:
+                cluster, obstacles = _narrowed(arguments, cluster, before)
+            renews = arguments.renew or bool(arguments.days and not arguments.replace_cas)
+            cluster, notes = write_folder(directory, cluster, before, renews)
+            lines = [*notes, *obstacles, *Report(directory, cluster, before or cluster).lines(arguments)]
     return print_result("\n".join(lines), f"{_PROGRAM}: done, but cannot say so")
+
+
+def _narrowed(
+    arguments: argparse.Namespace, cluster: Description, before: Description
+) -> tuple[Description, list[str]]:
+    """Add the changes that take trust away, as far as they are safe. Also returns why one has to wait."""
+    members = safety.Members(arguments.dir / ADMIN, before, arguments.timeout)
+    if arguments.revoke:
+        return with_revoked(cluster, {_user(cluster, arguments.revoke)}), []
+    if cluster.ca_step not in (before.ca_step, AT_ONCE) and not arguments.force:
+        members.require_ready_for(cluster.ca_step)
+    if arguments.remove and (waiting := unrevoked_machines(cluster)):
+        named = find_machine(cluster.removed, arguments.remove)
+        reasons = {each: "" for each in waiting if each == named} if arguments.force else members.why_not_gone(waiting)
+        cluster = with_revoked(cluster, {each.holder for each, reason in reasons.items() if not reason})
+        return cluster, [f"The certificates of {each.name} stay valid: {why}." for each, why in reasons.items() if why]
+    repeated = [find_machine(before.members, new) for _, new in arguments.move or ()]
+    if moving := [each for each in repeated if each and each.moving_from]:
+        reasons = dict.fromkeys(moving, "") if arguments.force else members.why_not_arrived(moving)
+        machines = tuple(replace(each, moving_from=()) if reasons.get(each) == "" else each for each in cluster.members)
+        obstacles = [f"The move to {each.name} is not complete: {why}." for each, why in reasons.items() if why]
+        return replace(cluster, members=machines), obstacles
+    return cluster, []
+
+
+def _user(cluster: Description, name: str) -> str:
+    users = sorted({each.holder for each in cluster.issued if each.holder and "." not in each.holder})
+    if name not in users:
+        raise WrongUsage(f"{name!r} is not one of the users: {', '.join(users)}; for a machine, use --remove HOST")
+    return name
 
 
 def _described_in(directory: Path) -> Description | None:
     admin = directory / ADMIN
     if os.path.lexists(admin / DESCRIPTION):
-        return read_description(admin)
+        return remembered(admin, read_description(admin))
     if (directory / DESCRIPTION).exists():
         raise WrongUsage(f"{directory} is the administrator's folder; name the one above it")
     # A run that was interrupted at once leaves only the administrator's folder and a hidden file.
@@ -127,66 +193,3 @@ def _described_in(directory: Path) -> Description | None:
     if any(each != admin and not each.name.startswith(".") for each in found):
         raise WrongUsage(f"{directory} has files, but no {ADMIN}/{DESCRIPTION}; name a new or empty folder")
     return None
-
-
-# ---- what to do next -------------------------------------------------------------------------------------------------
-
-
-def _report(arguments: argparse.Namespace, cluster: Description) -> Iterator[str]:
-    directory: Path = arguments.dir
-    profile = f"--profile {_word(directory / ADMIN)}"
-    if arguments.add and (added := find_machine(cluster.members, arguments.add)) and not added.is_founder:
-        yield f"{added.name} will be member {added.id}. Add it, start it, and wait until it is a voter:"
-        yield f"  raftkv {profile} ADD {quote(f'{added.id}={added.peer_address}')}"
-        yield from _install(directory, cluster, [added])
-        yield f"  raftkv {profile} MEMBERS"
-    elif arguments.remove and (removed := find_machine(cluster.removed, arguments.remove)):
-        yield f"{removed.name} was member {removed.id}. Remove it, and update the others:"
-        yield f"  raftkv {profile} REMOVE {removed.id}"
-        yield from _install(directory, cluster, cluster.members)
-        yield "Then stop its node, and delete its data and its keys."
-    elif arguments.renew:
-        end = datetime.now(timezone.utc) + timedelta(
-            min(arguments.days or DAYS, read_ca(directory / ADMIN).days_left())
-        )
-        yield f"All certificates are valid until {end:%Y-%m-%d}. Install them; no node needs a restart:"
-        yield from _install(directory, cluster, cluster.members)
-    else:
-        yield from _summary(directory, cluster)
-        yield from _install(directory, cluster, cluster.members)
-        if cluster.cluster_id is None:
-            if cluster.form == "kubernetes":
-                yield f"  {_word(directory / ADMIN / 'forward.sh')} &"
-            yield f"  raftkv init {profile}"
-        return
-    if apps := app_folders(directory):
-        yield f"These profiles have changed too; copy them to their applications: {' '.join(map(_word, apps))}"
-
-
-def _summary(directory: Path, cluster: Description) -> Iterator[str]:
-    limits, count = limits_for(cluster.memory_bytes), len(cluster.members)
-    yield f"{directory} has the files of {', '.join(each.name for each in cluster.members)}."
-    if count < 3:
-        yield "Warning: with fewer than three members, the cluster stops when one fails."
-    if cluster.form == "systemd" and len({each.host for each in cluster.members}) < count:
-        yield "Warning: install.sh installs only one member on a machine. For several, begin again with --for compose."
-    yield f"With {show_bytes(cluster.memory_bytes)} for each node, the cluster holds {show_bytes(limits.state)}."
-    if cluster.form != "kubernetes":
-        backups = show_bytes((KEPT_BACKUPS + 1) * limits.snapshot)
-        yield f"A full node needs {show_bytes(limits.disk)} of disk space, and {backups} for its backups."
-    yield "The folder's keys give access to all data: keep it secret, and keep a copy. Next:"
-
-
-def _install(directory: Path, cluster: Description, machines: Sequence[Machine]) -> Iterator[str]:
-    if cluster.form == "kubernetes":
-        yield f"  kubectl apply -f {_word(directory / kubernetes.FOLDER)}"
-        return
-    for each in machines:
-        if is_loopback(each.peer_address):
-            yield f"  sudo {_word(directory / each.name / 'install.sh')}"
-        else:
-            yield f"  tar -cC {_word(directory)} {each.name} | ssh root@{each.host} 'tar -xo && {each.name}/install.sh'"
-
-
-def _word(file: Path) -> str:
-    return quote(f"./{file}" if str(file).startswith("-") else str(file))

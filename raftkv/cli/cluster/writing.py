@@ -1,110 +1,96 @@
-"""Brings the folder of `raftkv setup` into line with a description. All functions raise Failed."""
+"""Brings the folder of `raftkv setup` into line with a description. All functions raise Failed.
+
+The description is written first, so no interruption loses a serial number, or leaves files of a step that it lacks.
+"""
 
 from __future__ import annotations
 
 import os
-import re
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftkv.cli.cluster import kubernetes
 from raftkv.cli.cluster.folder import (
     ADMIN,
     ADMIN_USER,
-    APPS,
-    BACKUP_USER,
-    CLIENT_CA,
-    DAYS,
-    PEER_CA,
+    AT_ONCE,
+    REPLACED,
+    REVOCATION_LISTS,
     SECRET,
     Description,
-    locked,
-    other_owner,
-    read_ca,
     read_description,
     read_file,
-    read_key,
-    write_certificate,
     write_description,
     write_file,
-    write_pair,
-    write_profile,
 )
-from raftkv.cli.cluster.node_settings import BACKUP_PROFILE, TLS_FILES
+from raftkv.cli.cluster.inventory import NodeLeaves, app_folders, node_leaves, other_owners, profile_leaf, remembered
+from raftkv.cli.cluster.issuing import KINDS, Issuer, clear_next_cas, prepare_cas, write_cas
 from raftkv.cli.cluster.texts import Texts
-from raftkv.cli.program import Failed
-from raftkv.node.certificates import CertifiedKey, new_ca
+from raftkv.node.certificates import as_pem
+from raftkv.storage.disk import OS_DISK
 
-CA_DAYS: Final = 3650
-
-
-class _NodeFolder(NamedTuple):
-    name: str
-    common_name: str
-    """No application's name has a dot, so a node's certificate logs in as nobody."""
-    peer_hosts: list[str]
-    server_hosts: list[str]
+DROPPED_CAS: Final = "dropped-cas.pem"
 
 
-def write_folder(directory: Path, cluster: Description, before: Description | None, days: int | None) -> list[str]:
-    """With `days`, all certificates are renewed. Returns notes for the user."""
+def write_folder(
+    directory: Path, cluster: Description, before: Description | None, renews: bool
+) -> tuple[Description, list[str]]:
+    """Returns the description as it is recorded, and notes for the user."""
     admin = directory / ADMIN
-    texts = Texts(cluster, before)
+    texts = Texts(cluster, before and read_description(admin))  # without what only the certificates have told
     if before is None:
-        write_description(admin, cluster)  # first, so that a repeated command recognizes the folder
-    client_ca, peer_ca = (_ca(directory, name) for name in (CLIENT_CA, PEER_CA))
-    write_profile(admin, ADMIN_USER, [each.admin_address for each in cluster.members], client_ca, days)
-    for node in _node_folders(cluster):
-        folder = directory / node.name
-        # A machine that is added again may have left expired certificates.
-        own_days = days if node in _node_folders(before or cluster) else days or DAYS
-        for name in TLS_FILES["TLS_CA"], TLS_FILES["PEER_TLS_CA"]:
-            write_file(folder / name, read_file(admin / name))
-        write_certificate(folder / TLS_FILES["TLS_CERT"], node.common_name, node.server_hosts, client_ca, own_days)
-        write_certificate(folder / TLS_FILES["PEER_TLS_CERT"], node.common_name, node.peer_hosts, peer_ca, own_days)
-        write_profile(folder / BACKUP_PROFILE, BACKUP_USER, cluster.client_addresses, client_ca, own_days)
-        if cluster.form == "kubernetes":
-            write_file(folder / "secrets.yaml", kubernetes.secrets(cluster, folder).encode(), SECRET)
-    for folder in app_folders(directory):
-        write_profile(folder, folder.name, cluster.client_addresses, client_ca, days)
-    notes = texts.write(directory)
-    notes += [
+        write_description(admin, before := cluster)  # so that a repeated command recognizes the folder
+    prepare_cas(admin, cluster.ca_step, before.ca_step)
+    texts.record_former(directory)
+    _rename_folders(directory, cluster, before)
+    write_description(admin, cluster)
+    write_cas(admin, cluster.ca_step)
+    cluster = remembered(admin, cluster)
+    issuer = Issuer(admin, cluster, renews)
+    # A profile has its new key before any list revokes the old one.
+    issuer.write_profile(profile_leaf(admin, ADMIN_USER), cluster.admin_addresses)
+    for folder in app_folders(directory, cluster):
+        issuer.write_profile(profile_leaf(folder, folder.name), cluster.client_addresses)
+    issuer.write_revocation_lists()
+    for node in node_leaves(directory, cluster):
+        _write_node(admin, cluster, issuer, node)
+    notes = texts.write(directory) + [
         f"Warning: {folder} is left as it is, since it is a profile of {owner}."
-        for folder, owner in _other_owners(directory).items()
+        for folder, owner in other_owners(directory, cluster).items()
         if owner
     ]
-    if before not in (None, cluster):  # last, so that a repeated command sees the same change
-        with locked(admin):  # `init` may have recorded the id meanwhile
-            write_description(admin, replace(cluster, cluster_id=read_description(admin).cluster_id))
-    return notes
+    if cluster.ca_step in ("drop", AT_ONCE):
+        cluster = replace(cluster, ca_step="", has_unknown_serials=False)
+    write_description(admin, cluster := remembered(admin, cluster))
+    if not cluster.ca_step:
+        clear_next_cas(admin)
+    return cluster, notes
 
 
-def app_folders(directory: Path) -> list[Path]:
-    return [folder for folder, owner in _other_owners(directory).items() if not owner]
-
-
-def _other_owners(directory: Path) -> dict[Path, str]:
-    ca = read_ca(directory / ADMIN)
-    folders = sorted(certificate.parent for certificate in (directory / APPS).glob("*/client.pem"))
-    named = [each for each in folders if re.fullmatch("[a-z0-9-]{1,64}", each.name)]  # not a copy such as shop.old
-    return {each: other_owner(each, ca) for each in named}
-
-
-def _node_folders(cluster: Description) -> list[_NodeFolder]:
+def _write_node(admin: Path, cluster: Description, issuer: Issuer, node: NodeLeaves) -> None:
+    for name in *(f"{kind}.pem" for kind in KINDS), *REVOCATION_LISTS.values():
+        write_file(node.folder / name, read_file(admin / name))
+    issuer.certify(node.server)
+    issuer.certify(node.peer)
+    issuer.write_profile(node.backup, cluster.client_addresses)
     if cluster.form == "kubernetes":
-        hosts = kubernetes.peer_hosts(cluster), kubernetes.server_hosts(cluster)
-        return [_NodeFolder(kubernetes.FOLDER, "raftkv.member", *hosts)]
-    return [_NodeFolder(each.name, f"raftkv.member-{each.id}", [each.host], [each.host]) for each in cluster.members]
+        write_file(node.folder / "secrets.yaml", kubernetes.secrets(cluster, node.folder).encode(), SECRET)
+    elif issuer.dropped:
+        write_file(node.folder / DROPPED_CAS, as_pem(*issuer.dropped))
+    else:
+        (node.folder / DROPPED_CAS).unlink(missing_ok=True)
 
 
-def _ca(directory: Path, name: str) -> CertifiedKey:
-    admin = directory / ADMIN
-    if not os.path.lexists(path := admin / f"{name}.pem"):
-        if (admin / "client.pem").exists() or any(directory.glob("*/peer.pem")):
-            raise Failed(
-                f"{path} is missing, and no node would trust a new CA; restore it from your copy of this folder"
-            )
-        key = read_key(path.with_suffix(".key"))
-        write_pair(path, new_ca(f"raftkv {name} {os.urandom(4).hex()}", CA_DAYS, key=key))
-    return read_ca(admin, name)
+def _rename_folders(directory: Path, cluster: Description, before: Description) -> None:
+    """A machine that moves takes its keys and the operator's edits along."""
+    names, kept = {each.id: each.name for each in before.members}, directory / ADMIN / REPLACED
+    for machine in cluster.members:
+        old, new = directory / names.get(machine.id, machine.name), directory / machine.name
+        if old != new and old.exists():
+            if os.path.lexists(new):  # that of a removed machine
+                kept.mkdir(0o700, exist_ok=True)
+                new.rename(next(path for n in count(1) if not (path := kept / f"{new.name}-{n}").exists()))
+            old.rename(new)
+            OS_DISK.sync_directory(str(directory))

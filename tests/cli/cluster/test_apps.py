@@ -11,7 +11,7 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, Delete, NotApplied, OutcomeUnknown, Put
 from raftkv.__main__ import main
-from raftkv.cli.cluster import folder
+from raftkv.cli.cluster import folder, issuing
 from raftkv.client.users import Permission, Users
 from tests.contrib.conftest import start  # noqa: F401
 from tests.support.long_tests import long_test, slow_test
@@ -26,7 +26,8 @@ pytestmark = slow_test
 def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("apps") / "ann's @é+;%41"  # the printed settings have to quote it
     directory.mkdir()
-    with SecuredCluster(directory, hosts=[free_host().replace("127.0.0.1", "localhost")]) as cluster:
+    hosts = [free_host().replace("127.0.0.1", "localhost")]
+    with SecuredCluster(directory, hosts=hosts, options=["--days", 3000]) as cluster:
         cluster.start()
         cluster.init()
         yield cluster
@@ -82,6 +83,14 @@ def test_data_is_refused_and_the_cache_evicts_at_their_quotas(cluster, add):
     assert limits(client) == {b"small/": (20 << 10, False), b"small.cache/": (8 << 10, True)}
 
 
+def test_certificate_has_the_folders_validity_and_is_recorded(cluster, add):
+    add("dated", "--quota", "1MiB")
+    [certificate] = folder.read_certificates(cluster.profile("dated") / "client.pem")
+    assert (certificate.not_valid_after_utc - certificate.not_valid_before_utc).days == 3000 + 1
+    recorded = [each.serial for each in folder.read_description(cluster.admin).issued if each.holder == "dated"]
+    assert recorded == [f"{certificate.serial_number:x}"]
+
+
 def test_repeating_it_prints_the_same_and_changes_nothing(cluster, root, add):
     first, before = add("again", "--quota", "1MiB"), everything(cluster, root)
     assert add("again", "--quota", "1MiB") == add("again") == first
@@ -101,7 +110,12 @@ def test_it_completes_after_an_interruption_at_each_step(cluster, root, add, mon
     for steps in itertools.count():
         name, left = f"cut-{steps}", itertools.count(steps, -1)
         with monkeypatch.context() as patch:
-            for owner, step in (Users, "_change"), (Client, "set_quota"), (folder, "write_file"):
+            for owner, step in (
+                (Users, "_change"),
+                (Client, "set_quota"),
+                (folder, "write_file"),
+                (issuing, "write_file"),
+            ):
                 patch.setattr(owner, step, interrupted(getattr(owner, step), left))
             if add(name, "--quota", "100KiB")[0] == 0:
                 break
@@ -112,7 +126,7 @@ def test_it_completes_after_an_interruption_at_each_step(cluster, root, add, mon
             assert limits(client) == {data: (100 << 10, False), cache: (10 << 10, True)}
         root.users.remove(name)
         root.users.remove_role(f"raftkv.app.{name}")
-    assert steps == 11
+    assert steps == 13
 
 
 def test_wrong_input_gets_one_line_and_changes_nothing(cluster, root, add):

@@ -22,14 +22,10 @@ from tests.support.programs import run_main
 from tests.support.secured_cluster import variables_in
 from tests.support.setup_folders import HOSTS, contents, set_up
 
+pytestmark = pytest.mark.usefixtures("without_machines")
+
 DIR = Path("c")
 ADMIN = DIR / "admin"
-
-
-@pytest.fixture(autouse=True)
-def _in_empty_directory(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(os, "fsync", lambda _: None)
 
 
 def set_up_with_app(*options):
@@ -143,6 +139,12 @@ def test_wrong_host_is_named_and_changes_nothing(host):
         ("c a --for compose --image $X", "name of an image"),
         ("c a --image x", "--image needs"),
         ("c a --namespace x", "--namespace needs"),
+        ("c a --domain x", "--domain needs"),
+        ("c kv-0 --for kubernetes --domain a..b", "not a DNS domain"),
+        ("c a --name lb:443", "without a port"),
+        ("c a --drop-name a", "host of a member"),
+        ("c a --force", "--force needs"),
+        ("c --replace-cas now", "describes no cluster"),
         ("c --renew", "describes no cluster"),
     ],
 )
@@ -181,10 +183,16 @@ def test_renewal_replaces_each_certificate_and_nothing_else(form):
     files, before = contents(DIR), certificates(DIR)
     assert "c/apps/shop" in set_up(DIR, "--renew", "--days", 800)
     for key, renewed in certificates(DIR).items():
-        assert (renewed.not_valid_after_utc - before[key].not_valid_after_utc).days == 800 - 365
+        assert (renewed.not_valid_after_utc - before[key].not_valid_after_utc).days == 800 - 5 * 365
         assert (renewed.subject, [*renewed.extensions]) == (before[key].subject, [*before[key].extensions])
     changed = {Path(name).name for name, _ in contents(DIR).items() - files.items()}
-    assert changed == {"client.pem", "server.pem", "peer.pem", *["secrets.yaml"] * (form == "kubernetes")}
+    assert changed == {
+        "cluster.json",
+        "client.pem",
+        "server.pem",
+        "peer.pem",
+        *["secrets.yaml"] * (form == "kubernetes"),
+    }
 
 
 def test_renewal_certifies_no_key_of_another_user_or_cluster():
@@ -200,7 +208,7 @@ def test_renewal_certifies_no_key_of_another_user_or_cluster():
 
 def test_replaced_machine_leaves_the_profiles_but_not_the_list_of_founders():
     set_up_with_app()
-    founder = (DIR / "kv-0/node.env").read_text()
+    founder, key = (DIR / "kv-0/node.env").read_text(), (DIR / "kv-1/peer.key").read_text()
     for _ in range(2):
         assert " ADD 4=new:2380\n" in set_up(DIR, "--add", "new")
         assert " REMOVE 2\n" in set_up(DIR, "--remove", "kv-1")
@@ -210,6 +218,7 @@ def test_replaced_machine_leaves_the_profiles_but_not_the_list_of_founders():
     assert parse_arguments("", [], variables_in(DIR / "new/node.env")).join == ["kv-0:2380", "kv-2:2380"]
     assert " ADD 5=kv-1:2380\n" in set_up(DIR, "--add", "kv-1")
     assert variables_in(DIR / "kv-1/node.env")["RAFTKV_ID"] == "5"
+    assert (DIR / "kv-1/peer.key").read_text() != key
     assert read_description(ADMIN).cluster_id == "ab" * 16
 
 
@@ -229,7 +238,8 @@ def test_edits_are_not_lost():
 @pytest.mark.parametrize("change", [[], ["--add", "b", "--memory", "2GiB"], ["--renew"]], ids=["new", "add", "renew"])
 def test_command_can_be_repeated_after_the_disk_was_full_at_any_file(change, monkeypatch):
     def texts(folder):
-        return {name: b"-----BEGIN" in text or text for name, text in contents(folder).items()}
+        described = replace(read_description(folder / "admin"), cas=(), peer_cas=(), issued=())
+        return described, {name: b"-----BEGIN" in text or text for name, text in contents(folder).items()}
 
     def replace_or_fail(source, target, original=os.replace):
         if next(written) == step:

@@ -1,0 +1,215 @@
+"""Says what `raftkv setup` has written, and which commands bring that to the cluster."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from shlex import join, quote
+from typing import Final
+
+from raftkv.cli.cluster import kubernetes
+from raftkv.cli.cluster.folder import (
+    ADMIN,
+    ADMIN_USER,
+    APPS,
+    AT_ONCE,
+    REPLACED,
+    Description,
+    Machine,
+    read_certificates,
+)
+from raftkv.cli.cluster.inventory import all_leaves, app_folders, unrevoked_machines
+from raftkv.cli.cluster.machines import KEPT_BACKUPS
+from raftkv.cli.cluster.node_settings import limits_for
+from raftkv.cli.cluster.plan import CLIENT_PORT, find_machine, next_step
+from raftkv.protocol.addresses import is_loopback
+from raftkv.protocol.units import show_bytes
+
+_AFTER_STEP: Final = {
+    "trust": "Step 1 of 4: the nodes trust the old CAs and the new ones.",
+    "clients": "Step 2 of 4: the profiles and the members have keys and certificates of the new CAs.",
+    "servers": "Step 3 of 4: the nodes show certificates of the new CA to their clients.",
+    "drop": "Step 4 of 4: the old CAs are dropped.",
+    AT_ONCE: "Both CAs and all keys are new. Each member and application is locked out until it has its new files.",
+}
+
+
+class Report:
+    def __init__(self, directory: Path, cluster: Description, before: Description) -> None:
+        self._directory, self._cluster, self._before = directory, cluster, before
+        self._profile = f"--profile {_word(directory / ADMIN)}"
+        self._setup = f"raftkv setup {_word(directory)}"
+
+    def lines(self, arguments: argparse.Namespace) -> Iterator[str]:
+        cluster = self._cluster
+        if arguments.name or arguments.drop_name or (cluster.names and arguments.renew):
+            yield f"The nodes' further names: {' '.join(cluster.names) or 'none'}"
+        if arguments.add and (added := find_machine(cluster.members, arguments.add)) and not added.is_founder:
+            yield from self._added(added)
+        elif arguments.remove and (removed := find_machine(cluster.removed, arguments.remove)):
+            yield from self._removed(removed)
+        elif arguments.move:
+            yield from self._moved() if cluster.cluster_id else self._corrected()
+        elif arguments.renew:
+            yield from self._renewed()
+        elif arguments.revoke:
+            yield from self._revoked(arguments.revoke)
+        elif arguments.replace_cas:
+            yield from self._replaced_cas(arguments.replace_cas)
+        else:
+            yield from self._summary()
+        yield from self._unfinished()
+
+    def _summary(self) -> Iterator[str]:
+        cluster = self._cluster
+        limits, count = limits_for(cluster.memory_bytes), len(cluster.members)
+        yield f"{self._directory} has the files of {', '.join(each.name for each in cluster.members)}."
+        if count < 3:
+            yield "Warning: with fewer than three members, the cluster stops when one fails."
+        if cluster.form == "systemd" and len({each.host for each in cluster.members}) < count:
+            yield "Warning: install.sh installs one member on a machine. For more, start over with --for compose."
+        if cluster.domain != self._before.domain:
+            yield "Pods that have run remember the former domain: delete them and the claims of their empty volumes."
+        yield f"With {show_bytes(cluster.memory_bytes)} for each node, the cluster holds {show_bytes(limits.state)}."
+        if cluster.form != "kubernetes":
+            backups = show_bytes((KEPT_BACKUPS + 1) * limits.snapshot)
+            yield f"A full node needs {show_bytes(limits.disk)} of disk space, and {backups} for its backups."
+        yield "The folder's keys give access to all data: keep it secret, and keep a copy. Next:"
+        yield from self._install(cluster.members)
+        if cluster.cluster_id is None:
+            if cluster.form == "kubernetes":
+                yield f"  {_word(self._directory / ADMIN / 'forward.sh')} &"
+            yield f"  raftkv init {self._profile}"
+
+    def _added(self, machine: Machine) -> Iterator[str]:
+        yield f"{machine.name} will be member {machine.id}. Add it, start it, and wait until it is a voter:"
+        yield f"  raftkv {self._profile} ADD {quote(f'{machine.id}={machine.peer_address}')}"
+        yield from self._install([machine])
+        yield f"  raftkv {self._profile} MEMBERS"
+        yield from self._copy_profiles()
+
+    def _removed(self, machine: Machine) -> Iterator[str]:
+        cluster, remove = self._cluster, f"  raftkv {self._profile} REMOVE {machine.id}"
+        if machine in unrevoked_machines(cluster):
+            yield f"{machine.name} was member {machine.id}. Remove it, and repeat this command, which revokes them:"
+            yield remove
+            yield f"  {self._setup} --remove {_host(machine.client_address)}"
+        elif not any(each.holder == machine.holder for each in cluster.issued):
+            why = (
+                "pods share their certificates" if cluster.form == "kubernetes" else "the folder lacks its certificates"
+            )
+            yield f"{machine.name} was member {machine.id}. Remove it, and update the others:"
+            yield remove
+            yield from self._install(cluster.members)
+            yield f"Then delete its data. Nothing is revoked, since {why}; if they have leaked, use --replace-cas."
+        else:
+            yield f"The certificates of {machine.name} and its backups are revoked. Install the lists:"
+            yield from self._install(cluster.members)
+            yield f"If {machine.name} still runs, run `raftkv-machine uninstall` there, and delete its data."
+            yield from self._limits_of_revocation()
+        yield from self._copy_profiles()
+
+    def _corrected(self) -> Iterator[str]:
+        yield "The host is corrected. A node that has run remembers the former hosts, so on each machine that has one,"
+        yield "first run `raftkv-machine uninstall`, and move the data that it names away."
+        yield "If the cluster is founded already, this copy of the folder is too old: use the one that `init` has used."
+        yield from self._summary()
+
+    def _moved(self) -> Iterator[str]:
+        members = self._cluster.members
+        if not (moving := [each for each in members if each.moving_from]):
+            yield "The move is complete. Install the files without the old addresses; no node needs a restart:"
+            yield from self._install(members)
+            yield from self._copy_profiles()
+            return
+        yield "The certificates and profiles have the old addresses and the new ones."
+        yield from self._copy_profiles()
+        yield "Either move one machine at a time, while the cluster serves:"
+        for each in moving:
+            yield f"  raftkv {self._profile} MOVE {quote(f'{each.id}={each.peer_address}')}"
+            yield self._on(each, each.hosts[-1], "stop")
+            yield f"  # give the machine its new address, {_host(each.client_address)}"
+            yield from self._install([each])
+        yield "Or, if a majority changes its addresses at once, run this when they have the new ones:"
+        addresses = [f"{each.id}={each.peer_address}" for each in members]
+        yield from (self._on(each, each.host, "stop") for each in members)
+        yield from (self._on(each, each.host, "set-addresses", *addresses) for each in members)
+        yield from self._install(members)
+
+    def _renewed(self) -> Iterator[str]:
+        cluster = self._cluster
+        leaves = all_leaves(self._directory / ADMIN, cluster)
+        end = min(each.not_valid_after_utc for leaf in leaves for each in read_certificates(leaf.path))
+        yield f"All certificates are valid until {end:%Y-%m-%d}. Install them; no node needs a restart:"
+        yield from self._install(cluster.members)
+        yield from self._copy_profiles()
+        if end < datetime.now(timezone.utc) + timedelta(cluster.days - 1) and not cluster.ca_step:
+            yield f"Warning: a CA ends on that day. Replace both before then: {self._setup} --replace-cas trust"
+
+    def _revoked(self, user: str) -> Iterator[str]:
+        yield f"The earlier certificates of {user} are revoked."
+        if user == ADMIN_USER:
+            yield f"{self._directory / ADMIN} has a new key, but it also has the keys of both CAs."
+            yield f"Warning: if that folder has leaked, only new CAs help: {self._setup} --replace-cas {AT_ONCE}"
+        elif (profile := self._directory / APPS / user) in app_folders(self._directory, self._cluster):
+            yield f"First copy {_word(profile)}, which has a new key, to the application."
+        yield "Install the lists, which lock the old key out:"
+        yield from self._install(self._cluster.members)
+        yield from self._limits_of_revocation()
+
+    def _limits_of_revocation(self) -> Iterator[str]:
+        yield "A node that was started from a folder of raftkv 1.3.0 needs one restart to read the lists, and a TLS_CRL"
+        yield "or PEER_TLS_CRL of your own overrides them. This names each member that lacks them:"
+        yield f"  raftkv doctor {self._profile}"
+        if self._cluster.has_unknown_serials:
+            yield "Warning: raftkv 1.3.0 has recorded no serial numbers, so certificates that its --renew has replaced"
+            yield f"stay valid until they expire. Only new CAs cover those: {self._setup} --replace-cas trust"
+
+    def _replaced_cas(self, step: str) -> Iterator[str]:
+        yield _AFTER_STEP[step]
+        yield "Install the files; no node needs a restart:"
+        yield from self._install(self._cluster.members)
+        if step not in ("trust", "servers"):
+            yield from self._copy_profiles()
+        if not self._cluster.ca_step:
+            yield f"Renew your copy of the folder. Later, delete the old keys: {self._directory / ADMIN / REPLACED}"
+
+    def _unfinished(self) -> Iterator[str]:
+        if moving := [each for each in self._cluster.members if each.moving_from]:
+            options = [f"--move {_host(each.moving_from[-1])} {_host(each.client_address)}" for each in moving]
+            yield "When the members run at their new addresses, complete the move:"
+            yield f"  {self._setup} {' '.join(options)}"
+        if self._cluster.ca_step:
+            yield "Then go on replacing the CAs:"
+            yield f"  {self._setup} --replace-cas {next_step(self._cluster)}"
+
+    def _copy_profiles(self) -> Iterator[str]:
+        if apps := app_folders(self._directory, self._cluster):
+            yield f"These profiles have changed too; copy them to their applications: {' '.join(map(_word, apps))}"
+
+    def _install(self, machines: Sequence[Machine]) -> Iterator[str]:
+        directory = self._directory
+        if self._cluster.form == "kubernetes":
+            yield f"  kubectl apply -f {_word(directory / kubernetes.FOLDER)}"
+            return
+        for each in machines:
+            if is_loopback(each.peer_address):
+                yield f"  sudo {_word(directory / each.name / 'install.sh')}"
+            else:
+                there = f"tar -xo && {each.name}/install.sh"
+                yield f"  tar -cC {_word(directory)} {each.name} | ssh root@{each.host} '{there}'"
+
+    def _on(self, machine: Machine, host: str, *words: str) -> str:
+        member = ["--member", machine.first_name or machine.name] if self._cluster.form == "compose" else []
+        command = join(["raftkv-machine", *member, *words])
+        return f"  sudo {command}" if is_loopback(machine.peer_address) else f"  ssh root@{host} {quote(command)}"
+
+
+def _host(client_address: str) -> str:
+    return quote(client_address.removesuffix(f":{CLIENT_PORT}"))
+
+
+def _word(file: Path) -> str:
+    return quote(f"./{file}" if str(file).startswith("-") else str(file))

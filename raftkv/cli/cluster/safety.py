@@ -1,0 +1,142 @@
+"""Asks the members whether a step of `raftkv setup` would lock anybody out. It changes nothing."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+
+from raftkv.cli.cluster.folder import BACKUP_USER, CLIENT_CA, PEER_CA, Description, Machine, read_certificates
+from raftkv.cli.cluster.issuing import KINDS, prepare_cas, read_next_ca
+from raftkv.cli.cluster.survey import NoResponse, Survey, Surveyor
+from raftkv.cli.program import Failed
+from raftkv.client.access.access import make_access
+from raftkv.client.access.profile import choose_target
+from raftkv.client.client import Client
+from raftkv.client.errors import Error, WrongValue
+from raftkv.doctor.certificates import MemberCertificates, ask_members, is_issued_by, recent_clients
+from raftkv.protocol.addresses import canonical
+from raftkv.protocol.cluster_ids import is_marked_as_copy, share_origin
+from raftkv.wire.raft_pb2 import StatusReply
+
+_PAUSE_S: Final = 0.3
+_MAX_NAMED: Final = 10
+_Check = Callable[[Machine, StatusReply, Survey], str]
+
+
+class Members:
+    def __init__(self, admin: Path, cluster: Description, timeout: float) -> None:
+        """`timeout`: how long to wait for an election, or for the nodes to read files that were just installed."""
+        self._admin, self._cluster, self._deadline = admin, cluster, time.monotonic() + timeout
+
+    def require_ready_for(self, step: str) -> None:
+        """`step` is the next one in the replacement of the CAs. Raises Failed."""
+        admin, cluster = self._admin, self._cluster
+        prepare_cas(admin, cluster.ca_step, cluster.ca_step)  # an expired CA would show only as a failed handshake
+        cas = {
+            kind: [read_next_ca(admin, kind).certificate]
+            if cluster.ca_step
+            else read_certificates(admin / f"{kind}.pem")
+            for kind in KINDS
+        }
+        try:
+            with Client(profile=admin.absolute()) as client:
+                while (missing := [*missing_for(step, cluster, cas, ask_members(client))]) and self._may_wait():
+                    time.sleep(_PAUSE_S)
+        except Error as error:
+            missing = [str(error)]
+        if len(missing) > _MAX_NAMED:
+            missing[_MAX_NAMED:] = [f"and {len(missing) - _MAX_NAMED} more"]
+        if missing:
+            raise Failed(f"the step {step} is not safe yet: {'; '.join(missing)}. Repeat it later, or add --force")
+
+    def why_not_gone(self, machines: Sequence[Machine]) -> dict[Machine, str]:
+        """Empty for each of which the cluster confirms that it is no member."""
+        return self._ask(machines, _why_not_gone, waits=False)
+
+    def why_not_arrived(self, machines: Sequence[Machine]) -> dict[Machine, str]:
+        """Empty for each that members and clients reach at its new address."""
+        return self._ask(machines, _why_not_arrived, waits=True)
+
+    def _ask(self, machines: Sequence[Machine], check: _Check, waits: bool) -> dict[Machine, str]:
+        try:
+            target = choose_target(None, {"profile": self._admin, "ca": None, "cert": None, "key": None})
+            # A node that listens on all addresses responds at its old one too.
+            former = {address for each in machines for address in each.moving_from}
+            addresses = [each for each in target.addresses if each not in former]
+            with closing(Surveyor(addresses or target.addresses, make_access(**target.options))) as surveyor:
+                while True:
+                    leader = self._leader_in(found := surveyor.survey(()))
+                    reasons = {m: check(m, leader, found) if leader else "the cluster has no leader" for m in machines}
+                    if (leader and not (waits and any(reasons.values()))) or not self._may_wait():
+                        return reasons
+                    time.sleep(_PAUSE_S)
+        except (NoResponse, WrongValue) as error:
+            return dict.fromkeys(machines, f"no member can be asked: {error}; --force goes on without them")
+
+    def _leader_in(self, found: Survey) -> StatusReply | None:
+        """That of the recorded cluster, or of one that a recovery has made of it."""
+        recorded = bytes.fromhex(self._cluster.cluster_id or "")
+        ours = [
+            each
+            for each in (reply.status for reply in found.replies.values())
+            if recorded in (b"", each.cluster_id)
+            or (share_origin(each.cluster_id, recorded) and not is_marked_as_copy(each.cluster_id))
+        ]
+        return max((each for each in ours if each.serving), key=lambda each: each.commit_index, default=None)
+
+    def _may_wait(self) -> bool:
+        return time.monotonic() < self._deadline
+
+
+def _why_not_gone(machine: Machine, leader: StatusReply, found: Survey) -> str:
+    is_member = machine.id in (*leader.committed_members, *(each.id for each in leader.members))
+    return "it is still a member" if is_member else ""
+
+
+def _why_not_arrived(machine: Machine, leader: StatusReply, found: Survey) -> str:
+    entry = next((each for each in leader.members if each.id == machine.id), None)
+    if entry is None or canonical(entry.address) != canonical(machine.peer_address):
+        return f"the cluster has no member {machine.id} at {machine.peer_address}"
+    if entry.former_addresses:
+        return f"the leader has not reached it at {machine.peer_address}"
+    return "" if machine.id in found.direct else f"it does not respond at {machine.client_address}"
+
+
+def missing_for(
+    step: str, cluster: Description, cas: dict[str, list[x509.Certificate]], members: Sequence[MemberCertificates]
+) -> Iterator[str]:
+    """`cas` are the new ones of each kind, or before the first step the present ones."""
+    names = {each.id: f"member {each.id} ({each.name})" for each in cluster.members}
+    for member in members:
+        name = names.get(member.id, member.name)
+        if member.id and member.id not in names:
+            yield f"{name} is not in the folder, so it gets no new files (REMOVE it)"
+        elif problem := member.error or _missing_at(member, step, cas):
+            yield f"{name} {problem}"
+    if step in ("servers", "drop"):
+        revoked = {int(each.serial, 16) for each in cluster.issued if each.revoked_at}
+        for client in recent_clients(members):
+            # A machine's profile for backups is installed with its node's files.
+            is_covered = client.name == BACKUP_USER and not client.is_connected
+            is_new = any(is_issued_by(client.certificate, ca) for ca in cas[CLIENT_CA])
+            if not (is_new or is_covered or client.certificate.serial_number in revoked):
+                advice = "restart it if this lasts" if client.is_connected else "let it connect"
+                yield f"{client.name!r} at {client.host} has shown an old certificate (copy its profile, and {advice})"
+
+
+def _missing_at(member: MemberCertificates, step: str, cas: dict[str, list[x509.Certificate]]) -> str:
+    signed = {"trust": (PEER_CA,), "clients": (), "servers": (PEER_CA,), "drop": KINDS}[step]
+    for kind, used in (PEER_CA, member.for_members), (CLIENT_CA, member.for_clients):
+        advice = used.refused[0] if used and used.refused else "install its folder"
+        if used is None or {*cas[kind]}.isdisjoint(used.cas):
+            return f"lacks the latest {kind}.pem ({advice})"
+        if kind in signed and not any(is_issued_by(used.certificate, ca) for ca in cas[kind]):
+            if step == "trust":
+                return "has a certificate of a CA that the folder lacks (use the latest copy of the folder)"
+            return f"still uses an old certificate ({advice})"
+    return "has more clients than it can report" if member.has_more_clients and step in ("servers", "drop") else ""
