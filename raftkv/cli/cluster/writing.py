@@ -6,6 +6,7 @@ The description is written first, so no interruption loses a serial number, or l
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -20,6 +21,7 @@ from raftkv.cli.cluster.folder import (
     REVOCATION_LISTS,
     SECRET,
     Description,
+    read_certificates,
     read_description,
     read_file,
     write_description,
@@ -28,7 +30,7 @@ from raftkv.cli.cluster.folder import (
 from raftkv.cli.cluster.inventory import NodeLeaves, app_folders, node_leaves, other_owners, profile_leaf, remembered
 from raftkv.cli.cluster.issuing import KINDS, Issuer, clear_next_cas, prepare_cas, write_cas
 from raftkv.cli.cluster.texts import Texts
-from raftkv.node.certificates import as_pem
+from raftkv.node.certificates import as_pem, hosts_of
 from raftkv.storage.disk import OS_DISK
 
 DROPPED_CAS: Final = "dropped-cas.pem"
@@ -61,6 +63,7 @@ def write_folder(
         for folder, owner in other_owners(directory, cluster).items()
         if owner
     ]
+    notes += _missing_names(directory, cluster)
     if cluster.ca_step in ("drop", AT_ONCE):
         cluster = replace(cluster, ca_step="", has_unknown_serials=False)
     write_description(admin, cluster := remembered(admin, cluster))
@@ -81,6 +84,12 @@ def _write_node(admin: Path, cluster: Description, issuer: Issuer, node: NodeLea
         write_file(node.folder / DROPPED_CAS, as_pem(*issuer.dropped))
     else:
         (node.folder / DROPPED_CAS).unlink(missing_ok=True)
+
+
+def _missing_names(directory: Path, cluster: Description) -> Iterator[str]:
+    for leaf in (leaf for node in node_leaves(directory, cluster) for leaf in node):
+        if missing := " ".join(sorted({*leaf.hosts} - {*hosts_of(read_certificates(leaf.path)[0])})):
+            yield f"Warning: {leaf.path} is of another CA, and lacks {missing}; replace it, or use --renew."
 
 
 def _rename_folders(directory: Path, cluster: Description, before: Description) -> None:

@@ -35,7 +35,7 @@ from tests.cli.cluster.test_setup import (
     refusal,
     set_up_with_app,
 )
-from tests.support.long_tests import slow_test, slow_variants
+from tests.support.long_tests import long_test, slow_test, slow_variants
 from tests.support.processes import ROOT
 from tests.support.programs import run_main
 from tests.support.releases import program_of
@@ -214,7 +214,7 @@ def test_certificate_of_the_operators_own_ca_stays():
     new_certificate("a", ["public"], 50, own).save(DIR / "kv-0/server.pem", DIR / "kv-0/server.key")
     (SHOP / "ca.pem").write_bytes((SHOP / "ca.pem").read_bytes() + own.certificate_pem())
     before = contents(SHOP), contents(DIR / "kv-0")
-    set_up(DIR)
+    assert "server.pem is of another CA, and lacks kv-0;" in set_up(DIR)
     assert (contents(SHOP), contents(DIR / "kv-0")) == before
 
 
@@ -250,7 +250,7 @@ def test_move_before_init_only_corrects_the_host():
     assert [name for name, text in contents(DIR).items() if "typo" in name or b"typo:" in text] == []
 
 
-@slow_test
+@long_test
 def test_each_change_can_be_repeated_after_the_disk_was_full_at_any_file(monkeypatch):
     def replace_or_fail(source, target, original=os.replace):
         if next(written) == failing:
