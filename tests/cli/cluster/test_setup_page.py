@@ -30,8 +30,8 @@ pytestmark = slow_test
 PAGE = ROOT / "docs/operating/setup.md"
 
 
-def commands_under(*headings):
-    sections = dict(part.split("\n", 1) for part in re.split(r"^##+ ", PAGE.read_text("utf-8"), flags=re.M))
+def commands_under(*headings, page=PAGE):
+    sections = dict(part.split("\n", 1) for part in re.split(r"^##+ ", page.read_text("utf-8"), flags=re.M))
     return "".join(re.findall(r"^```sh\n(.*?)^```", "".join(map(sections.get, headings)), re.M | re.S)).splitlines()
 
 
@@ -142,7 +142,7 @@ def test_only_a_members_certificate_opens_the_members_port(newcomer):
 def test_worker_outlives_a_renewal_and_a_replaced_machine(newcomer):
     certificate = newcomer.root("1") / "etc/raftkv/server.pem"
     former = certificate.read_text()
-    for line in commands_under("Renew the certificates") + FIRST_STEPS[1:4]:
+    for line in commands_under("Renew", page=PAGE.with_name("certificates.md")) + FIRST_STEPS[1:4]:
         newcomer.type(line)
     address = "127.0.0.1", newcomer.ports["1"]
     wait_until(lambda: ssl.get_server_certificate(address) == certificate.read_text() != former, "the new certificate")
