@@ -243,6 +243,27 @@ def test_leader_checks_the_callers_own_rights(tmp_path, login):
 
 
 @slow_test
+def test_revocation_ends_a_relayed_connection(tmp_path):
+    (settings, certified), crl = with_tls(tmp_path), tmp_path / "crl.pem"
+    signer, ann = Authority(tmp_path, "signer"), certified("ann")
+    crl.write_bytes(signer.revocation_list())
+    with (
+        hidden_cluster(tmp_path, {**settings, "TLS_CRL": crl}, certified("root")) as hidden,
+        Client(hidden.published[1], 2, **ann) as client,
+    ):
+
+        def outcome():
+            try:
+                return client.get("key") or "served"
+            except NotApplied as error:
+                return str(error)
+
+        wait_until(lambda: outcome() == "served", "the relay is open")
+        crl.write_bytes(signer.revocation_list(ann["cert"]))
+        wait_until(lambda: "the certificate is revoked" in outcome(), "the client is refused")
+
+
+@slow_test
 def test_follower_refuses_beside_a_leader_without_relays(tmp_path):
     settings, certified = with_tls(tmp_path)
     programs, ann = {2: [str(program_of(BEFORE_RELAYS, tmp_path / "release"))]}, certified("ann")
