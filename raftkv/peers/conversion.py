@@ -176,6 +176,7 @@ def reply_to_wire(
             own_delay_ms=reply.own_delay_ms,
             priority=reply.priority,
             has_resigned=reply.has_resigned,
+            backlog_ms=reply.backlog_ms,
         )
     if isinstance(reply, TimeoutNowReply):
         return wire.TimeoutNowReply(term=reply.term, accepted=reply.accepted)
@@ -210,6 +211,7 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             own_delay_ms=reply.own_delay_ms,
             priority=reply.priority,
             has_resigned=reply.has_resigned,
+            backlog_ms=reply.backlog_ms,
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

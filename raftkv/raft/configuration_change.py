@@ -34,6 +34,10 @@ def change_configuration(member: Member, leader: Leader, change: Change) -> LogP
     new = changed(member.configuration, change, index)
     if new.voters != member.configuration.voters and not is_quorum(new.voters, _reachable(member, leader)):
         raise ChangeRefused("too few voters of the new configuration can be reached", try_again=True)
+    if member.id not in new.voters and all(
+        leader.progress[voter].backlog for voter in new.voters.intersection(_reachable(member, leader))
+    ):
+        raise ChangeRefused("no other voter could serve yet: they still apply their logs", try_again=True)
     time_ms = leader.log_time(member.now)
     entry = Entry(index, member.current_term, EntryKind.CONFIGURATION, encode_configuration(new), time_ms)
     member.log.append([entry])
@@ -57,21 +61,24 @@ def _reachable(member: Member, leader: Leader) -> list[int]:
 
 
 def _requested_promotion(member: Member, leader: Leader, learner: int) -> Promote:
-    """As in etcd, the learner needs nine tenths of the log. It must also respond, and have the entry that added it,
-    without which it would not vote (`Member.may_vote`)."""
+    """As in etcd, the learner needs nine tenths of the log. It must also respond, have no backlog, and have the entry
+    that added it, without which it would not vote (`Member.may_vote`)."""
     if learner not in member.configuration.held:
         raise ChangeRefused(f"member {learner} is no learner that waits for its promotion")
     progress = leader.progress[learner]
     needed = max(member.configuration.joined.get(learner, 0), member.log.last_index * 9 // 10)
     responds = leader.rounds.has_responded_since(learner, member.now - member.election_timeout)
-    if progress.match_index < needed or not responds:
+    if progress.match_index < needed or not responds or progress.backlog:
         raise ChangeRefused(f"learner {learner} has not caught up")
     return Promote(learner, progress.incarnation)
 
 
 def promote_if_caught_up(member: Member, leader: Leader, learner: int) -> None:
-    """Give a learner its vote once it has caught up, so that its vote does not delay commits (dissertation, 4.2.1)."""
+    """Give a learner its vote once it has caught up, so that its vote does not delay commits (dissertation, 4.2.1).
+    It must have applied its log, too: operators take the promotion for the sign that another member may go."""
     catching_up, progress = leader.catching_up.get(learner), leader.progress[learner]
+    if progress.backlog:
+        return
     # Under sustained writes, no round is shorter than the learner's round trip.
     timeout = member.election_timeout + member.allowance_for(learner)
     if catching_up and catching_up.is_done(progress.match_index, member.log.last_index, member.now, timeout):

@@ -34,7 +34,7 @@ from raftkv.raft.messages import (
     TimeoutNowReply,
 )
 from raftkv.raft.tracker.own_delays import Delay
-from raftkv.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta
+from raftkv.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta, payload_bytes
 
 _VOTERS_SYNC: Final = 1.5
 """The time that a candidate allows for the voters' syncs, as a multiple of its own: sync times vary."""
@@ -114,7 +114,7 @@ class Raft(Member):
         if isinstance(role, Leader):
             self._tick_leader(role)
         elif self.now >= role.election_deadline:
-            elections.start_pre_vote(self)
+            elections.time_out(self)
 
     def deadline(self) -> float:
         """When to call `tick` next, if there is no other input before."""
@@ -156,9 +156,11 @@ class Raft(Member):
     def transfer(self, target: int, now: float, by_operator: bool = False) -> int:
         """Begin to transfer the leadership to `target`, or to the most up-to-date voter if that is 0. Returns the
         target. Raises NotLeaderError, or TransferRefused. The transfer has ended when `is_transferring` is false.
-        An operator's transfer holds against priorities for `Config.transfer_hold`."""
+        An operator's transfer holds against priorities for `Config.transfer_hold`. Any other one without a target is
+        that of a leader that stops: only this one may go to a voter with a backlog."""
         self._begin_input(now)
-        return transfer.begin_transfer(self, self._require_leader(), target, by_operator)
+        is_forced = not target and not by_operator
+        return transfer.begin_transfer(self, self._require_leader(), target, by_operator, is_forced)
 
     def unreachable(self, peer: int, now: float) -> None:
         """Call this when a call to the peer has failed. Requests in flight may be lost, so a leader sends their entries
@@ -272,6 +274,8 @@ class Raft(Member):
         self.has_unsent = False
         if self.applying_index != log.committed_index:
             committed = log.entries(self.applying_index + 1, log.committed_index, self.config.max_apply_bytes)
+        if self.backlog.size or (committed and committed[-1].index < log.committed_index):
+            self._update_backlog(committed)
         if isinstance(role, Leader):
             applied_index = committed[-1].index if committed else self.applying_index
             replication.send_new_entries(self, role)
@@ -304,6 +308,14 @@ class Raft(Member):
         self.outbox, self.lost_reads, self.notes = [], [], []
         self._outstanding = ready
         return ready
+
+    def _update_backlog(self, applying: list[Entry]) -> None:
+        leaves_some = bool(applying) and applying[-1].index < self.log.committed_index
+        self.backlog.update(payload_bytes(applying), self.log.bytes_after(applying[-1].index) if leaves_some else 0)
+        # A reply that acknowledges entries has to count them, or the leader would take this member for up to date.
+        for at, message in enumerate(self.outbox):
+            if isinstance(message, AppendEntriesReply) and message.success:
+                self.outbox[at] = replace(message, backlog_ms=self.backlog.ms)
 
     def advance(self, ready: Ready) -> None:
         """Call this when the hard state, snapshot and entries of `ready` are durable. From then on, this member's vote
@@ -428,7 +440,7 @@ class Raft(Member):
             self.become_follower(self.current_term, reason)
             return
         if leader.transfer is not None and self.now >= leader.transfer.deadline:
-            transfer.end_transfer(self, leader, leader.transfer)
+            transfer.time_out(self, leader, leader.transfer)
         if self.now >= leader.quorum_first.check_at:
             leader.quorum_first.check(self.log.committed_index, self.log.last_index, self.now)
         if self.now >= leader.heartbeat_due:

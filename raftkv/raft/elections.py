@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import Final
 
 from raftkv.raft import founders
 from raftkv.raft.member import Candidate, Follower, Leader, Member, PreCandidate
@@ -20,7 +21,23 @@ from raftkv.raft.tracker.quorum import is_quorum, quorum_size
 from raftkv.raft.tracker.quorum_first import QuorumFirst
 from raftkv.raft.types import Entry, EntryKind, Leadership
 
+_BACKLOG_TIMEOUTS: Final = 4
+"""For how many election timeouts a member with a backlog lets the others go first. Each can try twice in this time."""
+
 # ---- the candidate ---------------------------------------------------------------------------------------------------
+
+
+def time_out(member: Member) -> None:
+    """Stand for election, but with a backlog only after the others. The wait ends with the backlog, so it costs
+    little if no other member can win: this one could not have served meanwhile."""
+    role = member.role
+    if isinstance(role, Follower) and member.backlog.ms / 1000 > member.config.election_timeout:
+        role.postponed_until = min(role.postponed_until, member.now + _BACKLOG_TIMEOUTS * member.election_timeout)
+        if member.now < role.postponed_until:
+            member.note_once("hears no leader, but still applies its log, so it lets the others stand first")
+            role.election_deadline = member.now + member.config.heartbeat_interval
+            return
+    start_pre_vote(member)
 
 
 def start_pre_vote(member: Member) -> None:

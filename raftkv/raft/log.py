@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from raftkv.raft.configuration import Configurations, decode_configuration
-from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, Entry, LogPosition, SnapshotMeta
+from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, Entry, LogPosition, SnapshotMeta, payload_bytes
 
 
 class Compacted(IndexError):
@@ -70,6 +70,9 @@ class LogStore(Protocol):
     def entries(self, first: int, last: int, max_bytes: int) -> list[Entry]:
         """Entries first..last, cut off at max_bytes of payload, but at least one. Raises Compacted if `first` has been
         compacted, and StorageError if reading fails."""
+
+    def log_bytes(self, first: int) -> int:
+        """The approximate size of the entries from `first` on. first_index() <= first <= last_index() + 1."""
 
     def configurations(self) -> list[Entry]:
         """All CONFIGURATION entries in the store, in order. Raises StorageError if reading fails."""
@@ -204,6 +207,12 @@ class Log:
             if self._store.has_damage:
                 return []
             raise
+
+    def bytes_after(self, index: int) -> int:
+        """The approximate size of the entries after `index`, which is at least `previous.index`."""
+        durable = self.durable_index
+        stored = self._store.log_bytes(index + 1) if index < durable else 0
+        return stored + payload_bytes(self._tail[max(index - durable, 0) :])
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Add entries at the end. A leader does nothing else to its log (Leader Append-Only, 5.3)."""

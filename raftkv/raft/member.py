@@ -15,6 +15,7 @@ from typing import Any
 
 from raftkv.raft.log import Log, LogStore
 from raftkv.raft.messages import Message
+from raftkv.raft.tracker.backlog import Backlog
 from raftkv.raft.tracker.lease import LeaderLease, Promises, Rounds
 from raftkv.raft.tracker.own_delays import OwnDelays
 from raftkv.raft.tracker.progress import CatchingUp, Progress
@@ -38,6 +39,8 @@ class Follower:
     """Whether it has granted a vote, and heard no leader since."""
     follows_since: float = math.inf
     """When the first message of this term's leader arrived."""
+    postponed_until: float = math.inf
+    """When it stands for election despite its backlog; inf: it has not timed out since the leader's last message."""
 
 
 @dataclass(slots=True)
@@ -87,6 +90,8 @@ class Transfer:
     prefers_until: float = -math.inf
     """Until this time, only the alternatives of the highest priority may become the target."""
     by_operator: bool = False
+    is_forced: bool = False
+    """Whether the leader is about to stop, so that a successor with a backlog is better than none."""
 
 
 @dataclass(slots=True)
@@ -212,8 +217,8 @@ class Observed:
 class Member:
     """The state that a member has in every role, and the steps that several parts of the algorithm share.
 
-    Only the modules of this folder change it, except for `on_event`, `now`, `round_trips` and the election deadline.
-    The driver (`raftkv.replica`, or a test) uses `Raft` (core.py), which adds the inputs and outputs.
+    Only the modules of this folder change it, except for `on_event`, `now`, `round_trips`, `backlog` and the election
+    deadline. The driver (`raftkv.replica`, or a test) uses `Raft` (core.py), which adds the inputs and outputs.
     """
 
     def __init__(
@@ -283,6 +288,7 @@ class Member:
         self.round_trips: dict[int, float] = {}
         """Peer -> the round-trip time to it in seconds, as far as the driver has measured that."""
         self.own_delays = OwnDelays(config.election_timeout)
+        self.backlog = Backlog()
         self.failover_at = -math.inf
         """When this member last replaced a leader that had not handed over. Only for monitoring."""
         self.resigned_until = -math.inf

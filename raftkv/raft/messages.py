@@ -53,7 +53,13 @@ class AppendEntries(Envelope):
     """The recipient's place among the voters by priority, from 1. It orders early elections. 0: the ids do that."""
 
     def accepted(
-        self, term: int, match_index: int, own_delay_ms: int = 0, priority: int = 0, has_resigned: bool = False
+        self,
+        term: int,
+        match_index: int,
+        own_delay_ms: int = 0,
+        priority: int = 0,
+        has_resigned: bool = False,
+        backlog_ms: int = 0,
     ) -> AppendEntriesReply:
         return AppendEntriesReply(
             self.recipient,
@@ -65,6 +71,7 @@ class AppendEntries(Envelope):
             own_delay_ms=own_delay_ms,
             priority=priority,
             has_resigned=has_resigned,
+            backlog_ms=backlog_ms,
             call=self.call,
         )
 
@@ -95,6 +102,9 @@ class AppendEntriesReply(Envelope):
     """On success: the follower's `Config.priority`. Releases up to 1.2.0 do not say, and so have 0."""
     has_resigned: bool = False
     """On success: whether the follower has recently handed over because it was slow."""
+    backlog_ms: int = 0
+    """On success: how long the follower expects to need to apply its log (tracker/backlog.py). Releases up to 1.3.0 do
+    not say, and so count as up to date."""
 
 
 @dataclass(frozen=True, slots=True)

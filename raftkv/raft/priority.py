@@ -50,8 +50,13 @@ def _is_healthy(member: Member, leader: Leader, voter: int) -> bool:
 
 
 def _transfer_to_preferred(member: Member, leader: Leader) -> None:
-    """Wait for the highest priority, so that one transfer suffices, but not for a voter that has failed more often."""
-    voter = min(leader.healthy_since, key=lambda voter: member.priority_attempts.get(voter, 0))
+    """Wait for the highest priority, so that one transfer suffices, but not for a voter that has failed more often.
+
+    Only the present backlog counts. Under full load one comes and goes, and must not restart the wait each time."""
+    up_to_date = [voter for voter in leader.healthy_since if not leader.progress[voter].backlog]
+    if not up_to_date:
+        return
+    voter = min(up_to_date, key=lambda voter: member.priority_attempts.get(voter, 0))
     attempts, healthy_for = member.priority_attempts.get(voter, 0), member.now - leader.healthy_since[voter]
     if healthy_for >= _HEALTHY_TIMEOUTS * member.config.election_timeout * 2 ** min(attempts, _MAX_DOUBLINGS):
         member.note(f"node {voter} has a higher priority, and has been healthy for {healthy_for:.0f} s")

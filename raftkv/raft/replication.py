@@ -50,7 +50,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     if member.caught_up_at == NOT_CAUGHT_UP:
         catch_up.note_commit(member, request.leader_commit)
     delay_ms, has_resigned = member.own_delays.longest_ms(member.now), member.now < member.resigned_until
-    member.send(request.accepted(member.current_term, verified, delay_ms, member.config.priority, has_resigned))
+    priority, backlog_ms = member.config.priority, member.backlog.ms
+    member.send(request.accepted(member.current_term, verified, delay_ms, priority, has_resigned, backlog_ms))
 
 
 def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
@@ -93,6 +94,7 @@ def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> None:
         # This member belongs to no configuration yet. Perhaps it was a voter, voted for this leader, lost its disk, and
         # was added again. Record that vote, so that the member can't vote for another candidate of this term later.
         member.vote_for(request.sender)
+    follower.postponed_until = math.inf
     follower.leader_heard_at = member.now
     follower.leader_seems_stopped = False
     follower.election_deadline = member.draw_election_deadline()
@@ -261,6 +263,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
     if reply.success:
         progress.own_delay = reply.own_delay_ms / 1000
         progress.has_resigned = reply.has_resigned
+        backlog = reply.backlog_ms / 1000
+        progress.backlog = backlog if backlog > member.config.election_timeout else 0.0
         leader.priorities[reply.sender] = reply.priority
         _record_match(member, leader, reply.sender, reply.match_index)
     elif progress.has_lost_entries(reply.rejected_index, reply.round):

@@ -10,6 +10,9 @@ and the vote requests that follow from it name the old leader and its term, so t
 given up.
 
 A leader that still waits for the end of an earlier leader's lease refuses to transfer.
+
+A target with a backlog (tracker/backlog.py) would serve nothing until it has applied its log. Only a leader that can't
+stay chooses such a voter, and only for lack of a better one.
 """
 
 from __future__ import annotations
@@ -36,10 +39,16 @@ class TransferRefused(Exception):
     """The leader can't transfer its leadership, or not to this member. Nothing has been done."""
 
 
+class TargetBehind(TransferRefused):
+    """The target still catches up, so a later attempt may succeed."""
+
+
 # ---- the leader ------------------------------------------------------------------------------------------------------
 
 
-def begin_transfer(member: Member, leader: Leader, target: int, by_operator: bool = False) -> int:
+def begin_transfer(
+    member: Member, leader: Leader, target: int, by_operator: bool = False, is_forced: bool = False
+) -> int:
     if leader.transfer is not None:
         raise TransferRefused(f"leadership is being handed over to node {leader.transfer.target} already")
     if not member.is_serving:
@@ -48,8 +57,11 @@ def begin_transfer(member: Member, leader: Leader, target: int, by_operator: boo
         raise TransferRefused(f"the leader {why}")
     targets = choose_targets(member, leader, target)
     target = targets[0]
+    if (backlog := leader.progress[target].backlog) and not is_forced:
+        raise TargetBehind(f"node {target} needs about {backlog:.1f} s more to apply its log")
     timeout = member.election_timeout + member.allowance_for(target)
     leader.transfer = transfer = Transfer(target, deadline=member.now + timeout, by_operator=by_operator)
+    transfer.is_forced = is_forced
     leader.quorum_first.send_to_all()
     if len(targets) > 1:  # the first may have stopped since its last reply
         begin_round(member, leader)
@@ -58,6 +70,18 @@ def begin_transfer(member: Member, leader: Leader, target: int, by_operator: boo
     member.note(f"hands leadership of term {member.current_term} over to node {target}")
     member.report("transfer", target)
     return target
+
+
+def require_log(member: Member, target: int) -> None:
+    """Raise TargetBehind if the target lacks more than the leader sends at once: writes would wait while it is sent."""
+    leader, log = member.role, member.log
+    if isinstance(leader, Leader) and member.is_serving:
+        target = choose_targets(member, leader, target)[0]
+        match = leader.progress[target].match_index
+        if match < log.previous.index or (
+            log.bytes_after(match) - log.bytes_after(log.committed_index) > member.config.max_bytes_in_flight
+        ):
+            raise TargetBehind(f"node {target} still lacks {log.last_index - match} entries of the log")
 
 
 def choose_targets(member: Member, leader: Leader, target: int) -> list[int]:
@@ -78,8 +102,10 @@ def choose_targets(member: Member, leader: Leader, target: int) -> list[int]:
     if target:
         return [target]
     reliable = [voter for voter in responding if leader.progress[voter].failed_at < since]
+    if all(leader.progress[voter].backlog for voter in reliable):
+        reliable = []
     by_priority = sorted(reliable or responding, key=lambda voter: -_priority_of(leader, voter))
-    return sorted(by_priority, key=lambda voter: -leader.progress[voter].match_index)
+    return sorted(by_priority, key=lambda voter: (leader.progress[voter].backlog, -leader.progress[voter].match_index))
 
 
 def _priority_of(leader: Leader, voter: int) -> int:
@@ -104,6 +130,24 @@ def _change_target(member: Member, transfer: Transfer, target: int) -> None:
     transfer.target = target
 
 
+def time_out(member: Member, leader: Leader, transfer: Transfer) -> None:
+    """End the transfer. But a leader that stops goes on with the voters that it has passed over for their backlogs."""
+    backlogs = _backlogs(leader, transfer)
+    least = min(backlogs.values(), default=0.0)
+    passed_over = tuple(voter for voter, backlog in backlogs.items() if backlog > least)
+    if transfer.is_forced and passed_over:
+        transfer.alternatives, transfer.deadline = passed_over, member.now + member.election_timeout
+        _change_target(member, transfer, passed_over[0])
+    else:
+        end_transfer(member, leader, transfer)
+
+
+def _backlogs(leader: Leader, transfer: Transfer) -> dict[int, float]:
+    """Possible target -> its backlog."""
+    voters = transfer.alternatives or (transfer.target,)
+    return {voter: leader.progress[voter].backlog for voter in voters if voter in leader.progress}
+
+
 def end_transfer(member: Member, leader: Leader, transfer: Transfer) -> None:
     member.note(f"goes on leading: node {transfer.target} has not taken over")
     leader.transfer = None
@@ -115,14 +159,20 @@ def continue_transfer(member: Member, leader: Leader, transfer: Transfer, applie
     Ready has been carried out."""
     if transfer.is_started or member.log.last_index != applied_index:
         return
+    backlogs = _backlogs(leader, transfer)
+    least = min(backlogs.values(), default=0.0)
+    if least and not transfer.is_forced:
+        if member.now + least - member.config.election_timeout > transfer.deadline:  # writes would wait in vain
+            end_transfer(member, leader, transfer)
+        return
+    best = [voter for voter, backlog in backlogs.items() if backlog == least]
     ready = [
         voter
-        for voter in transfer.alternatives or (transfer.target,)
-        if voter in leader.progress
-        and leader.progress[voter].match_index == member.log.last_index
+        for voter in best
+        if leader.progress[voter].match_index == member.log.last_index
         and leader.rounds.has_acknowledged(voter, transfer.round)
     ]
-    rivals = transfer.alternatives if member.now < transfer.prefers_until else ()
+    rivals = best if member.now < transfer.prefers_until else []
     highest = max((_priority_of(leader, voter) for voter in rivals or ready), default=0)
     ready = [voter for voter in ready if _priority_of(leader, voter) == highest]
     if ready:
@@ -135,7 +185,7 @@ def continue_transfer(member: Member, leader: Leader, transfer: Transfer, applie
 
 
 def transfer_before_leaving(member: Member, leader: Leader) -> None:
-    """Before a removed leader steps down: send TimeoutNow to a follower that has the whole log, if there is one, so
+    """Before a removed leader steps down: send TimeoutNow to the most up-to-date voter if it has the whole log, so
     that the others need not wait for an election timeout."""
     with suppress(TransferRefused):
         target = choose_targets(member, leader, 0)[0]
@@ -173,7 +223,7 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
     }
     if is_quorum(member.configuration.voters, faster):
         with suppress(TransferRefused):
-            begin_transfer(member, leader, min(faster, key=faster.__getitem__))
+            begin_transfer(member, leader, min(faster, key=lambda peer: (leader.progress[peer].backlog, faster[peer])))
             member.note(f"is much slower than a majority: three of its syncs or pauses took {seconds:.3g} s or more")
             leader.judged_from = member.now  # if the transfer fails, writes go on for a while
             member.resigned_until = member.now + _RESIGNATION_INTERVAL * member.config.election_timeout

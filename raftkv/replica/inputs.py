@@ -68,6 +68,8 @@ class NotTransferred:
     reason: str
     was_refused: bool
     """True: the transfer was refused. False: it was tried, and failed."""
+    is_behind: bool = False
+    """Whether the target still catches up, so that a later request may succeed."""
 
 
 TransferOutcome = Transferred | NotTransferred | NotLeader | Unknown
@@ -129,6 +131,8 @@ class TransferRequest:
     """Called exactly once, with the replica's lock held, so it must not block."""
     by_operator: bool = False
     """False: the node hands over by itself, for example because it stops."""
+    can_wait: bool = False
+    """Whether the caller asks again while the target `is_behind`. Then a target that lacks much of the log is, too."""
 
 
 @dataclass(frozen=True, slots=True)

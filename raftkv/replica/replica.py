@@ -22,7 +22,7 @@ from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import ROLE_NAMES, Leader
 from raftkv.raft.messages import Message
-from raftkv.raft.transfer import TransferRefused
+from raftkv.raft.transfer import TargetBehind, TransferRefused, require_log
 from raftkv.raft.types import NO_MEMBERS, NOT_CAUGHT_UP, Config, Configuration, Entry, SnapshotMeta
 from raftkv.replica.groups import grouped
 from raftkv.replica.inputs import (
@@ -300,9 +300,11 @@ class Replica:
 
     def _process_transfer(self, request: TransferRequest, now: float) -> None:
         try:
+            if request.can_wait:
+                require_log(self.raft, request.target)
             target = self.raft.transfer(request.target, now, request.by_operator)
         except TransferRefused as error:
-            request.respond(NotTransferred(str(error), was_refused=True))
+            request.respond(NotTransferred(str(error), was_refused=True, is_behind=isinstance(error, TargetBehind)))
         else:
             self._transfer = TransferRequest(target, request.respond)
 
@@ -415,7 +417,9 @@ class Replica:
             request.respond(Transferred(raft.leader_id))
         else:
             reason = f"node {request.target} has not taken over in time, node {raft.id} goes on leading"
-            request.respond(NotTransferred(reason, was_refused=False))
+            progress = raft.role.progress.get(request.target) if isinstance(raft.role, Leader) else None
+            is_behind = progress is not None and progress.backlog > 0
+            request.respond(NotTransferred(reason, was_refused=False, is_behind=is_behind))
 
     def leads(self, term: int) -> bool:
         """Whether this member is the leader of that term. Safe from any thread."""

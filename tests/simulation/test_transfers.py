@@ -77,10 +77,10 @@ def test_a_release_that_covers_an_earlier_lease_is_found(monkeypatch: pytest.Mon
     def of_all(promises: Promises, released: Leadership | None = None) -> float:
         return until(promises) if released is None else float("-inf")
 
-    def always(raft: Raft, leader: Leader, target: int, by_operator: bool = False) -> int:
+    def always(raft: Raft, leader: Leader, target: int, *options: bool) -> int:
         monkeypatch.setattr(Raft, "is_serving", True)
         try:
-            return begin(raft, leader, target, by_operator)
+            return begin(raft, leader, target, *options)
         finally:
             monkeypatch.setattr(Raft, "is_serving", serving)
 

@@ -64,6 +64,9 @@ class Progress:
     """`AppendEntriesReply.own_delay_ms` of the follower's last successful reply, in seconds."""
     has_resigned: bool = False
     """`AppendEntriesReply.has_resigned` of the same reply."""
+    backlog: float = 0.0
+    """`AppendEntriesReply.backlog_ms` of the same reply, in seconds; 0 if the follower could serve within the
+    configured election timeout."""
     snapshot_index: int = 0
     """SNAPSHOT only: the last entry that the snapshot includes."""
     first_round: int = 1
