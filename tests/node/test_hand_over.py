@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-import time
+import math
+from unittest.mock import Mock
 
-from raftkv.replica.inputs import NotLeader, TransferOutcome, TransferRequest
+import pytest
+
+from raftkv.node import start_and_stop
+from raftkv.replica.inputs import NotLeader, NotTransferred, TransferOutcome, TransferRequest
+from tests.support.lone_member import LoneMember
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
 
@@ -21,31 +26,67 @@ def test_leader_hands_over_before_it_stops(steady: Members) -> None:
     assert steady.ask(steady.leader(), "GET k").data == "v"
 
 
-def test_follower_has_nothing_to_hand_over(steady: Members) -> None:
+class VirtualTime:
+    """Stands in for the clock of `hand_over`, and for its waits."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+
+
+@pytest.fixture
+def clock(monkeypatch) -> VirtualTime:
+    monkeypatch.setattr(start_and_stop, "time", clock := VirtualTime())
+    return clock
+
+
+def test_follower_has_nothing_to_hand_over(steady: Members, clock: VirtualTime) -> None:
     steady.start()
     steady.elect(1)
-    began = time.monotonic()
+    clock.now = 0.0
     assert not steady.nodes[2].hand_over()
-    assert time.monotonic() - began < STEADY.election_timeout
+    assert clock.now == 0
 
 
-def test_node_without_peers_does_not_try_to_hand_over(new_members) -> None:
+def test_node_without_peers_does_not_try_to_hand_over(new_members, clock: VirtualTime) -> None:
     lone = new_members(1, STEADY)
     lone.start()
     leader = lone.leader()
-    began = time.monotonic()
+    clock.now = 0.0
     assert not leader.hand_over()
-    assert time.monotonic() - began < STEADY.election_timeout
+    assert clock.now == 0
 
 
-def test_hand_over_without_followers_ends_in_time(new_members) -> None:
+def test_leader_without_followers_gives_up(new_members) -> None:
     three = new_members(3)
     three.start()
     leader = three.leader()
     three.stop(*(node.membership.me for node in three.followers()))
-    began = time.monotonic()
     assert not leader.hand_over()
-    assert time.monotonic() - began < 30
+
+
+@pytest.mark.parametrize(
+    ("was_refused", "takes", "is_lengthened"),
+    [(True, 0.0, False), (True, 0.0, True), (False, 0.5, False), (False, math.inf, False)],
+    ids=["refused", "refused, with a lengthened timeout", "nobody takes over", "no response"],
+)
+def test_hand_over_ends_after_two_election_timeouts(was_refused, takes, is_lengthened, clock, monkeypatch) -> None:
+    def wait(seconds: float) -> TransferOutcome | None:
+        clock.now += min(seconds, takes)
+        return NotTransferred("no", was_refused) if takes <= seconds else None
+
+    raft = LoneMember().raft
+    if is_lengthened:
+        raft.back_off()
+    monkeypatch.setattr(start_and_stop, "Slot", {TransferOutcome: lambda: Mock(wait=wait)})
+    config = Mock(election_timeout=raft.config.election_timeout)
+    assert not start_and_stop.hand_over(raft, config, Mock(), lambda request: None)
+    assert clock.now == pytest.approx(2 * config.election_timeout, abs=0.06)
 
 
 def test_stopped_node_responds_with_not_leader(steady: Members) -> None:
