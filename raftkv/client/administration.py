@@ -198,7 +198,8 @@ class Administration:
             if (leader.id == target) if target else (leader.id != former):
                 return leader.id
             try:
-                request = wire.TransferLeadershipRequest(target=target)
+                timeout_ms = int(min(max(1000 * (deadline - monotonic()), 1), 1 << 32))
+                request = wire.TransferLeadershipRequest(target=target, timeout_ms=timeout_ms)
                 data = self._cluster.call(leader, "TransferLeadership", request, deadline)
             except RpcError as error:
                 if error.code.name in _NOT_TRANSFERRED:

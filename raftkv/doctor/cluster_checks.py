@@ -15,6 +15,8 @@ from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 
 _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
+_BACKLOG_S: Final = 2.0
+"""Under full load, shorter backlogs come and go."""
 _CLOCK_DIFFERENCE_S: Final = 1.0
 _REPLACE: Final = ' If it is gone for good, see "Replace a member" in the manual.'
 _MAY_SERVE: Final = "First run DOCTOR on their machines: if they are only cut off from here, they may still serve."
@@ -205,6 +207,15 @@ def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
                 f"{member.name} lacks {behind} entries of the log{link_to(view, member)}",
                 "It catches up by itself if it has only just started. Otherwise look at its disk, its processor and "
                 "its network.",
+                [member.id],
+            )
+        elif (seconds := member.metric("raftkv_apply_backlog_seconds")) > _BACKLOG_S:
+            yield Finding(
+                WARNING,
+                "behind",
+                f"{member.name} needs about {seconds:.0f} s more to apply its log, and its clients wait for that",
+                "It catches up by itself if it has only just started: restart no other member until then. Otherwise "
+                "look at its processor.",
                 [member.id],
             )
 

@@ -108,6 +108,11 @@ def of_checks(checks: ChecksThread, storage: LogStorage) -> Iterator[Metric]:
     )
 
 
+def of_backlog(raft: Raft) -> Metric:
+    text = "How long this member expects to need to apply the log entries that it has; 0: it keeps up."
+    return gauge("raftkv_apply_backlog_seconds", raft.backlog.ms / 1000, text)
+
+
 def of_failover(raft: Raft, now: float) -> Metric:
     """Not a counter: a killed leader may restart and win the election before the first scrape."""
     return gauge(

@@ -347,6 +347,7 @@ class NodeRuntime:
             *self._space.collect(),
             *measurements.of_checks(self._checks, self._storage),
             measurements.of_rivals(self._cluster),
+            measurements.of_backlog(replica.raft),
             measurements.of_failover(replica.raft, self.now()),
             *measurements.of_followers(replica.raft, senders),
             *measurements.of_links(senders, self._snapshots, self._peer_calls, self.member_id, id_format),
@@ -460,6 +461,8 @@ class NodeRuntime:
             self.server.admission.end_in(State.DIVERGED)
             raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
         self._replica.raft.carried_out(ended := self.now())
+        if (backlog := self._replica.raft.backlog).size:
+            backlog.applied_in(ended - now - (self._storage.sync_times.total_s - synced_s))
         if ended - now > _SLOW_APPLY and self._replica.machine.applied_index != applied:
             self._delays.slow_applies += ended - now - (self._storage.sync_times.total_s - synced_s) > _SLOW_APPLY
         if now >= self._commit_times.due_at:

@@ -245,9 +245,6 @@ class LogStorage(LogStore, Protocol):
         """Return how many bytes of the file system are free, and how many it has. Safe from any thread. Raises
         OSError."""
 
-    def log_bytes(self, first: int) -> int:
-        """The approximate size of the entries from `first` on. first_index() <= first <= last_index() + 1."""
-
     def tail(self, max_bytes: int) -> int:
         """The lowest index at which a batch (the entries of one `persist`) begins, and from which the log has at most
         `max_bytes`; last_index() + 1 if even the last batch is larger."""

@@ -880,10 +880,12 @@ class TimeoutNowReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., accepted: bool = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
-    __slots__ = ("target",)
+    __slots__ = ("target", "timeout_ms")
     TARGET_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     target: int
-    def __init__(self, target: _Optional[int] = ...) -> None: ...
+    timeout_ms: int
+    def __init__(self, target: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class TransferLeadershipReply(_message.Message):
     __slots__ = ("success", "leader_id", "leader_address")

@@ -12,6 +12,7 @@ from typing import Final
 
 from tests.mutants.access import ACCESS
 from tests.mutants.algorithm import ALGORITHM
+from tests.mutants.backlogs import BACKLOGS
 from tests.mutants.checks import CHECKS
 from tests.mutants.clients import CLIENTS
 from tests.mutants.damage import DAMAGE
@@ -51,6 +52,7 @@ MUTANTS: Final = (
     *INCARNATIONS,
     *LIVENESS,
     *PRIORITIES,
+    *BACKLOGS,
     *STATES,
     *FOUNDING,
     *READS,

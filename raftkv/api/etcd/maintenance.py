@@ -26,6 +26,7 @@ from raftkv.server.access.callers import Caller
 from raftkv.server.methods import Respond
 from raftkv.server.server import Server
 from raftkv.server.steps import Steps, in_background, stepwise
+from raftkv.server.transfers import transfer_when_ready
 from raftkv.state.machine import StateMachine
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -42,6 +43,7 @@ class Maintenance:
         self._host = server.host
         self._rules = server.limits.members
         self._version = server.limits.etcd_version
+        self._timeout = server.limits.call_timeout
         self._backend = server.backend
         self._kv = server.kv
         self._read_locally = server.read_locally
@@ -82,9 +84,12 @@ class Maintenance:
             return failures.BAD_TRANSFEREE
         if request.targetID != self._host.member_id:  # the replica refuses its own id, but etcd does not
             outcome = yield lambda resume: self._host.enqueue(
-                TransferRequest(request.targetID, resume, by_operator=True)
+                TransferRequest(request.targetID, resume, by_operator=True, can_wait=True)
             )
-            if isinstance(outcome, NotTransferred) and outcome.was_refused:
+            if isinstance(outcome, NotTransferred) and outcome.is_behind:
+                yield self._in_background
+                outcome = transfer_when_ready(self._host, request.targetID, self._timeout, self._timeout)
+            if isinstance(outcome, NotTransferred) and outcome.was_refused and not outcome.is_behind:
                 return failures.BAD_TRANSFEREE
             if not isinstance(outcome, Transferred):
                 return failures.NOT_LEADER if isinstance(outcome, NotLeader) else failures.TIMED_OUT

@@ -18,24 +18,16 @@ from raftkv.peers.status_poll import status_for_peers
 from raftkv.protocol.addresses import AddressError, check_reachable, known_spelling, parse_members
 from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.configuration import Add, Promote, Remove
-from raftkv.replica.inputs import (
-    Applied,
-    NotLeader,
-    NotTransferred,
-    Refused,
-    TransferOutcome,
-    Transferred,
-    TransferRequest,
-    Unknown,
-)
+from raftkv.replica.inputs import Applied, NotLeader, NotTransferred, Refused, Transferred, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call
 from raftkv.rpc.errors import RpcError, no_effect
-from raftkv.server.host import Host, Slot, time_to_wait
+from raftkv.server.host import Host, time_to_wait
 from raftkv.server.limits import invalid
 from raftkv.server.member_changes import MemberChange, SetSchemes
 from raftkv.server.server import Server
 from raftkv.server.states import State
+from raftkv.server.transfers import transfer_when_ready
 from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
 
@@ -91,9 +83,8 @@ class ClusterCalls:
 
     def transfer_leadership(self, request: wire.TransferLeadershipRequest, call: Call) -> wire.TransferLeadershipReply:
         """Transfer the leadership, and wait until another member leads. Only one transfer can be in progress."""
-        slot = Slot[TransferOutcome]()
-        self._host.submit(TransferRequest(request.target, slot.respond, by_operator=True))
-        outcome = slot.wait(time_to_wait(call, self._timeout))
+        seconds = time_to_wait(call, request.timeout_ms / 1000 or self._timeout)
+        outcome = transfer_when_ready(self._host, request.target, seconds, self._timeout, call.is_active)
         if isinstance(outcome, NotTransferred):
             if outcome.was_refused:
                 raise no_effect(StatusCode.FAILED_PRECONDITION, outcome.reason)

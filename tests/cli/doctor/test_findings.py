@@ -254,6 +254,7 @@ TLS_CERT = 'raftkv_certificate_expiry_timestamp_seconds{certificate="TLS_CERT"}'
         (change_metric("raftkv_disk_free_bytes", 5e8), ("warning", "disk_full", [2])),
         (change_metric(TLS_CERT, NOW + 29 * 86400), ("warning", "certificate", [2])),
         (change_metric(TLS_CERT, NOW - 86400), ("critical", "certificate", [2])),
+        (change_metric("raftkv_apply_backlog_seconds", 20), ("warning", "behind", [2])),
         (change_reply(last_log_index=3000), ("warning", "behind", [2])),
         (change_metric(f'{SYNC}_bucket{{le="0.064"}}', 900), ("warning", "slow_disk", [2])),
         (change_metric(f'{TRIP}_bucket{{To="2",le="0.1"}}', 900, (1,)), ("warning", "slow_member", [2])),
