@@ -178,3 +178,25 @@ def _number(data: bytes, position: int) -> tuple[int, int]:
         byte = data[position]
         number |= (byte & 0x7F) << shift
     return number, position + 1
+
+
+# ---- a client's lone call (ClientRequest and ClientReply in raft.proto) ----------------------------------------------
+
+BATCH_TAG: Final = b"\x12"
+GET_TAG: Final = b"\x1a"
+ONE_DONE: Final = b"\x22\x01\x00"
+"""What follows the id in the reply to one write that is done, and has no other result."""
+_ONE_FOUND: Final = b"\x3a\x01\x01\x42"
+
+
+def client_request(id: int, tag: bytes, data: bytes) -> tuple[bytes, bytes]:
+    """Encode a request with one field besides its id. Returns it, and the bytes with which its reply begins."""
+    head, size = b"\x08" + (_SHORT[id] if id < 0x4000 else _varint(id)), len(data)
+    return b"".join((head, tag, _SHORT[size] if size < 0x4000 else _varint(size), data)), head
+
+
+def only_value(reply: bytes, head: bytes) -> bytes | None:
+    """Decode a reply that begins with `head`, and has the value of one key."""
+    start = len(head) + 5
+    value = reply[start if len(reply) - start < 0x80 else start + 1 :]
+    return value if len(value) < 0x4000 and reply == b"".join((head, _ONE_FOUND, _SHORT[len(value)], value)) else None

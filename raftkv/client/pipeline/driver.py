@@ -74,6 +74,8 @@ GRACE_S: Final = (0.1,) * 4
 only one of these waits."""
 _OUTAGE_S: Final = 10.0
 """A client without a timeout assumes an outage after this time without a response."""
+_REPORT_S: Final = SLOW_S / 6
+"""How often exchanges tell the search and the health check that the leader serves. Both trust that for much longer."""
 _BATCHED_KINDS: Final = {code: (READ,) if kind == READ else () for code, kind in KINDS.items()}
 """The code of a lone call -> `_responses_due` during its exchange, unless it is a write."""
 _WRITES: Final = (WRITE,)
@@ -115,6 +117,7 @@ class Driver(ABC):
         self._is_supervised = False
         """The worker makes ticks."""
         self._closes_when_idle = False
+        self._report_at = 0.0
         self.worker.steps.append(self._tick)
         self.worker.failed = self._recover
 
@@ -364,22 +367,16 @@ class Driver(ABC):
             self._step(True, None)
             return PENDING
         io.step, io.is_suspended = "running", False
-        data, now, result = stream.read_response(), monotonic(), PENDING
-        try:
-            reply = None if data is None else ClientReply.FromString(data)
-        except DecodeError:
-            reply = None
-        if reply is not None and not (self.waits and reply.wakeups):
-            result = session.end_exchange(lone, reply, now)
+        data, now = stream.read_response(), monotonic()
+        result = PENDING if data is None else session.end_exchange(lone, data, now)
         if result is PENDING:
             session.adopt_exchange()
             stream.read() if data is None else self._receive(connection, data)
         else:
-            self._health.on_response(connection, True, now)
-            self._search.heard_from(connection.leader)
-            if self._timeout >= NO_TIMEOUT_S:
-                self.outage.end()
-            self._breaker.waiting_since, self._responses_due = now, ()  # before the inbox is read
+            if now >= self._report_at or self._timeout >= NO_TIMEOUT_S:
+                self._report_response(connection, True, now)
+            self._health.responded_at = self._breaker.waiting_since = now
+            self._responses_due = ()  # before the inbox is read
             if not (self._inbox or session.finished):
                 self._is_busy, io.step = False, "complete"
                 return result
@@ -606,16 +603,20 @@ class Driver(ABC):
                 for wakeup in reply.wakeups:
                     self._wake(wakeup.token, wakeup.revision)
             now = monotonic()
-            self._health.on_response(connection, not reply.code, now)
-            if not reply.code:
-                self._breaker.waiting_since, self._breaker.why_open = now, ""
-                if self._timeout >= NO_TIMEOUT_S:
-                    self.outage.end()
-            self._search.heard_from(connection.leader)
+            self._report_response(connection, not reply.code, now)
             if not self._session.receive(reply, now):
                 self._search.suspect(connection.leader)
             if self._session.is_drained:
                 self._disconnect()
+
+    def _report_response(self, connection: Connection, is_success: bool, now: float) -> None:
+        self._report_at = now + _REPORT_S
+        self._health.on_response(connection, is_success, now)
+        if is_success:
+            self._breaker.waiting_since, self._breaker.why_open = now, ""
+            if self._timeout >= NO_TIMEOUT_S:
+                self.outage.end()
+        self._search.heard_from(connection.leader)
 
     def _handle_end(self, connection: Connection, status: RpcError) -> None:
         former, connection.state = connection.state, ConnectionState.CLOSED

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from typing import Any, Final
 
+from google.protobuf.message import DecodeError
+
 from raftkv.client.errors import OutcomeUnknown
 from raftkv.client.failures import FailureKind, kind_of, plain
 from raftkv.client.pipeline.calls import (
@@ -66,8 +68,14 @@ def matches(reply: ClientReply, calls: Sequence[PendingCall]) -> bool:
     return True
 
 
-def lone_result(code: int, calls: Sequence[PendingCall], reply: ClientReply) -> Any:
-    """The result of a `LoneCall` with this code and list. PENDING unless the response is a plain success."""
+def lone_result(code: int, calls: Sequence[PendingCall], id: int, data: bytes) -> Any:
+    """The result of a `LoneCall` with this code and list. PENDING unless `data` is the plain success of its request."""
+    try:
+        reply = ClientReply.FromString(data)
+    except DecodeError:
+        return PENDING
+    if reply.id != id or reply.code or reply.wakeups:
+        return PENDING
     if code >= 0:
         if (is_done := _IS_DONE.get(reply.statuses)) is None or len(results := reply.results) > 1:
             return PENDING

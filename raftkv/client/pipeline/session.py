@@ -67,10 +67,12 @@ from raftkv.protocol.operations import (
     REFUSED,
     Code,
     Operation,
+    Returns,
     Status,
     encode_only_pending,
     encode_operations,
 )
+from raftkv.protocol.protobuf import BATCH_TAG, GET_TAG, ONE_DONE, client_request, only_value
 from raftkv.protocol.versions import OLDEST_VERSION, QUEUES_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, OperationResult
@@ -122,6 +124,12 @@ _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
 _NEW_STATUS_S: Final = 1.0
 """How long an `UnattendedCall` waits for a status with its version. An idle client's status may predate an upgrade."""
+_IF_DONE: Final[dict[int, Any]] = {
+    code: responses.write_result(code, True, responses.NO_RESULT)
+    for code, row in OPERATIONS.items()
+    if row.returns in (Returns.NOTHING, Returns.CONDITION)
+}
+"""The writes whose status alone gives their result -> that result if they are done."""
 
 
 @dataclass(slots=True)
@@ -192,8 +200,8 @@ class ClientSession:
         """How long the last response took."""
         self.exchange: LoneCall | None = None
         """The lone call that may have been sent. It is in no queue, and not `in_flight`."""
-        self._exchanged = 0, 0, 0.0
-        """The id of its request, its sequence number or 0, and when it was sent."""
+        self._exchanged = 0, 0, 0.0, b""
+        """The id of its request, its sequence number or 0, when it was sent, and how its response begins."""
         self._timeout = timeout
         self._backoff = Backoff()
         self._stream: _Stream | None = None
@@ -405,39 +413,47 @@ class ClientSession:
                 return None
             call.is_submitted = True
         stream.last_id = id = stream.last_id + 1
-        self._exchanged = id, sequence, now
+        if sequence:
+            batch = encode_only_pending(code, key, value, expected, self.id, sequence)
+            request, head = client_request(id, BATCH_TAG, batch)
+        elif code == GET:
+            request, head = client_request(id, GET_TAG, key)
+        elif code in READS:
+            keys = keys_of(calls) if calls else [key]
+            request, head = ClientRequest(id=id, get=keys, read=READS[code]).SerializeToString(), b""
+        else:
+            request, head = ClientRequest(id=id, call=key.decode(), message=value).SerializeToString(), b""
+        self._exchanged = id, sequence, now, head
         self.exchange = lone  # before the number is used up, so that an interrupt leaves no gap
         if sequence:
             self._next_sequence = sequence + 1
-            request = ClientRequest(id=id, batch=encode_only_pending(code, key, value, expected, self.id, sequence))
-        elif code == GET:
-            request = ClientRequest(id=id, get=(key,))
-        elif code in READS:
-            request = ClientRequest(id=id, get=keys_of(calls) if calls else (key,), read=READS[code])
-        else:
-            request = ClientRequest(id=id, call=key.decode(), message=value)
-        return request.SerializeToString()
+        return request
 
-    def end_exchange(self, lone: LoneCall, reply: ClientReply, now: float) -> Any:
-        """Return the call's result. Returns PENDING, and has done nothing, unless this is its plain response."""
+    def end_exchange(self, lone: LoneCall, data: bytes, now: float) -> Any:
+        """Return the call's result. Returns PENDING, and has done nothing, unless `data` is its plain response."""
         code, key, value, expected, _, _, calls = lone
-        stream, (id, _, sent_at) = self._stream, self._exchanged
-        if stream is None or reply.id != id or reply.code:
-            return PENDING
-        if (result := responses.lone_result(code, calls, reply)) is not PENDING:
-            stream.responded_at, self.response_s, self.failure = now, now - sent_at, None
-            if value and (size := len(key) + len(value) + len(expected)) > SMALL_BYTES:
-                self._measure_link(stream, _Request(WRITE, [], sent_at, 0, size, sent_at, size), id, now)
-            if calls:
-                self._finish(calls[0], result)
-            self.exchange = None
+        id, _, sent_at, head = self._exchanged
+        stream = self._stream
+        assert stream is not None
+        if code in _IF_DONE and data == head + ONE_DONE:
+            result = _IF_DONE[code]
+        elif code != GET or (result := only_value(data, head)) is None:
+            result = responses.lone_result(code, calls, id, data)
+            if result is PENDING:
+                return PENDING
+        stream.responded_at, self.response_s, self.failure = now, now - sent_at, None
+        if value and (size := len(key) + len(value) + len(expected)) > SMALL_BYTES:
+            self._measure_link(stream, _Request(WRITE, [], sent_at, 0, size, sent_at, size), id, now)
+        if calls:
+            self._finish(calls[0], result)
+        self.exchange = None
         return result
 
     def adopt_exchange(self) -> None:
         """Make the lone call an ordinary one that has been sent. After an interrupt, this may be repeated."""
         assert self.exchange is not None
         assert self._stream is not None
-        call, (id, sequence, sent_at) = call_of(self.exchange), self._exchanged
+        call, (id, sequence, sent_at, _) = call_of(self.exchange), self._exchanged
         call.claim()
         call.is_submitted, call.was_sent, call.in_doubt, call.sequence = True, True, 1, sequence
         self._submitted = call.order = self._submitted + 1

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import NotApplied, OutcomeUnknown
 from raftkv.api.native.replies import reply_with_results
-from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, PendingCall
+from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, PendingCall, as_lone
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_METHODS, MIN_BYTES, ClientSession
 from raftkv.protocol import errors
 from raftkv.protocol.operations import Code, Result, Status, decode_batch
@@ -51,6 +51,17 @@ class Network:
         self.stream += requests
         batches = [decode_batch(request.batch) for request in requests if request.batch]
         return [self.calls[int(write.key)] for batch in batches for write in batch.operations if write.key]
+
+    def exchange(self, is_plain):
+        """Try a lone write. Unless its plain response arrives, it becomes an ordinary one."""
+        call = PendingCall(Code.SET, b"%04d" % len(self.calls), b"", b"", self.now + TIMEOUT)
+        if self.session.is_idle() and (data := self.session.begin_exchange(lone := as_lone(call), self.now)):
+            self.calls.append(call)
+            self.stream.append(ClientRequest.FromString(data))
+            reply = self.apply(self.stream.popleft()) if is_plain else ClientReply()
+            if self.session.end_exchange(lone, reply.SerializeToString(), self.now) is PENDING:
+                self.session.adopt_exchange()
+                self.session.receive(reply, self.now)
 
     def apply(self, request):
         results = self.server.apply(EntryKind.BATCH, request.batch)
@@ -115,10 +126,13 @@ def test_random_faults_keep_writes_in_order_applied_once_and_truthfully_reported
     rng = random.Random(seed)
     net = Network(rng.choice([4, 1000]))
     steps = ["submit", "send", "respond"] * 4 + ["abandon", "cancel", "lose", "refuse", "late", "late", "expire"]
-    for step in rng.choices(steps, k=150):
+    for step in rng.choices([*steps, *["exchange"] * (seed % 3)], k=150):
         live = [*net.session.calls()]
         if step == "submit":
             net.submit(rng.randint(1, 4), value=bytes(rng.choice([0, 0, MIN_BYTES // 2])))
+        elif step == "exchange":
+            net.settle()
+            net.exchange(is_plain=rng.random() < 0.5)
         elif step == "send":
             net.send()
         elif step == "respond" and net.stream:
@@ -136,6 +150,26 @@ def test_random_faults_keep_writes_in_order_applied_once_and_truthfully_reported
         elif step == "expire" and rng.random() < 0.3:
             net.expire()
     net.check(f"(replay: pytest {__file__} -k 'random and {seed}')")
+
+
+@pytest.mark.parametrize("id", [127, 128, 16383, 16384, 1 << 40])
+@pytest.mark.parametrize("size", [0, 1, 126, 127, 128, 129, 16383, 16384])
+def test_exchange_encodes_as_protobuf_does_and_takes_only_its_own_response(net, id, size):
+    data, session = random.Random(size).randbytes(size), net.session
+    session._stream.last_id = id - 1
+    lone = GET, data, b"", b"", net.now + TIMEOUT, PendingCall, []
+    assert session.begin_exchange(lone, net.now) == ClientRequest(id=id, get=[data]).SerializeToString()
+    own, foreign = (ClientReply(id=each, found=b"\1", values=[data]).SerializeToString() for each in (id, id + 1))
+    for other in foreign, own[:-1], own + ClientReply(values=[b""]).SerializeToString(), b"":
+        assert session.end_exchange(lone, other, net.now) is PENDING
+    assert session.end_exchange(lone, own, net.now) == data
+
+
+def test_write_for_a_lost_hold_takes_no_exchange(net):
+    call = PendingCall(Code.SET, b"key", b"", b"", net.now + TIMEOUT)
+    call.is_void = lambda: True
+    assert net.session.begin_exchange(as_lone(call), net.now) is None
+    assert call.withdraw()
 
 
 # ---- retries and outcomes --------------------------------------------------------------------------------------------
