@@ -16,6 +16,7 @@ from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.session import ClientSession
 from raftkv.contrib.common import SharedClient
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.rpc import frames
 from raftkv.testing import RaftCluster
 from raftkv.wire.raft_pb2 import ClientReply
@@ -46,7 +47,7 @@ def own(arguments, monkeypatch):
     monkeypatch.setattr("raftkv.client.pipeline.connection._MEMBERS_INTERVAL_S", 3600)
     monkeypatch.setattr("raftkv.client.pipeline.session.HEALTH_CHECK_INTERVAL_S", 3600)
     with Client(**arguments) as client:
-        wait_until(lambda: client.set("count", "0") or client._driver.state_version, "the cluster has its version")
+        wait_until(lambda: client.set("count", "0") or client._driver.state_version == STATE_VERSION, "it is ready")
         settle(client)
         yield client
 
@@ -58,8 +59,12 @@ def patient(monkeypatch):
 
 
 def settle(client):
+    def is_idle():
+        has_worker = driver.worker._wakeup.is_set() or driver.worker.is_running
+        return not (has_worker or driver._is_busy or driver._reader)
+
     driver = client._driver
-    wait_until(lambda: driver._readable and not (driver._is_busy or driver.worker.is_running), "the client is idle")
+    wait_until(lambda: driver._readable and not driver.io.owners and is_idle(), "the client is idle")
 
 
 def spy(owner, name):
