@@ -18,6 +18,9 @@ T = TypeVar("T")
 
 PAUSE_S: Final = 0.5
 """Between two attempts during an outage."""
+REFUSED_PAUSE_S: Final = 2.0
+"""Longer, since each attempt may cost the members a handshake or the check of a password."""
+_REMIND_S: Final = 60.0
 _LONGEST_KEY: Final = 900
 """In bytes. This leaves room for a suffix below the default of MAX_KEY_BYTES."""
 _LASTING: Final = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "RESOURCE_EXHAUSTED", "UNIMPLEMENTED")
@@ -26,6 +29,7 @@ _clients: Final[dict[object, Client]] = {}
 _task_clients: Final[set[object]] = set()
 """The keys in `_clients` of those that reach tasks or their results."""
 _is_worker = False
+_next_refusal_note = 0.0
 _stop_worker: Callable[[], None] | None = None
 
 
@@ -124,6 +128,35 @@ def fitting(key: str) -> bytes:
 
 def is_outage(error: BaseException) -> bool:
     return isinstance(error, Error) and error.code not in _LASTING and not isinstance(error, ClusterReplaced)
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Whether the client lacks a login or a right. An operator can correct that while a worker waits."""
+    return isinstance(error, Error) and error.code in ("PERMISSION_DENIED", "UNAUTHENTICATED")
+
+
+def is_worker() -> bool:
+    return _is_worker
+
+
+def note_refusal(error: BaseException) -> None:
+    """Such a wait ends only if someone acts, so the warning is repeated."""
+    global _next_refusal_note
+    if time.monotonic() >= _next_refusal_note:
+        _next_refusal_note = time.monotonic() + _REMIND_S
+        LOG.warning("raftkv: the worker waits until its profile is renewed, or its user gets the right: %s", error)
+
+
+def outlast_refusals(call: Callable[[], T]) -> T:
+    """Repeat an idempotent call until the cluster is back and accepts it."""
+    while True:
+        try:
+            return outlast(call)
+        except Error as error:
+            if not is_refusal(error):
+                raise
+            note_refusal(error)
+        time.sleep(REFUSED_PAUSE_S)
 
 
 def outlast(call: Callable[[], T]) -> T:

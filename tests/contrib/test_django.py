@@ -31,6 +31,7 @@ from tests.client.timeouts import times_out
 from tests.contrib.conftest import replace_cluster
 from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
 from tests.contrib.programs.gates import Gate
+from tests.support.application import application
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 
@@ -459,3 +460,23 @@ def test_tasks_under_an_evicting_quota_get_a_warning(jobs, client, prefix, caplo
     for number in range(2):
         jobs.double.enqueue(number)
     assert caplog.text.count("evicting quota") == warnings
+
+
+@slow_test
+def test_worker_keeps_a_result_until_its_certificate_and_its_rights_are_back(jobs, start, tmp_path):
+    with application(tmp_path / "shop") as shop, override_settings(TASKS=tasks_setting(shop.root_url, "shop/")):
+        command = "-m", "django", "raftkv_worker", "--settings", "tests.contrib.programs.django_site"
+        running, gate = start(*command, RAFTKV_URL=shop.url, PREFIX="shop/", TTL="60"), Gate(tmp_path / "gate")
+        mails, result = jobs.repeat.using(queue_name="mails"), jobs.wait.enqueue(gate.name)
+        wait_until(lambda: gate.runs, "the task runs")
+        with shop.expired():
+            first = mails.enqueue("a", 1)
+            wait_until(lambda: "is renewed" in running.output(), "the process without a connection waits")
+        assert finished(first).return_value == "a"
+        with shop.without_rights():
+            gate.open()
+            second = mails.enqueue("a", 2)
+            wait_until(lambda: running.output().count("permission denied") > 1, "the task and the take wait")
+        wait_until(lambda: second.refresh() or second.is_finished, "the worker takes tasks again", 120)
+        assert (finished(result).return_value, second.return_value, gate.runs) == ("passed", "aa", 1)
+        assert running.process.poll() is None

@@ -39,11 +39,14 @@ class Once:
         while True:
             try:
                 await self._lock._mark(b"done", b"", self._keep)
+                self._store.outage.end()
                 return
             except Error as error:
                 # NOT_FOUND: in old_nodes.py, the key's lease has expired during a stall.
-                if not (self._store.outage.is_transient(error) or error.code == "NOT_FOUND") or self._lock.is_lost():
+                may_pass = error.code in ("NOT_FOUND", "PERMISSION_DENIED", "UNAUTHENTICATED")
+                if not (may_pass or self._store.outage.is_transient(error)) or self._lock.is_lost():
                     raise
+                self._store.outage.begin(error)
             await sleep(_AGAIN_S)
 
     async def _is_done(self) -> bool:

@@ -32,6 +32,7 @@ from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 _LOG: Final = logging.getLogger(__name__)
 _CLAIM_S: Final = 0.5
 """The least time that a claim may take. A slower one is repeated with more time."""
+_DENIED_S: Final = 1.0
 _JITTER: Final = 0.1
 """A run that is late by less than this part of the interval does not shift the later ones."""
 _LONG_RUN: Final = 5
@@ -69,12 +70,25 @@ class Schedule:
         """The latest time at which the claimed run may begin."""
         self._claim_id = uuid4().hex.encode()
         """The value of the key in the claims for the next run. A key with this value stands for no run so far."""
+        self._established_at = now() + self._store.timeout
+        """A right that is missing from the start is a mistake, and raises. A schedule that has run, or has stood by
+        until this time, waits for the right to return: otherwise it would end in all processes at once."""
         self._is_successor = True
         """Another process may have held the lock since this one has last looked at the key."""
 
     async def claim(self) -> bool:
         """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
         self._run_ended.set()
+        while True:
+            try:
+                return await self._claim()
+            except Error as error:
+                if error.code != "PERMISSION_DENIED" or now() < self._established_at:
+                    raise
+                self._store.outage.begin(error)
+            await sleep(_DENIED_S)
+
+    async def _claim(self) -> bool:
         backoff = Backoff()
         while await self._await_run():
             ttl, sent = math.ceil(self._interval + self._claim_s), now()
@@ -87,6 +101,7 @@ class Schedule:
                     await self._store.outage.pause(error, backoff)
                 continue
             self._store.outage.end()
+            self._established_at = -math.inf
             self._begin_by = sent + ttl - self._interval
             # In steps: after a stall of an hour, the next claim must not keep a successor waiting for two.
             self._claim_s = max(_CLAIM_S, min(2 * (now() - sent), 4 * self._claim_s))

@@ -1,4 +1,4 @@
-"""What a blocking call of the broker or the result backend does in an outage, and when the store is full."""
+"""What a blocking call of the broker or the result backend does in an outage, on a full store, or without access."""
 
 from __future__ import annotations
 
@@ -17,7 +17,17 @@ from celery.exceptions import SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError
 
 from raftkv import Error
-from raftkv.contrib.common import LOG, PAUSE_S, ClusterReplaced, follow_restore, is_outage, outlast
+from raftkv.contrib.common import (
+    LOG,
+    PAUSE_S,
+    ClusterReplaced,
+    follow_restore,
+    is_outage,
+    is_refusal,
+    is_worker,
+    note_refusal,
+    outlast,
+)
 
 T = TypeVar("T")
 
@@ -33,6 +43,10 @@ class StoreFull(OperationalError):
     """Not an `Error`, which kombu takes for a lost connection: a worker would retry for ever, and run no task."""
 
 
+class Refused(OperationalError):
+    """A worker lacks a login or a right. It waits as it does for space."""
+
+
 class Purpose(Enum):
     """Decides what becomes of a write that a full store or a quota refuses."""
 
@@ -45,11 +59,28 @@ class Purpose(Enum):
 
 
 def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-    """Make an idempotent call. Within a task it outlasts an outage, an overload and a full store, since Celery would
-    drop the task's result, its retry or the rest of its chain. Elsewhere it raises, and Celery's settings decide
-    whether it is repeated."""
+    """Make an idempotent call. Within a task it outlasts an outage, an overload, a refusal and a full store, since
+    Celery would drop the task's result, its retry or the rest of its chain. Elsewhere it raises, and Celery's
+    settings decide whether it is repeated."""
     attempt = partial(_call_unless_full, partial(function, *arguments, **options))
-    return _despite_time_limit(_wait_for_space, attempt) if current_app.current_worker_task else attempt()
+    return _despite_time_limit(_wait_until_accepted, attempt) if current_app.current_worker_task else attempt()
+
+
+def await_client(create: Callable[[], T]) -> T:
+    """Each new process of the pool reads the profile, which may be half copied or unreadable during its renewal."""
+
+    def attempt() -> T:
+        try:
+            return create()
+        except Error as error:
+            raise Refused(str(error)) from None
+
+    return call(attempt) if _works_on_task() else create()
+
+
+def _works_on_task() -> bool:
+    """An eager task in another program does not count."""
+    return is_worker() and bool(current_app.current_worker_task or _ENDS_TASK.get())
 
 
 def _call_unless_full(attempt: Callable[[], T]) -> T:
@@ -62,6 +93,8 @@ def _call_unless_full(attempt: Callable[[], T]) -> T:
             raise ValueError(str(error)) from None
         if error.code == "RESOURCE_EXHAUSTED":
             raise StoreFull(str(error)) from None
+        if is_refusal(error) and _works_on_task():
+            raise Refused(str(error)) from None
         raise
 
 
@@ -78,6 +111,11 @@ def write(purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
     """Make an idempotent write. `attempt` gets the level of the reserve that it may use."""
     try:
         return _call_unless_full(partial(attempt, 0))
+    except Refused:
+        if purpose is Purpose.PROGRESS:
+            return None
+        reserve = CONTROL_RESERVE if purpose is Purpose.CONTROL else WORK_RESERVE
+        return call(lambda: _with_reserve_if_full(attempt, reserve))
     except StoreFull:
         if purpose is Purpose.PROGRESS:
             return None
@@ -86,6 +124,13 @@ def write(purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
         if current_app.current_worker_task or _ENDS_TASK.get():
             return call(attempt, WORK_RESERVE)
         raise
+
+
+def _with_reserve_if_full(attempt: Callable[[int], T], reserve: int) -> T:
+    try:
+        return _call_unless_full(partial(attempt, 0))
+    except StoreFull:
+        return attempt(reserve)
 
 
 def _despite_time_limit(wait: Callable[[Callable[[], T]], T], attempt: Callable[[], T]) -> T:
@@ -100,13 +145,16 @@ def _despite_time_limit(wait: Callable[[Callable[[], T]], T], attempt: Callable[
     return wait(attempt)
 
 
-def _wait_for_space(attempt: Callable[[], T]) -> T:
-    pause = 0.0
+def _wait_until_accepted(attempt: Callable[[], T]) -> T:
+    pause, was_full = 0.0, False
     while True:
         try:
             return attempt()
+        except Refused as error:
+            note_refusal(error)
         except StoreFull as error:
-            if not pause:
+            if not was_full:
+                was_full = True
                 LOG.warning("raftkv: the worker keeps its task, and waits for space in the store: %s", error)
         time.sleep(pause := min(pause + PAUSE_S, _LONGEST_PAUSE_S))
 
@@ -120,7 +168,7 @@ def unless_full(what: str) -> Iterator[None]:
 
 
 class _Unstored:
-    """Final states for which a worker's main process found no space. That process has to answer commands, so a thread
+    """Final states that a worker's main process could not store. That process has to answer commands, so a thread
     repeats the writes. The receiver acknowledges no task that is among `task_ids`."""
 
     def __init__(self) -> None:
@@ -140,7 +188,7 @@ class _Unstored:
         while True:
             task_id, attempt = self._writes[0]
             try:
-                _wait_for_space(attempt)
+                _wait_until_accepted(attempt)
             except Exception as error:
                 LOG.error("raftkv: the worker goes on without storing a task's state: %r", error)
             with self._lock:
@@ -170,7 +218,7 @@ def ends_task(method: Callable[..., None]) -> Callable[..., None]:
 
         try:
             attempt()
-        except StoreFull:
+        except (StoreFull, Refused):
             if _ENDS_TASK.get():  # the outer call is repeated as a whole
                 raise
             UNSTORED.add(task_id, attempt)

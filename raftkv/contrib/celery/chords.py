@@ -22,7 +22,7 @@ from celery.result import GroupResult, allow_join_result
 
 from raftkv import Absent, Client, Delete, Entry, Get, NotApplied, Outcome, Put, Unchanged
 from raftkv.contrib.celery import pieces
-from raftkv.contrib.celery.calls import Purpose, StoreFull, call, write
+from raftkv.contrib.celery.calls import Purpose, Refused, StoreFull, call, write
 from raftkv.contrib.common import LOG
 
 
@@ -117,7 +117,7 @@ class Chord:
             if len(parts) < size:
                 raise ChordError("results of the header have expired: raise result_expires")
             body.delay(self._results(parts))
-        except StoreFull:  # the caller repeats the end of this part
+        except (StoreFull, Refused):  # the caller repeats the end of this part
             raise
         except Exception as error:
             LOG.error("Chord %r raised: %r", self._id, error)

@@ -21,7 +21,7 @@ from raftkv.contrib.celery import attempts, pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
 from raftkv.contrib.celery.loop_thread import LoopThread
-from raftkv.contrib.common import LOG, PAUSE_S, is_outage
+from raftkv.contrib.common import LOG, PAUSE_S, REFUSED_PAUSE_S, is_outage, is_refusal, is_worker, note_refusal
 from raftkv.contrib.settings import client_settings
 
 T = TypeVar("T")
@@ -31,6 +31,8 @@ _LINGER_S: Final = 0.025
 """Jobs that arrive or end more often than this are taken and acknowledged together. A commit costs more than a task."""
 _MOST_HELD: Final = 256
 """Celery takes all tasks with a countdown, and each has a lease to renew. Further ones wait in the queue."""
+_MOST_UNCONFIRMED: Final = 10_000
+"""A job that another worker has taken meanwhile is never confirmed."""
 _SETTLE_S: Final = 10.0
 """The longest wait for acknowledgements that are under way."""
 
@@ -43,6 +45,7 @@ class Delivery:
     """None for a broadcast."""
     arrived_at: float = field(default_factory=time.monotonic)
     is_dead_letter: bool = False
+    cluster_id: bytes | None = None
 
     @property
     def tag(self) -> str:
@@ -67,6 +70,9 @@ class Receiver:
     def __init__(self, broker: Broker, ttl: float, max_attempts: int | None = None) -> None:
         self._broker, self._ttl, self._max_attempts = broker, ttl, max_attempts
         self._held: dict[str, Delivery] = {}
+        self._unconfirmed: dict[str, bytes | None] = {}
+        """The tags that the consumer has acknowledged but the cluster has not, with that cluster's id. They are not
+        delivered again, except by a restored cluster, which may lack their results."""
         self._settling: set[asyncio.Task[None]] = set()
         self._ended_tasks: deque[tuple[str, bool, bool, float]] = deque()
         """The arguments of `settle`."""
@@ -168,7 +174,8 @@ class Receiver:
     async def _take(self, queues: AsyncQueueGroup[bytes], timeout: float | None) -> Delivery | None:
         while job := await queues.take(timeout, through_outages=True):
             name = job.queue.decode().removeprefix(self._broker.queue_key(""))
-            tag = f"{name}/{job.id}"
+            tag, identity = f"{name}/{job.id}", self._client._cluster.search._identity
+            cluster_id = identity.cluster_id if identity else None
             try:
                 value = await self._whole(name, job.value)
                 await self._keep_pieces(name, job.value)
@@ -177,6 +184,8 @@ class Receiver:
                 raise
             if tag in self._held:  # its lease was lost, but this worker still has the task
                 self._held[tag].job = job
+            elif cluster_id and self._unconfirmed.get(tag) == cluster_id:
+                self._finish(Delivery(name, json.loads(value or "{}"), job, cluster_id=cluster_id), True)
             elif value is None:
                 LOG.warning("raftkv: the large message %s is dropped: it is done, expired, or was not fully sent", tag)
                 self._finish(Delivery(name, {}, job), True)
@@ -189,7 +198,8 @@ class Receiver:
                     LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %s", tag, error)
                     self._finish(Delivery(name, {}, job), False, delay=3600)
                 else:
-                    if not self._set_aside_at_limit(delivery := Delivery(name, payload, job), job):
+                    delivery = Delivery(name, payload, job, cluster_id=cluster_id)
+                    if not self._set_aside_at_limit(delivery, job):
                         return self._held.setdefault(tag, delivery)
         return None
 
@@ -226,8 +236,8 @@ class Receiver:
         async def fetch(timeout: float | None) -> bool:
             try:
                 delivery = await self._take(queues, timeout)
-            except Error:
-                if timeout is None:  # this call outlasts outages
+            except Error as error:
+                if timeout is None and not await _pause_if_refused(error):  # this call outlasts outages
                     raise
                 return False
             if delivery is None:
@@ -272,9 +282,10 @@ class Receiver:
                         inbox.append(Delivery(name, json.loads(value)))
                         self.ring()
             except Error as error:  # the worker was cut off for long, or the cluster was restored
-                if not is_outage(error):
+                if is_outage(error):
+                    LOG.warning("raftkv: broadcasts of %s may have been missed: %s", exchange, error)
+                elif not await _pause_if_refused(error):
                     raise
-                LOG.warning("raftkv: broadcasts of %s may have been missed: %s", exchange, error)
             finally:
                 await watch.close()
             await asyncio.sleep(PAUSE_S)
@@ -334,12 +345,25 @@ class Receiver:
         task.add_done_callback(self._settling.discard)
 
     async def _ack(self, delivery: Delivery, job: AsyncJob[bytes]) -> None:
+        self._unconfirmed[tag := f"{delivery.queue}/{job.id}"] = delivery.cluster_id
+        if len(self._unconfirmed) > _MOST_UNCONFIRMED:
+            del self._unconfirmed[next(iter(self._unconfirmed))]
         while delivery.task_id in UNSTORED.task_ids:
             await asyncio.sleep(PAUSE_S)
         if name := pieces.name_of(job.value):  # first, since nothing would delete pieces that have no job
             prefix = self._broker.pieces_of(delivery.queue) + name.encode()
             await _outlast(lambda: self._client.transaction(then=Delete(prefix=prefix)))
         await job.ack()
+        self._unconfirmed.pop(tag, None)
+
+
+async def _pause_if_refused(error: Error) -> bool:
+    """An error would make Celery reconnect, and give back the tasks that it runs."""
+    if not (is_refusal(error) and is_worker()):
+        return False
+    note_refusal(error)
+    await asyncio.sleep(REFUSED_PAUSE_S)
+    return True
 
 
 async def _outlast(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -348,6 +372,6 @@ async def _outlast(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
         try:
             return await call()
         except Error as error:
-            if not is_outage(error) and error.code != "RESOURCE_EXHAUSTED":
+            if not is_outage(error) and error.code != "RESOURCE_EXHAUSTED" and not await _pause_if_refused(error):
                 raise
         await asyncio.sleep(PAUSE_S)

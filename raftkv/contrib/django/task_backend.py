@@ -26,7 +26,18 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
-from raftkv.contrib.common import LOG, PAUSE_S, ClusterReplaced, TaskClient, fitting, is_outage, outlast
+from raftkv.contrib.common import (
+    LOG,
+    PAUSE_S,
+    REFUSED_PAUSE_S,
+    ClusterReplaced,
+    TaskClient,
+    fitting,
+    is_outage,
+    is_refusal,
+    note_refusal,
+    outlast_refusals,
+)
 from raftkv.contrib.eviction import warn_of_eviction
 
 if django.VERSION >= (6,):
@@ -154,17 +165,29 @@ class TaskBackend(BaseTaskBackend):
     ) -> None:
         """Run the tasks of a queue, one after the other, until `stop` is set. `run` lets another process run them."""
         queue, worker_id = self._queue(queue_name), uuid4().hex
-        while job := queue.take(stop=stop, through_outages=True):
+        while job := self._take(queue, stop):
             try:
                 with job:
                     self._do(job, worker_id, run or self._run)
             except Error as error:
-                if not is_outage(error):
+                if not (is_outage(error) or is_refusal(error)):
                     raise
                 LOG.warning("raftkv: task %s returns to its queue: %s", job.id, error)
-                time.sleep(PAUSE_S)
+                time.sleep(REFUSED_PAUSE_S if is_refusal(error) else PAUSE_S)
             after_task()
         connections.close_all()
+
+    def _take(self, queue: Queue[str], stop: Stop) -> Job[str] | None:
+        """A worker that the cluster has never accepted fails, since its settings are probably wrong."""
+        while not stop.is_set():
+            try:
+                return queue.take(stop=stop, through_outages=True)
+            except Error as error:
+                if not (is_refusal(error) and self._client._cluster.search.origin):
+                    raise
+                note_refusal(error)
+            time.sleep(REFUSED_PAUSE_S)
+        return None
 
     def _do(self, job: Job[str], worker_id: str, run: Run) -> None:
         entry = self._client.entry(self._key(job.id))
@@ -191,7 +214,8 @@ class TaskBackend(BaseTaskBackend):
 
     def run(self, record: Record, has_attempts: bool) -> None:
         """Run a task whose job another process holds, and store its result."""
-        outlast(lambda: self._client.exists(self._key(record["id"])))  # after a restore, the task's own call would fail
+        # After a restore, the task's own call would fail.
+        outlast_refusals(lambda: self._client.exists(self._key(record["id"])))
         self._run(record, has_attempts)
 
     def _run(self, record: Record, has_attempts: bool) -> None:
@@ -220,7 +244,7 @@ class TaskBackend(BaseTaskBackend):
     def _finish(self, record: Record, result: Any) -> None:
         record["finished_at"] = timezone.now().isoformat()
         try:
-            outlast(partial(self._store_end, record))
+            outlast_refusals(partial(self._store_end, record))
         except ClusterReplaced:
             raise
         except Error as error:  # the result is too large, or the store is full
@@ -250,10 +274,10 @@ class TaskBackend(BaseTaskBackend):
         elif record.pop("return_value") is not None:
             record["errors"] = [_error(refusal, "the return value could not be stored: see the worker's log")]
         try:
-            outlast(partial(self._store_end, record))
+            outlast_refusals(partial(self._store_end, record))
         except Error:  # a record of raftkv 1.1.0 has no padding
             key = self._key(record["id"])
-            outlast(lambda: self._client.delete(key))
+            outlast_refusals(lambda: self._client.delete(key))
             with suppress(Error):
                 self._client.set(key, json.dumps(record | {"args": [], "kwargs": {}}), self._result_ttl)
 

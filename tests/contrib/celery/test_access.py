@@ -1,0 +1,92 @@
+"""A worker that loses its login or its rights for a while."""
+
+import pytest
+from celery import chord
+from kombu import Connection
+
+from raftkv import Error
+from raftkv.contrib.common import close_clients
+from tests.contrib.celery.conftest import jobs
+from tests.contrib.programs.celery_app import make_app
+from tests.contrib.programs.gates import Gate
+from tests.support.application import application
+from tests.support.long_tests import slow_test
+from tests.support.processes import wait_until
+
+pytestmark = slow_test
+WAITS = "waits until its profile is renewed"
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    with application(tmp_path_factory.mktemp("shop")) as shop:
+        yield shop
+        close_clients()
+
+
+@pytest.fixture
+def url(shop):
+    return shop.root_url
+
+
+@pytest.fixture
+def prefix(prefix):
+    return f"shop/{prefix}"
+
+
+def test_new_processes_wait_for_the_profile_and_the_chord_ends(shop, app, worker, prefix, tmp_path):
+    running = worker("-c", "1", "--max-tasks-per-child", "1", RAFTKV_URL=shop.url)
+    gate = Gate(tmp_path / "gate", is_open=True)
+    for waits, fault in enumerate((shop.expired, shop.half_copied), 1):
+        with fault():
+            result = chord([app.tasks["wait"].s(gate.name)], app.tasks["echo"].s())()
+            wait_until(lambda waits=waits: running.output().count(WAITS) >= waits, "the worker says why it waits", 60)
+        assert (result.get(60), gate.runs) == (["passed"], waits)
+    assert "expired" in running.output()
+
+
+def test_task_that_ends_without_rights_is_neither_acknowledged_nor_repeated(shop, app, worker, prefix, tmp_path):
+    running, gate = worker(RAFTKV_URL=shop.url), Gate(tmp_path / "gate")
+    result = (app.tasks["wait"].s(gate.name) | app.tasks["echo"].s()).delay()
+    wait_until(lambda: gate.runs, "the task runs")
+    with shop.without_rights():
+        gate.open()
+        other = app.tasks["echo"].delay(1)
+        for process in "PoolWorker", "MainProcess":
+            wait_until(lambda p=process: any(p in n and WAITS in n for n in running.output().splitlines()), "it waits")
+        assert jobs(shop.root, prefix).stats().running == 1
+    assert (result.get(60), other.get(60), gate.runs) == ("passed", 1, 1)
+    wait_until(lambda: app.control.ping(timeout=2, limit=1), "the worker gets commands again")
+
+
+def test_main_process_keeps_a_task_whose_end_it_may_not_store_and_still_responds(shop, app, worker, prefix):
+    users, role = shop.root.users, prefix
+    users.add_role(role)
+    users.allow(role, "readwrite", prefix, f"{prefix}results/")
+    users.grant("shop", role)
+    with shop.without_rights():
+        result = app.tasks["echo"].apply_async([1], expires=0.001)
+        running = worker("--without-mingle", RAFTKV_URL=shop.url)
+        wait_until(lambda: WAITS in running.output(), "the worker says why it waits")
+        assert app.control.ping(timeout=30, limit=1)
+        assert jobs(shop.root, prefix).stats().running == 1
+    wait_until(lambda: not jobs(shop.root, prefix).stats().running, "the task is acknowledged")
+    assert result.state == "REVOKED"
+
+
+def test_message_whose_acknowledgement_was_refused_is_not_delivered_again(shop, prefix, caplog):
+    with Connection(shop.url, transport_options={"key_prefix": prefix, "ttl": 3}) as connection:
+        queue = connection.SimpleQueue("celery")
+        queue.put("first")
+        message = queue.get_nowait()
+        with shop.without_rights():
+            message.ack()
+            wait_until(lambda: "may run again" in caplog.text, "the acknowledgement is refused")
+            wait_until(lambda: jobs(shop.root, prefix).stats().waiting, "the job returns", 60)
+        queue.put("second")
+        assert queue.get_nowait().payload == "second"
+
+
+def test_program_that_is_no_worker_gets_the_error(shop, prefix):
+    with make_app(shop.url, prefix) as app, shop.without_rights(), pytest.raises(Error, match="permission denied"):
+        app.backend.mark_as_failure("id", ValueError())
