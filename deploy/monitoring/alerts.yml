@@ -258,7 +258,19 @@ groups:
             It has too many calls, too many waiting bytes, or a full store. The error that clients get names the
             setting.
 
-      # Each connection needs a descriptor, and so do files. Without any, new clients have to wait.
+      # The other limits only slow clients down for a moment.
+      - alert: RaftkvLimitNear
+        expr: >-
+          raftkv_limit_used{job=~"raftkv.*", limit=~"leases|watches|.*_streams|connections.*"}
+          / (raftkv_limit_max{job=~"raftkv.*"} > 0) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit of {{ $labels.limit }}"
+          description: >-
+            At 100% it refuses further ones. DOCTOR names the setting.
+
+      # Each connection needs a descriptor, and so do files. Without any, new clients are refused.
       - alert: RaftkvFewDescriptorsLeft
         expr: process_open_fds{job=~"raftkv.*"} > 0.8 * process_max_fds{job=~"raftkv.*"}
         for: 5m

@@ -416,6 +416,23 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvOverloaded"}', value: 1 }
 
+  # Nearly all watches are in use. Leases have no limit.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_limit_used{job="raftkv",instance="1",limit="watches"}'
+        values: '90x40'
+      - series: 'raftkv_limit_max{job="raftkv",instance="1",limit="watches"}'
+        values: '100x40'
+      - series: 'raftkv_limit_used{job="raftkv",instance="1",limit="leases"}'
+        values: '90x40'
+      - series: 'raftkv_limit_max{job="raftkv",instance="1",limit="leases"}'
+        values: '0x40'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RaftkvLimitNear"}', value: 1 }
+
   # Nearly all descriptors are in use.
   - interval: 15s
     input_series:

@@ -27,9 +27,9 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from raftkv.api.ports import refusal_at
 from raftkv.peers.membership import CLUSTER_HEADER
@@ -65,6 +65,8 @@ _LOGINS: Final = 100
 _LOGINS_AT_ONCE: Final = 10
 """The most of these calls that are processed at the same time. The others wait in `Listener.logins`, which limits how
 many of them may come from one address."""
+_OTHER_STREAMS_FOR_EACH: Final = 5
+"""The most streams of watches, renewals and the like, for each of MAX_CLIENT_STREAMS."""
 _LAST_RESPONSES_S: Final = 1.0
 """When the node stops, it ends the remaining calls with errors, and waits at most this long until these are sent."""
 
@@ -167,6 +169,36 @@ class Listener:
         waiting = _LOGINS - _LOGINS_AT_ONCE
         self.logins = Calls(_LOGINS_AT_ONCE, f"{_LOGINS} clients are logging in already", waiting, submit, share=share)
         self.streams = Calls(streams, f"{streams} clients are connected already (MAX_CLIENT_STREAMS)", share=share)
+        others = _OTHER_STREAMS_FOR_EACH * streams
+        too_many = f"{others} streams are open already ({_OTHER_STREAMS_FOR_EACH} times MAX_CLIENT_STREAMS)"
+        self._other_streams = Calls(others, too_many, share=share)
+
+    def limit_other_streams(self) -> None:
+        """Count the streams of all APIs but the native one. Call this once they have registered their methods."""
+
+        def begin(serve: Callable[[Any], Receiver], call: Any) -> Receiver:
+            self._other_streams.admit(call)
+            return serve(call)
+
+        for path, tally in [*self.methods.tallies.items()]:
+            if tally.kind == "bidi_stream" and not path.startswith("/RaftNode/") and (found := self.methods.find(path)):
+                self.methods.add(path, replace(found, begin=partial(begin, found.begin)))
+
+    def usage(self) -> dict[str, tuple[int, int]]:
+        """Name of a limit -> how much of it is used, and the limit."""
+        counted = {
+            "calls": self.calls,
+            "long_calls": self.long_calls,
+            "logins": self.logins,
+            "client_streams": self.streams,
+            "other_streams": self._other_streams,
+        }
+        return self._rpc.usage() | {name: (calls.count, calls.max_calls) for name, calls in counted.items()}
+
+    def refusals(self) -> dict[str, int]:
+        """How often the limits on connections and streams have refused a client."""
+        of_streams = {"client_streams": self.streams.refused, "other_streams": self._other_streams.refused}
+        return self._rpc.refused | of_streams
 
     def needs_proof(self) -> bool:
         """Whether only connections with a member's certificate may make the calls of members."""

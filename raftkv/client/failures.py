@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from raftkv.client.errors import Error
 from raftkv.protocol import errors, operations
+from raftkv.protocol.capacity import TOO_MANY_WATCHES
 from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import reason_and_advice
@@ -23,6 +24,11 @@ NO_EFFECT: Final = ("INVALID_ARGUMENT", "FAILED_PRECONDITION", "PERMISSION_DENIE
 """With these statuses, the leader has done nothing. FAILED_PRECONDITION may mean that it no longer leads."""
 CONNECTION_REFUSED: Final = "connection refused"
 """The error of a member (`NodeStatus.error`) if no program listens at its address."""
+_NO_CONNECTIONS: Final = "too many clients are connected for its limit of open files (ulimit -Hn)"
+_NO_FILES: Final = "out of open files (ulimit -Hn)"
+_ADDRESS_FULL: Final = "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)"
+AT_LIMIT: Final = {_NO_CONNECTIONS: "connections", _NO_FILES: "open_files", _ADDRESS_FULL: "connections_per_address"}
+"""The error of a member that runs, but accepts no further client -> its limit (protocol/capacity.py)."""
 NOT_ASKED: Final = "not asked yet"
 UNRESOLVED: Final = "cannot resolve {host}"
 _HANDSHAKE_ENDED: Final = "during the TLS handshake"
@@ -50,6 +56,7 @@ class FailureKind(Enum):
     """The leader is too old for the operation."""
     OUTDATED_MEMBER = ("a member of the cluster is ",)  # `OUTDATED`, which each release ends with other words
     """Another member is."""
+    WATCH_LIMIT = (TOO_MANY_WATCHES,)
     HANDSHAKE_ENDED = (_HANDSHAKE_ENDED,)
 
 
@@ -91,7 +98,9 @@ _KNOWN_FAILURES: Final = {
     AWAITS_USERS: AWAITS_USERS,
     "not a grpc server": "not a raftkv node",
     "can't start new thread": "can't start new thread",
-    "max_connections_per_address": "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)",
+    "max_connections_per_address": _ADDRESS_FULL,
+    "too many clients are connected": _NO_CONNECTIONS,
+    "the node is out of open files": _NO_FILES,
 }
 """Part of a failed call's details, in lower case -> reason. The gRPC status alone does not distinguish a wrong host
 name or port from a stopped server."""

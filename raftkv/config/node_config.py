@@ -93,6 +93,7 @@ class NodeConfig:
     max_client_streams: int = number(
         10_000, 1, 100_000, "connected clients that use raftkv's Python library", "streams"
     )
+    max_watches: int = number(100_000, 1, 100_000_000, "watches that a node serves", "watches")
     client_threads: int = number(8, 1, 1024, "threads that list keys and change the membership", "threads")
 
     # Limits for each client address

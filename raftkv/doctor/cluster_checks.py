@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from raftkv.client.failures import CONNECTION_REFUSED, UNRESOLVED
+from raftkv.client.failures import AT_LIMIT, CONNECTION_REFUSED, UNRESOLVED
 from raftkv.client.routes import NO_RELAY
 from raftkv.client.search import OTHER_CLUSTER
 from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, lease_wait_text, sentence
@@ -46,7 +46,8 @@ def _awaits_init(view: ExaminedCluster) -> bool:
 
 def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     """Whether a majority responds, and whether there would still be one if another member failed."""
-    if _awaits_init(view):
+    full = [member for member in view.silent if member.error in AT_LIMIT]  # they run, as `check_admission` reports
+    if _awaits_init(view) or (full and not view.responding):
         return
     if not view.responding:
         tried = ", ".join(f"{member.address} ({member.error})" for member in view.silent)
@@ -57,7 +58,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         return
     if view.hidden_leader is not None:  # it has a majority, and only it knows which members are down
         return
-    voters, running = view.voters, view.out_of_reach
+    voters, running = view.voters, [*view.out_of_reach, *full]
     down = [member for member in view.silent if member not in running]
     silent = [member for member in down if member.id in voters]
     wiped = view.wiped
@@ -96,6 +97,8 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
 def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that run, but that this program can't reach at their addresses."""
     hidden, relayed = view.out_of_reach, [member for member in view.responding if member.relayed_by]
+    if hidden and all(member.error in AT_LIMIT for member in view.silent):
+        return
     fix = next((sentence(member.advice) for member in hidden if member.advice), "")
     if (leader := view.hidden_leader) is not None:
         problem = f"this program can't reach {_names(view.silent)}, but a member reports that member {leader.id} leads"

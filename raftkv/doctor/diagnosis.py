@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from raftkv.doctor import cluster_checks, member_checks, space_checks, speed_checks
+from raftkv.doctor import capacity_checks, cluster_checks, member_checks, space_checks, speed_checks
 from raftkv.doctor.report import LEVELS, WARNING, Finding, Report
 from raftkv.doctor.view import ExaminedCluster, look
 
@@ -23,6 +23,7 @@ def _check_certificates(view: ExaminedCluster) -> Iterable[Finding]:
 CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_clusters,
     cluster_checks.check_founding,
+    capacity_checks.check_admission,
     cluster_checks.check_majority,
     cluster_checks.check_leader,
     member_checks.check_force_flags,
@@ -35,6 +36,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_files,
     space_checks.check_state_size,
     space_checks.check_quotas,
+    capacity_checks.check_capacity,
     space_checks.check_task_data,
     member_checks.check_disk_space,
     _check_certificates,

@@ -23,6 +23,7 @@ from raftkv.api.relay.follower import Relays
 from raftkv.api.standard.health import register_health
 from raftkv.api.standard.reflection import register_reflection
 from raftkv.config import NodeConfig
+from raftkv.node.capacity import Capacity
 from raftkv.protocol.endpoints import split_list
 from raftkv.server.member_calls import call_member
 from raftkv.server.server import Server
@@ -61,8 +62,12 @@ class Apis:
         register_health(listener.methods, listener.client_loop)
         register_reflection(listener.methods, listener.client_loop)
         self.relays = Relays(server, listener)
+        listener.limit_other_streams()
         self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit)
-        self.metrics = Metrics(server, listener.methods.tallies, of_node, listener.tls)
+        self._capacity = capacity = Capacity(server, listener, self.native.context.requests)
+        self.metrics = Metrics(
+            server, listener.methods.tallies, lambda: [*of_node(), *capacity.collect()], listener.tls
+        )
         self._http: HttpApi | None = None
         self._http_lock = threading.Lock()
         self._close_observation: Callable[[], None] = lambda: None
@@ -104,6 +109,7 @@ class Apis:
         self._follow_schemes()
         self._warn_of_open_port()
         self.metrics.tick()
+        self._capacity.tick()
         self.gate.tick()
         self.native.tick()
         self.relays.tick()

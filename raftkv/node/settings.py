@@ -148,6 +148,7 @@ def service_limits(config: NodeConfig) -> ServiceLimits:
         members=member_rules(config),
         etcd_version=config.etcd_version,
         nospace_alarm=config.nospace_alarm,
+        max_watches=config.max_watches,
         needs_init=config.founding == "init",
     )
 

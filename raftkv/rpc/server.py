@@ -30,6 +30,7 @@ from raftkv.rpc.sockets.accounts import Account
 from raftkv.rpc.sockets.connecting import close_after_fork
 from raftkv.rpc.sockets.listening import bind, bind_unix, show_host
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
+from raftkv.rpc.sockets.spare_files import SpareFiles
 from raftkv.rpc.tls.server import ServerTls
 
 _ARRIVING_BYTES: Final = 256 << 20
@@ -51,6 +52,12 @@ _OUT_OF_FILES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _ENDED_AT_ONCE: Final = 16
 """The number of idle connections to close if there are no file descriptors left. The node needs some itself, to connect
 to other nodes."""
+_HANDSHAKE_S: Final = 2.0
+"""A client that is accepted only to be refused may be silent for so long before its first call."""
+_FOR_MONITORING: Final = 8
+"""So many connections to ports for monitoring are served even if clients use all others."""
+TOO_MANY_CLIENTS: Final = "too many clients are connected for the node's limit of open files (ulimit -Hn)"
+_NO_FILES: Final = "the node is out of open files (ulimit -Hn)"
 
 
 class RpcServer:
@@ -113,6 +120,9 @@ class RpcServer:
         called an unknown method."""
         self._pages = None if speak_http2 is None else RpcMethod(speak_http2, self.default_loop)
         """Handles the requests of HTTP/2 that are not gRPC."""
+        self._spare_files = SpareFiles()
+        self.refused = {"connections": 0, "connections_per_address": 0, "open_files": 0}
+        """How often each limit has kept a client out. A count may be slightly too low, since it has no lock."""
         self._checked_at = 0.0
         self._is_pausing = True
         """Whether no connections are accepted at the moment."""
@@ -142,6 +152,7 @@ class RpcServer:
     def start(self) -> None:
         """Serve calls from now on."""
         self._is_pausing = False
+        self._spare_files.reserve()
         if self.tls is not None:
             self.tls.start()
         for loop in self._loops:
@@ -189,6 +200,7 @@ class RpcServer:
             loop.stop()
         for connection in self._connections:  # those that their loops have not closed in time
             connection.close()
+        self._spare_files.release()
 
     def _await_end(self, seconds: float, is_done: Callable[[], bool]) -> None:
         with self._ended:
@@ -206,6 +218,15 @@ class RpcServer:
     @property
     def connection_count(self) -> int:
         return len(self._connections)
+
+    def usage(self) -> dict[str, tuple[int, int]]:
+        """Name of a limit -> how much of it is used, and the limit."""
+        of_busiest = max((len(connection.origin.connections) for connection in [*self._connections]), default=0)
+        return {
+            "connections": (len(self._connections), self._max_connections),
+            "connections_per_address": (of_busiest, self._max_per_address),
+            "arriving_bytes": self.limits.arriving.usage(),
+        }
 
     def pending_handshakes(self) -> int:
         return 0 if self.tls is None else sum(connection.is_in_handshake for connection in [*self._connections])
@@ -239,16 +260,16 @@ class RpcServer:
             self._acceptor_loop.forget(listening)
 
     def _accept(self, listening: _Listening, now: float) -> None:
-        for _ in range(_ACCEPT_AT_ONCE):
+        for accepted in range(_ACCEPT_AT_ONCE):
             try:
                 connected, place = listening.socket.accept()
             except OSError as error:
-                if error.errno in _OUT_OF_FILES:
-                    # Spare connections that were active within the last tick: they may be about to begin a call.
-                    self._close_idle_connections(_ENDED_AT_ONCE, now - _TICK_S, self._connections)
-                    self._pause()
+                if error.errno in _OUT_OF_FILES and not accepted:  # Linux reports it even if no further client waits
+                    self._free_files(now)
                 return
             close_after_fork(connected)
+            if self._spare_files.are_released and not self._spare_files.reserve():
+                self._close_idle_connections(_ENDED_AT_ONCE, now - _HANDSHAKE_S, self._connections)
             host, number = ("unix", 0) if listening.path else (show_host(place), place[1])
             origin = self.account_of(host)
             if len(origin.connections) >= self._max_per_address:
@@ -269,6 +290,14 @@ class RpcServer:
             self._connections[connection] = origin.connections[connection] = None
             self._acceptor_loop.watch(connection)
 
+    def _free_files(self, now: float) -> None:
+        self.refused["open_files"] += 1
+        if all(connection.has_calls for connection in [*self._connections]):
+            self._spare_files.release()
+        # Spare connections that were active within the last tick: they may be about to begin a call.
+        self._close_idle_connections(_ENDED_AT_ONCE, now - _TICK_S, self._connections)
+        self._pause()
+
     def _close_idle_connections(self, count: int, silent_since: float, among: Iterable[ServerConnection]) -> None:
         """Close up to `count` of these connections, the oldest first, that have no calls and were silent since
         `silent_since`."""
@@ -281,13 +310,26 @@ class RpcServer:
         """Decide whether a connection may stay in the loop to which it has moved. Returns the reason if it may not,
         else an empty text."""
         if not connection.loop.has_capacity():
-            return "too many clients are connected"
+            return self._refuse(connection, "connections", TOO_MANY_CLIENTS)
         if connection.loop is not self.default_loop or (request is not None and self.is_member(connection, request)):
             return ""
         connection.account = origin = connection.origin
+        if self._spare_files.are_released:
+            return self._refuse(connection, "open_files", _NO_FILES)
         if len(origin.connections) <= self._max_per_address:
             return ""
-        return f"{self._max_per_address} connections from {origin.host} are in use (MAX_CONNECTIONS_PER_ADDRESS)"
+        reason = f"{self._max_per_address} connections from {origin.host} are in use (MAX_CONNECTIONS_PER_ADDRESS)"
+        return self._refuse(connection, "connections_per_address", reason)
+
+    def _refuse(self, connection: ServerConnection, limit: str, reason: str) -> str:
+        """Without the exception, the metrics would be missing just now, and a failed probe would restart the node."""
+        audience = connection.port.audience
+        if audience is Audience.MONITORING and (
+            sum(each.port.audience is audience for each in [*self._connections]) <= _FOR_MONITORING
+        ):
+            return ""
+        self.refused[limit] += 1
+        return reason
 
     # ---- regularly ---------------------------------------------------------------------------------------------------
 

@@ -103,6 +103,10 @@ class ResponseBudget:
         """The calls that `disconnect_stuck` checks. Single operations on a set are atomic."""
 
     @property
+    def used(self) -> int:
+        return sum(self._used)
+
+    @property
     def is_short(self) -> bool:
         """Whether only small responses fit the budget. This may change at any time, unless the caller holds the
         lock."""

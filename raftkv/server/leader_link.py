@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raftkv.protocol.operations import REFUSED, Code, Operation, Result, Status, encode_operations
+from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
 from raftkv.server import failures
@@ -104,6 +105,10 @@ class LeaderLink:
         """The reads for which no index has been requested, with their timeouts and the deadlines of their keys."""
         self._read_index = self._opening = 0
         """The ids of the latest requests for the read index, and for a session."""
+
+    @property
+    def waiting_writes(self) -> int:
+        return len(self._writes)
 
     def write(self, operation: Operation, done: Done, auth_revision: int, call: int) -> None:
         """`done` gets a Result or an RpcError, unless `call` ends first."""
@@ -271,9 +276,8 @@ class LeaderLink:
             elif reply.id in self._batches:
                 numbers, size = self._batches.pop(reply.id)
                 self._bytes_in_flight -= size
-                for number, status in zip(numbers, reply.statuses, strict=False):
-                    if status == REFUSED and number in self._writes:
-                        outcomes.append((self._writes.pop(number)[1], failures.TOO_LARGE))
+                if REFUSED in reply.statuses:
+                    outcomes = self._take_refused(numbers, reply)
             else:
                 if reply.id == self._opening:
                     self.session = reply.session
@@ -282,6 +286,19 @@ class LeaderLink:
         for done, outcome in outcomes:
             done(outcome)
         self.flush()
+
+    def _take_refused(self, numbers: list[int], reply: wire.ClientReply) -> list[tuple[Done, object]]:
+        outcomes: list[tuple[Done, object]] = []
+        refused = [number for number, status in zip(numbers, reply.statuses, strict=False) if status == REFUSED]
+        for number, reason, code in itertools.zip_longest(refused, reply.refused, reply.refusal_codes):
+            error = RpcError(StatusCode.RESOURCE_EXHAUSTED, reason or "", had_no_effect=True)
+            if code != error.status:
+                error = failures.TOO_LARGE
+            elif number < self._repeated_below:  # an earlier attempt may have come before the limit was reached
+                error = failures.TIMED_OUT_LEADER_LOST
+            if number in self._writes:
+                outcomes.append((self._writes.pop(number)[1], error))
+        return outcomes
 
     def _drop_stream(self, generation: int) -> None:
         """That stream has ended, or the leader has changed, or has refused a request."""

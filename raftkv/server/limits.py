@@ -57,6 +57,7 @@ class ServiceLimits(SizeLimits):
     members: MemberRules
     etcd_version: str
     nospace_alarm: bool
+    max_watches: int
     needs_init: bool = False
     """FOUNDING = init."""
 

@@ -40,6 +40,7 @@ from raftkv.server.undo import Undo
 from raftkv.server.users import UserService
 from raftkv.server.waits import Waits
 from raftkv.server.watches.hub import EventHub
+from raftkv.server.watches.limit import WatchLimit
 from raftkv.server.watches.responses import Encoder
 from raftkv.state.etcd.requests import is_corrupt
 from raftkv.state.machine import StateMachine
@@ -93,7 +94,12 @@ class Server:
         self.kv = KV(
             self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm
         )
-        self.watches = EventHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
+        self.watches = EventHub(
+            self.read_locally,
+            Encoder(self.backend.encoded_header),
+            limits.watch_progress_interval,
+            WatchLimit(limits.max_watches, limits.share_per_address, limits.max_unsent_bytes // 2),
+        )
         self.leases = LeaseService(
             self.backend, self.kv, self.callers, self.link, self.read_locally, election_timeout, pending_handshakes
         )

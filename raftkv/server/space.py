@@ -22,6 +22,7 @@ log = logging.getLogger("raftkv")
 
 _MAX_SCANS: Final = 32
 """So many scans may wait. They take turns, since several busy threads would delay the heartbeats."""
+_TOO_MANY_SCANS: Final = TOO_MANY_READS.new(details=f"{_MAX_SCANS} calls of USAGE wait already: try again later")
 _RELIEVED: Final = 0.8
 """A limit is logged again only after the size has fallen to this part of what it was."""
 
@@ -48,7 +49,7 @@ class Space:
             elif self._free_scans.acquire(blocking=False):
                 self._scanner.submit(self._add_parts, outcome, request.prefix, caller).add_done_callback(finish)
             else:
-                respond(TOO_MANY_READS)
+                respond(_TOO_MANY_SCANS)
 
         def finish(done: Future[wire.UsageResponse]) -> None:
             self._free_scans.release()

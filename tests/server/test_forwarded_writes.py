@@ -2,7 +2,7 @@
 
 import time
 
-from raftkv.protocol.operations import Status, decode_batch
+from raftkv.protocol.operations import REFUSED, Status, decode_batch
 from raftkv.protocol.requests import put_operation
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.rpc import StatusCode
@@ -110,6 +110,19 @@ def test_write_whose_reply_was_lost_is_applied_once():
     cluster.replicate()
     assert cluster.statuses == [Status.DONE] * 2
     assert cluster.follower.revision == 2
+
+
+def test_refusal_at_a_limit_is_definite_only_for_a_first_attempt():
+    cluster, full = Cluster(), RpcError(StatusCode.RESOURCE_EXHAUSTED, "too many leases")
+    cluster.put(b"repeated")
+    cluster.work()
+    cluster.lose_connection()
+    cluster.put(b"new")
+    for request in (connection := cluster.connections[-1]).requests:
+        refusal = {"statuses": bytes([REFUSED]), "refused": [full.details], "refusal_codes": [full.status]}
+        connection.received(wire.ClientReply(id=request.id, **refusal).SerializeToString())
+    repeated, new = cluster.outcomes
+    assert (repeated, new.code, new.details) == (failures.TIMED_OUT_LEADER_LOST, full.code, full.details)
 
 
 def test_write_that_came_with_a_snapshot_gets_a_response():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -25,6 +24,7 @@ from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRe
 _MAX_UNSENT: Final = 128
 """If this many flushes are unsent because the client does not read, it gets no further events for now."""
 _MAX_UNSENT_BYTES: Final = 4 << 20
+_MAX_ENDED: Final = 10_000
 _FAILED: Final = -1
 """The watch id in a response about a watch that could not be created, or about the whole stream."""
 _DUPLICATE: Final = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -41,15 +41,19 @@ class WatchStream:
         self._header = header
         self._call = call
         self._watchers: dict[int, KeyWatcher] = {}
-        self._ended: set[int] = set()
-        """The ids of watches that the server has ended. The client may still cancel them."""
+        self._ended: dict[int, None] = {}
+        """The ids of the latest watches that the server has ended. The client may still cancel them."""
         self._next_id = 0
         self._is_over = False
         self._waiting: deque[bytes] = deque()
         """Requests whose responses do not fit the budget yet."""
         self._collected: list[bytes] = []
         self._collected_bytes = 0
-        self._lock = threading.Lock()  # guards the next two
+        self._limit = hub.limit
+        self._account = call.account
+        self._lock = hub.limit.lock  # guards the next three
+        self._max_unsent = _MAX_UNSENT
+        """1 if all streams together had too many unsent bytes at the last flush."""
         self._unsent = 0
         self._unsent_bytes = 0
 
@@ -67,10 +71,13 @@ class WatchStream:
         self._hub.run_soon(self._remove_all)
 
     def _remove_all(self) -> None:
-        self._is_over = True
+        with self._lock:  # `_sent` may never be called for the rest
+            self._limit.unsent_bytes -= 0 if self._is_over else self._unsent_bytes
+            self._is_over = True
         self._waiting.clear()
         for watcher in self._watchers.values():
             self._hub.remove(watcher)
+            self._limit.release(watcher.start, watcher.end, self._account)
         self._watchers.clear()
 
     # ---- sending -----------------------------------------------------------------------------------------------------
@@ -80,7 +87,7 @@ class WatchStream:
         return not self._has_capacity()
 
     def _has_capacity(self) -> bool:
-        return self._unsent < _MAX_UNSENT and self._unsent_bytes < _MAX_UNSENT_BYTES
+        return self._unsent < self._max_unsent and self._unsent_bytes < _MAX_UNSENT_BYTES
 
     def send(self, response: bytes) -> None:
         self._collected.append(response)
@@ -98,6 +105,8 @@ class WatchStream:
         with self._lock:
             self._unsent += 1
             self._unsent_bytes += size
+            self._limit.unsent_bytes += 0 if self._is_over else size
+            self._max_unsent = _MAX_UNSENT if self._limit.unsent_bytes < self._limit.max_unsent_bytes else 1
         send_all(self._call, responses, partial(self._sent, size))
 
     def _sent(self, size: int) -> None:
@@ -105,6 +114,7 @@ class WatchStream:
             had_capacity = self._has_capacity()
             self._unsent -= 1
             self._unsent_bytes -= size
+            self._limit.unsent_bytes -= 0 if self._is_over else size
             is_due = self._has_capacity() and not had_capacity
         if is_due:
             self._hub.run_soon(self._go_on)  # after this task, the hub also sends the events that have waited
@@ -152,6 +162,8 @@ class WatchStream:
             self._refuse(_DUPLICATE)
         elif request.start_revision < 0:
             self._refuse(errors.COMPACTED.details)
+        elif refusal := self._limit.admit(start, request.range_end, self._account):
+            self._refuse(refusal)
         else:
             self._begin(request, start)
 
@@ -187,20 +199,26 @@ class WatchStream:
         watcher = self._watchers.pop(id, None)
         if watcher is not None:
             self._hub.remove(watcher)
+            self._limit.release(watcher.start, watcher.end, self._account)
         elif id not in self._ended:
             return
-        self._ended.discard(id)
+        self._ended.pop(id, None)
         self._respond(WatchResponse(watch_id=id, canceled=True))
 
-    def end_watch(self, watcher: KeyWatcher, reason: str) -> None:
+    def _note_end(self, watcher: KeyWatcher) -> None:
         del self._watchers[watcher.id]
-        self._ended.add(watcher.id)
+        self._limit.release(watcher.start, watcher.end, self._account)
+        self._ended[watcher.id] = None
+        if len(self._ended) > _MAX_ENDED:
+            del self._ended[next(iter(self._ended))]
+
+    def end_watch(self, watcher: KeyWatcher, reason: str) -> None:
+        self._note_end(watcher)
         self._hub.remove(watcher)
         self._respond(WatchResponse(watch_id=watcher.id, canceled=True, cancel_reason=reason))
 
     def compacted(self, watcher: KeyWatcher, revision: int) -> None:
         """Tell the client that a watch has ended, because the history that it needs was compacted. `revision` is the
         oldest readable one, in the state machine's numbering: one lower than in etcd's API."""
-        del self._watchers[watcher.id]
-        self._ended.add(watcher.id)
+        self._note_end(watcher)
         self._respond(WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=to_etcd(revision)))

@@ -92,6 +92,9 @@ class UnaryCall(NativeRequests):
             raise PERMISSION_DENIED.new(denial=reason)
         raise RpcError(StatusCode.INVALID_ARGUMENT if invalid else StatusCode.FAILED_PRECONDITION, reason)
 
+    def refuse_grants(self, grants: Refusals, others: Refusals) -> NoReturn:
+        raise next(iter(grants.values()))
+
     def _serve_batch(self, batch: bytes) -> None:
         if not self.caller.is_unchecked and session_of(batch):  # only streams decrypt ids (session_ids.py)
             raise invalid("while authentication is on, only ServeClientStream takes the writes of a session")

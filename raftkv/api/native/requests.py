@@ -35,6 +35,7 @@ from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.batches import authorize_batch, denied_keys
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys
+from raftkv.server.leases.limit import GRANT_NOTHING
 from raftkv.server.queues import bytes_to_take
 from raftkv.state.entries import proposal_of
 from raftkv.state.machine import StateMachine
@@ -79,6 +80,10 @@ class NativeRequests:
         refused |= {at: RpcError(StatusCode.PERMISSION_DENIED, reason) for at, reason in denied.items()}
         return dict(sorted(refused.items()))
 
+    def refuse_grants(self, grants: Refusals, others: Refusals) -> Refusals:
+        """Like `refuse`, for the operations that would exceed the limit of leases."""
+        return dict(sorted({**grants, **others}.items()))
+
     def check_batch(self, batch: bytes, is_forwarded: bool = False) -> tuple[bytes, Refusals]:
         """Return the batch to propose, which may be empty, and the operations that it lacks. `is_forwarded`: another
         member has authorized the batch."""
@@ -93,6 +98,11 @@ class NativeRequests:
         refused: Refusals = {}
         if denied or invalid or outdated:
             refused = self.refuse(denied, invalid, outdated)
+        if codes.translate(None, GRANT_NOTHING) and (
+            grants := self.context.server.leases.limit.check_batch(batch, len(codes), refused)
+        ):
+            refused = self.refuse_grants(grants, refused)
+        if refused:
             batch = without_operations(batch, refused)
         if has_any(codes, _WITH_TTL):
             state.expects_deadline = True

@@ -26,6 +26,7 @@ from raftkv.rpc.call import DISCARD, Call, Receiver, at_end, fail_call
 from raftkv.rpc.errors import RpcError, no_effect, reason_and_advice
 from raftkv.rpc.headers import RequestHeaders
 from raftkv.rpc.messages import HEAD_BYTES
+from raftkv.rpc.server import TOO_MANY_CLIENTS
 from raftkv.server.member_calls import member_streams
 from raftkv.server.server import Server
 from raftkv.wire import raft_pb2 as wire
@@ -35,7 +36,6 @@ _STREAM: Final = "/RaftNode/ServeClientStream"
 _STATUS: Final = "/RaftNode/Status"
 _CODES: Final = {code.value[0]: code for code in StatusCode}
 _KEEPALIVE_S: Final = 2.0
-_TOO_MANY: Final = "too many clients are connected"
 
 Begin = Callable[[Call], Receiver]
 
@@ -63,7 +63,7 @@ class Relays:
             if relay.leader != leader:
                 relay.abort("the leader has changed")
             elif position >= capacity:  # the remaining file descriptors are for the disk and the peers
-                relay.abort(_TOO_MANY)
+                relay.abort(TOO_MANY_CLIENTS)
 
     def close(self) -> None:
         for relay in [*self._open]:
@@ -79,7 +79,7 @@ class Relays:
         if leader == host.member_id or not addresses:
             return serve_here(call)
         if len(self._open) >= self._listener.spare_connections:
-            raise no_effect(StatusCode.RESOURCE_EXHAUSTED, _TOO_MANY, "try again later")
+            raise no_effect(StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_CLIENTS, "try again later")
         return _OutgoingRelay(self._server, self._listener, call, serve_here, leader, addresses, self._open)
 
 

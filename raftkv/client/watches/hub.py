@@ -381,6 +381,8 @@ class RemoteWatchHub:
         return leader is not None and not _is_same_route(leader.address, address)
 
     def _refusal(self, watcher: RemoteWatcher, reason: str) -> Error:
+        if kind_of(reason) is FailureKind.WATCH_LIMIT:
+            return received_error(NotApplied, "RESOURCE_EXHAUSTED", reason, "")
         if kind_of(reason) is not FailureKind.DENIED:
             return received_error(NotApplied, "FAILED_PRECONDITION", plain(reason), "")
         user = self._store.cluster.access.arguments.get("user")  # etcd's text names neither the user nor the keys

@@ -20,6 +20,7 @@ Handler = Callable[[bytes, AnyCall], None]
 """Processes the request of a call."""
 _MAX_WAITING_BYTES: Final = 64 << 20
 """The most bytes of requests that may wait for other calls to end."""
+_TOO_MANY_BYTES: Final = f"the requests that wait have too many bytes (at most {_MAX_WAITING_BYTES >> 20} MiB)"
 _LATER: Final = "try again later"
 
 
@@ -51,7 +52,7 @@ class Calls:
         `share` of the waiting calls, or of all calls if none may wait."""
         self._limit = limit
         self._too_many = too_many
-        self._max_calls = limit + max_waiting
+        self.max_calls = limit + max_waiting
         self._submit = submit
         self.queue_timeout_s = queue_timeout_s
         """A request without a deadline is refused if it has waited longer than this when its turn comes."""
@@ -59,7 +60,7 @@ class Calls:
         self._changed = threading.Condition(self._lock)
         self._is_watched = False
         """A thread waits until all calls have ended."""
-        self.count = 0
+        self.count = self.refused = 0
         self._waiting: dict[AnyCall, _Waiting | None] = {}
         """The waiting calls, in order. None: the request has not arrived yet."""
         self._bytes = 0
@@ -81,7 +82,8 @@ class Calls:
     def enter(self, call: AnyCall) -> None:
         """Count a call until `leave`. Raises RpcError if there are too many."""
         with self._lock:
-            if self.count >= self._max_calls:
+            if self.count >= self.max_calls:
+                self.refused += 1
                 raise no_effect(StatusCode.RESOURCE_EXHAUSTED, self._too_many, _LATER)
             has_to_wait = self._waiting or self.count >= self._limit
             if has_to_wait or self.are_long:
@@ -94,6 +96,7 @@ class Calls:
         account = call.account
         if account.is_limited:
             if self._counts[account] >= self._share:
+                self.refused += 1
                 refusal = account.refusal(f"there are {self._share} calls")
                 raise no_effect(StatusCode.RESOURCE_EXHAUSTED, refusal, _LATER)
             self._counts[account] += 1
@@ -115,9 +118,7 @@ class Calls:
                 self._waiting[call] = waiting
                 self._bytes += len(waiting.data)
         if not has_capacity:
-            fail_call(
-                call, no_effect(StatusCode.RESOURCE_EXHAUSTED, "the requests that wait have too many bytes", _LATER)
-            )
+            fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, _TOO_MANY_BYTES, _LATER))
         return True
 
     def wait_idle(self, seconds: float) -> None:

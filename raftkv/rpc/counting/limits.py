@@ -28,6 +28,10 @@ class Arriving:
         self._lock = threading.Lock()
         self._bytes = 0
 
+    def usage(self) -> tuple[int, int]:
+        """The bytes, and their limit."""
+        return self._bytes, self._limit
+
     def change(self, by: int, account: Account = MEMBERS) -> bool:
         """Add `by` to the number of bytes. Returns False, and changes nothing, if that would exceed the limit."""
         limit = self._limit_of_clients if account.is_limited else self._limit

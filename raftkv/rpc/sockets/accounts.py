@@ -10,7 +10,7 @@ from typing import Any, Final
 
 
 class Account:
-    __slots__ = ("__weakref__", "arriving", "connections", "host", "is_limited", "unsent", "waiting")
+    __slots__ = ("__weakref__", "arriving", "connections", "host", "is_limited", "unsent", "waiting", "watches")
 
     def __init__(self, host: str, is_limited: bool = True) -> None:
         self.host = host
@@ -25,6 +25,8 @@ class Account:
         """The bytes of requests that wait for a quorum."""
         self.unsent = 0
         """The bytes of responses that are not sent yet."""
+        self.watches = 0
+        """Only the thread of the watches uses this (server/watches/limit.py)."""
 
     def refusal(self, what: str) -> str:
         return f"{what} from {self.host}, which has used up the share of one address (MAX_SHARE_PER_ADDRESS)"

@@ -26,6 +26,8 @@ from raftkv.state.auth.auth import Auth
 
 _MADE_AT: Final = struct.Struct(">d")
 _SIGNATURE_BYTES: Final = 16
+MAX_TOKENS: Final = 100_000
+"""The most tokens whose uses a member records. A further one works, but its uses here do not prolong it."""
 
 
 @dataclass(slots=True)
@@ -52,6 +54,10 @@ class Tokens:
         """Digest of a token -> its last use that another member has reported."""
         self._removed_at = 0.0
 
+    @property
+    def count(self) -> int:
+        return len(self._known)
+
     def make(self, user: str, auth: Auth, prefix: str = "") -> str:
         """Make a token for a user whose password was correct according to `auth`. `prefix` restricts its use."""
         content = _MADE_AT.pack(self._now()) + user.encode()
@@ -76,7 +82,8 @@ class Tokens:
         if self._is_expired(known.last_use, now) and self._is_expired(self._used_elsewhere.get(known.digest, 0.0), now):
             return INVALID_TOKEN
         known.last_use = now
-        self._known[token] = known
+        if token in self._known or len(self._known) < MAX_TOKENS:
+            self._known[token] = known
         self._remove_expired(now)
         return known.user
 

@@ -22,6 +22,7 @@ from raftkv.server.backend import Backend
 from raftkv.server.kv import KV
 from raftkv.server.leader_link import LeaderLink
 from raftkv.server.leases.lessor import LeaseTable, Lessor
+from raftkv.server.leases.limit import LeaseLimit
 from raftkv.server.leases.renewals import RenewalLog
 from raftkv.server.limits import invalid
 from raftkv.server.methods import Respond
@@ -65,6 +66,7 @@ class LeaseService:
         self._leader = leader
         self._read_locally = read_locally
         self._renewals = RenewalLog(backend)
+        self.limit = LeaseLimit(backend.host)
         self.lessor = Lessor(
             self._read_table, self.end_expired, self._renewals.record_time, election_timeout, pending_handshakes
         )
@@ -85,7 +87,10 @@ class LeaseService:
         id = request.ID or self._random.randrange(10**16, 1 << 63)
         granted = rpc.LeaseGrantRequest(ID=id, TTL=max(request.TTL, self.min_ttl))
         granted.process = request.process[:MAX_PROCESS_BYTES]
-        self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted), caller.revision, respond)
+        if refusal := self.limit.check_request(granted):
+            respond(refusal)
+        else:
+            self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted), caller.revision, respond)
 
     def revoke(self, request: rpc.LeaseRevokeRequest, caller: Caller, respond: Respond) -> None:
         operation = request_operation(RequestKind.LEASE_REVOKE, request)

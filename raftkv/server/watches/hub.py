@@ -21,6 +21,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from raftkv.server.watches.limit import WatchLimit
 from raftkv.server.watches.responses import Encoder
 from raftkv.server.watches.watchers import KeyWatcher, Sink, WatcherIndex
 from raftkv.state.history import Change
@@ -86,7 +87,11 @@ def _position_in(changes: list[Change], revision: int) -> int:
 
 class EventHub:
     def __init__(
-        self, read: Callable[[Callable[[StateMachine], Changes]], Changes | None], encoder: Encoder, progress_s: float
+        self,
+        read: Callable[[Callable[[StateMachine], Changes]], Changes | None],
+        encoder: Encoder,
+        progress_s: float,
+        limit: WatchLimit,
     ) -> None:
         """`read` calls a function with this member's state, under the replica's lock. It returns None if the node is
         stopping, or if the replica has not responded in time. `progress_s`: seconds between progress notifications."""
@@ -94,6 +99,8 @@ class EventHub:
         """Live watchers have received all changes up to this revision."""
         self.sent_events = 0
         """For metrics. Events that a watcher's filter drops count too."""
+        self.limit = limit
+        """The streams of clients count their watchers here. Those of the member's own services have other limits."""
         self._read = read
         self._progress_s = progress_s
         self._encoder = encoder

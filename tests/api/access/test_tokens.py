@@ -33,6 +33,15 @@ def test_token_is_valid_at_all_members(member):
     assert Member().tokens.user_of(member.token()) == "ann"
 
 
+def test_token_beyond_the_limit_works_but_is_not_prolonged(member, monkeypatch):
+    monkeypatch.setattr("raftkv.server.access.tokens.MAX_TOKENS", 1)
+    tokens = member.token(), member.tokens.make("bob", member.auth)
+    member.now += TTL_S - 1
+    assert ([*map(member.tokens.user_of, tokens)], member.tokens.count) == (["ann", "bob"], 1)
+    member.now += 2
+    assert [*map(member.tokens.user_of, tokens)] == ["ann", INVALID_TOKEN]
+
+
 def test_token_for_the_status_identifies_no_user_and_expires(member):
     token = member.tokens.make("ann", member.auth, TOKEN_PREFIX)
     assert member.tokens.is_for_status(token)

@@ -8,8 +8,10 @@ import pytest
 from raftkv.api.etcd.watch_stream import WatchStream
 from raftkv.protocol.operations import Code, Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.rpc.sockets.accounts import Account
 from raftkv.server.watches.deletion import NextChange
 from raftkv.server.watches.hub import EventHub, read_changes
+from raftkv.server.watches.limit import WatchLimit
 from raftkv.server.watches.responses import Encoder
 from raftkv.state.term_settings import TermSettings
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -20,13 +22,14 @@ from tests.support.request_machine import Machine
 class Client:
     """A call of Watch, whose hub works when it is told to."""
 
-    def __init__(self, max_changes=1000):
+    def __init__(self, max_changes=1000, limit=None, host="10.0.0.1"):
+        self.account = Account(host)
         self.machine = Machine(TermSettings(bytes(16), 100, 10**6, 1000, 0, max_changes, 16 << 20))
         self.encoder = Encoder(lambda revision: self.header(revision).SerializeToString())
         self.reads_of_history = 0
         self.timed_out = 0
         """The number of the read of the history that gets no response in time."""
-        self.hub = EventHub(self.read, self.encoder, 600.0)
+        self.hub = EventHub(self.read, self.encoder, 600.0, limit or WatchLimit(100_000, 1.0, 1 << 30))
         self.responses = []
         self.has_responded = threading.Event()
         self.reads = True

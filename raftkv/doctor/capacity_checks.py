@@ -1,0 +1,42 @@
+"""Checks whether a member is out of connections, open files, streams, watches or leases, or nearly so."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftkv.client.failures import AT_LIMIT
+from raftkv.doctor.report import CRITICAL, WARNING, Finding, sentence
+from raftkv.doctor.view import ExaminedCluster, ExaminedMember
+from raftkv.protocol.capacity import SHORTAGES
+
+_FULL: Final = 0.8
+
+
+def check_admission(view: ExaminedCluster) -> Iterator[Finding]:
+    """Members that have no connection left for DOCTOR either."""
+    for member in view.silent:
+        if name := AT_LIMIT.get(member.error):
+            problem = f"{member.name} runs, but refuses new clients: {member.error}"
+            ids = [member.id] if member.id else []
+            yield Finding(CRITICAL, "limit_reached", problem, sentence(SHORTAGES[name].fix), ids)
+
+
+def check_capacity(view: ExaminedCluster) -> Iterator[Finding]:
+    for name, (what, fix) in SHORTAGES.items():
+        for member in [view.newest] if name == "leases" else view.responding:  # all members have the same leases
+            used, limit = _usage(member, name)
+            figures = f"it has {used:.0f} of {limit:.0f}"
+            if member.metric(f'raftkv_limit_reached{{limit="{name}"}}'):
+                problem = f"{member.name} has refused clients at its limit of {what} in the last minute"
+                problem += f"; {figures}" if used else ""
+                yield Finding(CRITICAL, "limit_reached", problem, sentence(fix), [member.id])
+            elif 0 < _FULL * limit < used:
+                problem = f"{member.name} uses {100 * used / limit:.0f}% of its limit of {what}: {figures}"
+                yield Finding(WARNING, "limit_near", problem, sentence(fix), [member.id])
+
+
+def _usage(member: ExaminedMember, name: str) -> tuple[float, float]:
+    if name == "open_files":
+        return member.metric("process_open_fds"), member.metric("process_max_fds")
+    return member.metric(f'raftkv_limit_used{{limit="{name}"}}'), member.metric(f'raftkv_limit_max{{limit="{name}"}}')

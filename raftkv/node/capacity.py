@@ -1,0 +1,68 @@
+"""Shows how much of each limit the clients use, and logs when one of `SHORTAGES` refuses them.
+
+The store, quotas and the history have metrics of their own. docs/operating/sizing.md lists all limits.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from raftkv.api.http.exposition import Metric, counter, gauge, labels
+from raftkv.api.listener import Listener
+from raftkv.protocol.capacity import SHORTAGES
+from raftkv.server.access.tokens import MAX_TOKENS
+from raftkv.server.budgets import RequestBudget
+from raftkv.server.leader_link import MAX_WAITING
+from raftkv.server.server import Server
+
+log = logging.getLogger("raftkv")
+
+_RECENT_S: Final = 60.0
+"""A limit counts as reached for so long after a refusal, and is logged at most once in this time."""
+
+
+class Capacity:
+    def __init__(self, server: Server, listener: Listener, requests: RequestBudget) -> None:
+        self._server = server
+        self._listener = listener
+        self._requests = requests
+        self._refused = dict.fromkeys(SHORTAGES, 0)
+        self._refused_at = dict.fromkeys(SHORTAGES, -math.inf)
+        self._logged_at = dict.fromkeys(SHORTAGES, -math.inf)
+
+    def tick(self) -> None:
+        server, now = self._server, time.monotonic()
+        counts = {"leases": server.leases.limit.refused, "watches": server.watches.limit.refused}
+        for name, count in (counts | self._listener.refusals()).items():
+            if count > self._refused[name]:
+                self._refused[name], self._refused_at[name] = count, now
+                if now >= self._logged_at[name] + _RECENT_S:
+                    self._logged_at[name] = now
+                    log.warning("has reached its limit of %s, and refuses further ones: %s", *SHORTAGES[name])
+
+    def collect(self) -> Iterator[Metric]:
+        usage = {labels(limit=name): each for name, each in self._usage().items()}
+        yield gauge("raftkv_limit_used", {key: each[0] for key, each in usage.items()}, "The use of this limit.")
+        yield gauge("raftkv_limit_max", {key: each[1] for key, each in usage.items()}, "The limit; 0: none.")
+        refused = {labels(limit=name): count for name, count in self._refused.items()}
+        yield counter("raftkv_limit_refusals_total", refused, "How often this limit has refused a client.")
+        since = time.monotonic() - _RECENT_S
+        reached = {labels(limit=name): int(at > since) for name, at in self._refused_at.items()}
+        yield gauge("raftkv_limit_reached", reached, "1 if this limit has refused a client in the last minute, else 0.")
+
+    def _usage(self) -> dict[str, tuple[int, int]]:
+        server, watches = self._server, self._server.watches.limit
+        return {
+            "leases": (len(server.host.state.leases), server.leases.limit.max_leases),
+            "watches": (watches.used, watches.max_watches),
+            "unsent_event_bytes": (watches.unsent_bytes, watches.max_unsent_bytes),
+            "unsent_bytes": (server.response_budget.used, server.limits.max_unsent_bytes),
+            "waiting_bytes": (self._requests.used, server.limits.max_waiting_bytes),
+            "forwarded_writes": (server.link.waiting_writes, MAX_WAITING),
+            "tokens": (server.tokens.count, MAX_TOKENS),
+            **self._listener.usage(),
+        }

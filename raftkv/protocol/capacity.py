@@ -1,0 +1,27 @@
+"""The limits at which a node goes on refusing until somebody acts, in the words of its log, its clients and DOCTOR."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Shortage(NamedTuple):
+    what: str
+    fix: str
+
+
+_MORE_FILES: Final = "raise the node's hard limit of open files (LimitNOFILE, ulimit -Hn)"
+SHORTAGES: Final = {
+    "leases": Shortage("leases", "revoke unused leases, let keys share a lease, or raise MAX_STATE_BYTES"),
+    "watches": Shortage("watches", "cancel unused watches, or raise MAX_WATCHES"),
+    "client_streams": Shortage("streams of the Python library", "close unused clients, or raise MAX_CLIENT_STREAMS"),
+    "other_streams": Shortage("streams of etcd's API", "end unused streams, or raise MAX_CLIENT_STREAMS"),
+    "connections": Shortage("connections", f"close unused clients, or {_MORE_FILES}"),
+    "connections_per_address": Shortage(
+        "connections from one address", f"close unused clients, raise MAX_CONNECTIONS_PER_ADDRESS, or {_MORE_FILES}"
+    ),
+    "open_files": Shortage("open files", f"{_MORE_FILES}, or that of its system (fs.file-max)"),
+}
+"""By the label `limit` of the metrics `raftkv_limit_*`."""
+TOO_MANY_WATCHES: Final = "too many watches"
+"""The beginning of the reason for which a watch is refused. That response has no status."""

@@ -1,0 +1,132 @@
+"""Limits the number of leases. The leader refuses a grant before it proposes it, so no entry changes its effect.
+
+It counts the applied leases, so grants that are under way may exceed the limit. The budgets for waiting requests bound
+these. A deadline that becomes a lease needs no grant: it counts, but is never refused.
+
+A reserve counts the leases that this member has admitted to it, not the excess over the limit. Otherwise a store that
+is far above the limit, as after an upgrade, would refuse all locks and jobs.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Container
+from contextlib import suppress
+from enum import Enum
+from typing import Final, NamedTuple
+
+from raftkv.protocol.capacity import SHORTAGES
+from raftkv.protocol.operations import Code, Malformed, Operation, arguments_of, codes_where, decode_batch
+from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, decode_request
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
+from raftkv.server.host import Host
+from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
+
+STATE_BYTES_PER_LEASE: Final = 16 << 10
+"""A lease takes about 660 bytes, so all of them take 4% of MAX_STATE_BYTES."""
+MIN_LEASES: Final = 1000
+RESERVED_LEASES: Final = 10_000
+"""The size of each reserve."""
+SHORT_TTL_S: Final = 300
+"""It covers the sessions of etcd's clients (60 s), and the queues for events that Celery's workers declare."""
+_RECOUNT_S: Final = 1.0
+_APPLIED_WITHIN_S: Final = 10.0
+_OF_HOLDERS: Final = codes_where(lambda row: "process" in row.signature._fields)
+"""The operations that grant a lease together with the key of a lock or a job."""
+GRANT_NOTHING: Final = bytes(code for code in Code if code not in _OF_HOLDERS and code is not Code.REQUEST)
+_LEASE_GRANT: Final = bytes([RequestKind.LEASE_GRANT])
+
+
+class Reserve(Enum):
+    """They are separate, so that a program with a short lease for each put stops no lock or job."""
+
+    SHORT = "short leases"
+    HOLDERS = "locks and jobs"
+    DEADLINES = "transactions with a ttl"
+    """Such a lease exists only until the transaction has given its keys deadlines."""
+
+
+class _Grant(NamedTuple):
+    id: int
+    reserve: Reserve | None
+
+
+class LeaseLimit:
+    """Safe from any thread."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._lock = threading.Lock()  # guards the rest
+        self._admitted: dict[Reserve, dict[int, float]] = {reserve: {} for reserve in Reserve}
+        """Id of a lease -> when its grant was admitted."""
+        self._used = dict.fromkeys(Reserve, 0)
+        self._counted_at = 0.0
+        self.refused = 0
+
+    @property
+    def max_leases(self) -> int:
+        """0: no limit."""
+        max_bytes = self._host.state.max_state_bytes
+        return max_bytes and max(max_bytes // STATE_BYTES_PER_LEASE, MIN_LEASES)
+
+    def check_batch(self, batch: bytes, count: int, skipped: Container[int]) -> dict[int, RpcError]:
+        """Find the grants that must not be proposed among the `count` operations of a valid batch, by position."""
+        leases, refused = len(self._host.state.leases), {}
+        if leases + count > MIN_LEASES and 0 < self.max_leases < leases + count:
+            for position, operation in enumerate(decode_batch(batch).operations):
+                if position not in skipped and (grant := _grant_in(operation)):
+                    if error := self._admit(grant, leases):
+                        refused[position] = error
+                    else:
+                        leases += 1
+        return refused
+
+    def check_request(self, request: LeaseGrantRequest) -> RpcError | None:
+        """A follower admits all: the leader checks the batch in which it forwards the request."""
+        return self._admit(_grant_of(request), len(self._host.state.leases))
+
+    def _admit(self, grant: _Grant, leases: int) -> RpcError | None:
+        limit, reserve = self.max_leases, grant.reserve
+        is_repeated = grant.id in self._host.state.leases  # then it gets its first result, or fails
+        if not 0 < limit <= leases or is_repeated or not self._host.is_leader:
+            return None
+        with self._lock:
+            if reserve is not None and self._take_from(reserve, grant.id):
+                return None
+            self.refused += 1
+        rest = f"the reserve for {reserve.value} is used up" if reserve else f"the ttl is above {SHORT_TTL_S} s"
+        text = f"too many leases: the cluster has {leases}, MAX_STATE_BYTES allows {limit}, and {rest}"
+        return RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text}: {SHORTAGES['leases'].fix}", had_no_effect=True)
+
+    def _take_from(self, reserve: Reserve, id: int) -> bool:
+        if (now := time.monotonic()) >= self._counted_at + _RECOUNT_S:
+            self._recount(now)
+        if self._used[reserve] >= RESERVED_LEASES:
+            return False
+        self._used[reserve] += 1
+        self._admitted[reserve][id] = now
+        return True
+
+    def _recount(self, now: float) -> None:
+        """A lease that the state lacks has ended, or has got no job or lock, or its grant is still under way."""
+        leases, recently, self._counted_at = self._host.state.leases, now - _APPLIED_WITHIN_S, now
+        for reserve, admitted in self._admitted.items():
+            self._admitted[reserve] = {id: at for id, at in admitted.items() if at > recently or id in leases}
+            self._used[reserve] = sum(id in leases for id in admitted)
+
+
+def _grant_of(request: LeaseGrantRequest) -> _Grant:
+    return _Grant(request.ID, Reserve.SHORT if request.TTL <= SHORT_TTL_S else None)
+
+
+def _grant_in(operation: Operation) -> _Grant | None:
+    with suppress(Malformed):  # the state machine can't decode it either
+        if operation.code in _OF_HOLDERS and (arguments := arguments_of(operation)).ttl:
+            return _Grant(arguments.lease, Reserve.HOLDERS)
+        if operation.code is Code.REQUEST and operation.key.startswith(_LEASE_GRANT):
+            request = decode_request(operation)
+            assert isinstance(request, LeaseGrantRequest)
+            return _Grant(request.ID, Reserve.DEADLINES) if operation.expected == ENDS_WITH_KEYS else _grant_of(request)
+    return None

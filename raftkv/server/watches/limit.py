@@ -1,0 +1,46 @@
+"""Limits the watches of all clients of a member, and the events that they have not read."""
+
+from __future__ import annotations
+
+import threading
+from typing import Final
+
+from raftkv.protocol.capacity import SHORTAGES, TOO_MANY_WATCHES
+from raftkv.rpc.sockets.accounts import Account
+
+_KEY_BYTES_PER_WATCH: Final = 1024
+"""A watch counts once more for each so many bytes of its keys, which may be as long as a request."""
+
+
+class WatchLimit:
+    """Only the hub's thread may call `admit` and `release`."""
+
+    def __init__(self, max_watches: int, share: float, max_unsent_bytes: int) -> None:
+        """`share` is the part of the watches that one address may have."""
+        self.max_watches = max_watches
+        self.max_unsent_bytes = max_unsent_bytes
+        self._share = max(int(max_watches * share), 1)
+        self.used = self.refused = self.unsent_bytes = 0
+        self.lock = threading.Lock()
+        """Guards `unsent_bytes`, and the streams' own counts of them."""
+
+    def admit(self, start: bytes, end: bytes, account: Account) -> str:
+        """Count a watch of this range until `release`, or return the reason for its refusal."""
+        weight = _weight(start, end)
+        has_capacity = self.used + weight <= self.max_watches
+        if has_capacity and (account.watches + weight <= self._share or not account.is_limited):
+            self.used += weight
+            account.watches += weight
+            return ""
+        self.refused += 1
+        reason = account.refusal(TOO_MANY_WATCHES) if has_capacity else f"{TOO_MANY_WATCHES} at this member"
+        return f"{reason}: {SHORTAGES['watches'].fix}"
+
+    def release(self, start: bytes, end: bytes, account: Account) -> None:
+        weight = _weight(start, end)
+        self.used -= weight
+        account.watches -= weight
+
+
+def _weight(start: bytes, end: bytes) -> int:
+    return 1 + (len(start) + len(end)) // _KEY_BYTES_PER_WATCH

@@ -1,0 +1,92 @@
+"""Which grants the leader refuses."""
+
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.config import NodeConfig
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.operations import Code, Operation, encode_arguments, encode_operations
+from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
+from raftkv.server.leases import limit
+from raftkv.server.leases.limit import MIN_LEASES, LeaseLimit
+from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
+
+RESERVED = 3
+
+
+def grant(id, ttl=301, secret=b""):
+    return request_operation(RequestKind.LEASE_GRANT, LeaseGrantRequest(ID=id, TTL=ttl), secret)
+
+
+KINDS = {
+    "short": lambda id: grant(id, 300),
+    "ttl": lambda id: grant(id, 86400, ENDS_WITH_KEYS),
+    "lock": lambda id: Operation(*encode_arguments(ops.Lock(b"n", b"", id, 600))),
+    "shared": lambda id: Operation(*encode_arguments(ops.LockShared(b"n", b"", id, 600))),
+    "job": lambda id: Operation(*encode_arguments(ops.TakeJob(b"n", id, 600))),
+    "group": lambda id: Operation(*encode_arguments(ops.TakeAnyJob(b"n", id, 600))),
+}
+
+
+class Leader:
+    def __init__(self):
+        self.is_leader, self.now, self._ids = True, 100.0, count(10**9)
+        self.state = SimpleNamespace(leases=dict.fromkeys(range(MIN_LEASES)), max_state_bytes=1)
+        self.limit = LeaseLimit(self)
+
+    def refused(self, *operations, skipped=()):
+        return [*self.limit.check_batch(encode_operations(operations, 0, 0), len(operations), skipped)]
+
+    def granted(self, kind):
+        ids = [id for id in [next(self._ids) for _ in range(2 * RESERVED)] if not self.refused(KINDS[kind](id))]
+        self.state.leases.update(dict.fromkeys(ids))
+        return ids
+
+
+@pytest.fixture
+def leader(monkeypatch):
+    """It is at its limit."""
+    leader = Leader()
+    monkeypatch.setattr(limit, "RESERVED_LEASES", RESERVED)
+    monkeypatch.setattr(limit, "time", SimpleNamespace(monotonic=lambda: leader.now))
+    return leader
+
+
+@pytest.mark.parametrize(("max_bytes", "leases"), [(1, 1000), (NodeConfig().max_state_bytes, 131_072), (0, 0)])
+def test_limit_follows_that_of_the_state(leader, max_bytes, leases):
+    leader.state.max_state_bytes = max_bytes
+    assert (leader.limit.max_leases, leader.refused(grant(-1))) == (leases, [0] * (leases == MIN_LEASES))
+
+
+def test_grants_of_one_batch_count_together(leader):
+    del leader.state.leases[1]
+    assert leader.refused(grant(-1), grant(-2), Operation(Code.SET, b"k"), grant(-3), skipped={0}) == [3]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_reserve_lasts_far_above_the_limit_and_is_freed_by_the_end_of_its_leases(leader, kind):
+    leader.state.leases = dict.fromkeys(range(50 * MIN_LEASES))
+    ids = leader.granted(kind)
+    assert len(ids) == RESERVED
+    leader.now += 1000
+    assert leader.granted(kind) == []
+    del leader.state.leases[ids[0]]
+    leader.now += 1
+    assert len(leader.granted(kind)) == 1
+
+
+def test_reserves_are_separate(leader):
+    assert [len(leader.granted(kind)) for kind in ("short", "ttl", "lock")] == [RESERVED] * 3
+
+
+def test_operations_that_add_no_lease_are_never_refused(leader):
+    leader.granted("lock")
+    reuse, undecodable = Operation(*encode_arguments(ops.TakeJob(b"n", -1))), grant(-1)._replace(value=b"\xff")
+    assert leader.refused(grant(1), KINDS["lock"](1), reuse, undecodable, Operation(Code.LOCK, b"n")) == []
+
+
+def test_follower_leaves_the_decision_to_the_leader(leader):
+    leader.is_leader = False
+    assert leader.limit.check_request(LeaseGrantRequest(ID=-1, TTL=86400)) is None
