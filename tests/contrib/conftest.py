@@ -61,7 +61,7 @@ def start(tmp_path, url):
 
         def start(*arguments, **variables):
             log = tmp_path / f"{len(list(tmp_path.glob('*.log')))}.log"
-            paths = os.pathsep.join([str(tmp_path), str(ROOT)])
+            paths = os.pathsep.join(filter(None, [str(tmp_path), str(ROOT), os.environ.get("PYTHONPATH")]))
             env = {**os.environ, "RAFTKV_URL": url, "PYTHONPATH": paths, "PYTHONUNBUFFERED": "1", **variables}
             with log.open("w") as output:
                 how = {"cwd": tmp_path, "env": env, "stdout": output, "stderr": output, "start_new_session": True}
