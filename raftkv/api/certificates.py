@@ -13,9 +13,14 @@ def describe_certificates(tls: ServerTls | None) -> wire.Certificates:
         report.for_members.CopyFrom(_in_use(tls.members))
     if tls is not None and tls.clients is not None:
         report.for_clients.CopyFrom(_in_use(tls.clients))
-        for peer, is_connected, idle_s in tls.clients.recent.sightings():
+        for peer, is_connected, idle_s, handshake_age_s in tls.clients.recent.sightings():
             report.clients.add(
-                name=peer.name, host=peer.host, certificate=peer.chain[0].der, is_connected=is_connected, idle_s=idle_s
+                name=peer.name,
+                host=peer.host,
+                certificate=peer.chain[0].der,
+                is_connected=is_connected,
+                idle_s=idle_s,
+                handshake_age_s=handshake_age_s,
             )
         for (host, reason), age_s in tls.clients.recent.refusals().items():
             report.refusals.add(host=host, reason=reason, age_s=age_s)

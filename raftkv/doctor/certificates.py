@@ -37,6 +37,7 @@ class SeenClient:
     certificate: x509.Certificate
     is_connected: bool
     idle_s: float
+    handshake_age_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +66,7 @@ def reported_by(member: ExaminedMember) -> MemberCertificates:
     if report.is_denied:
         return MemberCertificates(member.id, member.name, "reports its certificates only to an administrator")
     clients = [
-        SeenClient(each.name, each.host, certificate, each.is_connected, each.idle_s)
+        SeenClient(each.name, each.host, certificate, each.is_connected, each.idle_s, each.handshake_age_s)
         for each in report.clients
         for certificate in load_certificates([each.certificate])
     ]
@@ -94,11 +95,19 @@ def recent_clients(members: Iterable[MemberCertificates]) -> list[SeenClient]:
     by_client: defaultdict[tuple[str, str], list[SeenClient]] = defaultdict(list)
     everywhere = (client for member in members for client in member.clients)
     for seen in sorted(everywhere, key=lambda each: (not each.is_connected, each.idle_s)):
-        later = [each.certificate for each in by_client[seen.name, seen.host]]
-        is_replaced = any(each.not_valid_before_utc >= seen.certificate.not_valid_before_utc for each in later)
-        if seen.certificate not in later and (seen.is_connected or not is_replaced):
-            by_client[seen.name, seen.host].append(seen)
-    return [seen for client in sorted(by_client) for seen in by_client[client]]
+        by_client[seen.name, seen.host].append(seen)
+    merged: dict[tuple[x509.Certificate, str], SeenClient] = {}
+    for client in sorted(by_client):
+        for seen in by_client[client]:
+            if not any(_replaces(other, seen) for other in by_client[client]):
+                merged.setdefault((seen.certificate, seen.host), seen)
+    return [*merged.values()]
+
+
+def _replaces(new: SeenClient, old: SeenClient) -> bool:
+    """An open connection is not enough: a job on the same host may have presented the old certificate since."""
+    is_later = new.certificate.not_valid_before_utc >= old.certificate.not_valid_before_utc
+    return new is not old and is_later and not old.is_connected and new.handshake_age_s < old.idle_s
 
 
 def is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:

@@ -678,18 +678,20 @@ class Certificates(_message.Message):
         refused: _containers.RepeatedScalarFieldContainer[str]
         def __init__(self, chain: _Optional[_Iterable[bytes]] = ..., cas: _Optional[_Iterable[bytes]] = ..., crl_file: _Optional[str] = ..., revoked: _Optional[_Iterable[str]] = ..., refused: _Optional[_Iterable[str]] = ...) -> None: ...
     class Client(_message.Message):
-        __slots__ = ("name", "host", "certificate", "is_connected", "idle_s")
+        __slots__ = ("name", "host", "certificate", "is_connected", "idle_s", "handshake_age_s")
         NAME_FIELD_NUMBER: _ClassVar[int]
         HOST_FIELD_NUMBER: _ClassVar[int]
         CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
         IS_CONNECTED_FIELD_NUMBER: _ClassVar[int]
         IDLE_S_FIELD_NUMBER: _ClassVar[int]
+        HANDSHAKE_AGE_S_FIELD_NUMBER: _ClassVar[int]
         name: str
         host: str
         certificate: bytes
         is_connected: bool
         idle_s: float
-        def __init__(self, name: _Optional[str] = ..., host: _Optional[str] = ..., certificate: _Optional[bytes] = ..., is_connected: bool = ..., idle_s: _Optional[float] = ...) -> None: ...
+        handshake_age_s: float
+        def __init__(self, name: _Optional[str] = ..., host: _Optional[str] = ..., certificate: _Optional[bytes] = ..., is_connected: bool = ..., idle_s: _Optional[float] = ..., handshake_age_s: _Optional[float] = ...) -> None: ...
     class Refusal(_message.Message):
         __slots__ = ("host", "reason", "age_s")
         HOST_FIELD_NUMBER: _ClassVar[int]

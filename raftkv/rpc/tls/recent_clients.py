@@ -28,6 +28,12 @@ class Sighting(NamedTuple):
     peer: Peer
     is_connected: bool
     idle_s: float
+    handshake_age_s: float
+
+
+class _Times(NamedTuple):
+    seen: float
+    handshake: float
 
 
 class RecentClients:
@@ -37,7 +43,7 @@ class RecentClients:
         self._trust = trust
         self._clock = clock
         self._lock = threading.Lock()
-        self._seen_at: dict[Peer, float] = {}
+        self._seen_at: dict[Peer, _Times] = {}
         self._refused_at: dict[tuple[str, str], float] = {}
         self._updated_at = self._overflowed_at = -math.inf
 
@@ -55,7 +61,8 @@ class RecentClients:
                 earlier -= self._connected()
             for each in earlier:
                 del self._seen_at[each]
-            self._seen_at[peer] = self._clock()
+            now = self._clock()
+            self._seen_at[peer] = _Times(now, now)
             if len(self._seen_at) > MAX_CLIENTS:
                 self._evict()
 
@@ -72,7 +79,8 @@ class RecentClients:
     def keep(self, peers: Iterable[Peer]) -> None:
         """These clients are still there."""
         with self._lock:
-            self._seen_at.update({peer: self._clock() for peer in peers if peer in self._seen_at})
+            for peer in self._seen_at.keys() & {*peers}:
+                self._seen_at[peer] = self._seen_at[peer]._replace(seen=self._clock())
 
     def keep_expired(self, host: str) -> None:
         """A handshake from this host has failed with an expired certificate. OpenSSL does not tell with which."""
@@ -98,9 +106,12 @@ class RecentClients:
         self.keep(connected := self._connected())
         with self._lock:
             now = self._updated_at = self._clock()
-            recent = ((peer, at) for peer, at in self._seen_at.items() if now < at + REMEMBERED_S)
+            recent = ((peer, at) for peer, at in self._seen_at.items() if now < at.seen + REMEMBERED_S)
             self._seen_at = {peer: at for peer, at in recent if not self._trust.objection(peer)}
-            return [Sighting(peer, peer in connected, now - at) for peer, at in self._seen_at.items()]
+            return [
+                Sighting(peer, peer in connected, now - at.seen, now - at.handshake)
+                for peer, at in self._seen_at.items()
+            ]
 
     def _connected(self) -> set[Peer]:
         return {peer for _, peer in self._trust.connections()}

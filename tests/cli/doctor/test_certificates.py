@@ -136,7 +136,7 @@ def test_renewal_that_only_one_member_has_seen_counts():
         members = [MemberCertificates(1, "", clients=[SeenClient("shop", *each)]) for each in clients]
         return [each.certificate for each in recent_clients(members)]
 
-    assert merged(("a", old, False, 9), ("a", new, False, 1), ("a", new, True, 0)) == [new]
-    assert merged(("a", old, False, 1), ("a", new, False, 9)) == [old, new]
-    assert merged(("a", new, True, 0), ("a", old, True, 0)) == [new, old]
-    assert merged(("a", new, False, 1), ("b", old, False, 9)) == [new, old]
+    assert merged(("a", old, False, 9, 9), ("a", new, False, 1, 1), ("a", new, True, 0, 20)) == [new]
+    assert merged(("a", old, False, 1, 1), ("a", new, True, 0, 9)) == [new, old]
+    assert merged(("a", new, True, 0, 1), ("a", old, True, 0, 9)) == [new, old]
+    assert merged(("a", new, False, 1, 1), ("b", old, False, 9, 9)) == [new, old]
