@@ -70,6 +70,7 @@ class FaultInjector:
         for member in self._members.values():
             member.trap = member.trap_in_adoption = None
             member.stops_readers = False
+            member.apply_time = 0.0
             member.disk.end_faults()
             member.disk.restore()
             member.resume()

@@ -7,11 +7,12 @@ unless an `Excuse` applies. That leader may be a half connected member that stil
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from enum import Enum
 
 from raftkv.raft.types import NO_INCARNATION
+from tests.simulation.backlogs import BacklogSimulation
 from tests.simulation.clients import all_done
 from tests.simulation.member import Member, State
 from tests.simulation.observed_members import incarnation_of, is_majority
@@ -43,6 +44,19 @@ class LivenessSimulation(Simulation):
         clients = tuple(replace(client, pace=plan.step / 2) for client in plan.clients[:2])
         settings = replace(plan.settings, max_sessions=100, session_timeout_ms=600_000)
         return replace(plan, clients=clients, settings=settings, has_etcd_clients=False, programs=(), has_groups=False)
+
+    def __init__(self, plan: Plan, write: Callable[[str], None] | None = None) -> None:
+        super().__init__(plan, write)
+        self._write = write
+
+    def run(self) -> None:
+        """For odd seeds a second cluster follows, in which a member has a backlog."""
+        super().run()
+        if self.plan.seed % 2:
+            second = BacklogSimulation(BacklogSimulation.plan_of(self.plan.seed), self._write)
+            second.world.counts = self.world.counts
+            second.world.tell("plan", second.plan.describe())
+            second.run()
 
     def _run(self) -> None:
         rng = self._rng = self.world.random("liveness")

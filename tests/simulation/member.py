@@ -38,7 +38,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
-from raftkv.raft.types import Configuration, EntryKind, Proposal
+from raftkv.raft.types import Configuration, Entry, EntryKind, Proposal
 from raftkv.replica.inputs import (
     ConfigurationChange,
     Input,
@@ -135,6 +135,8 @@ class Member:
         self.trap_in_adoption: Trap | None = None
         """A trap that is set when a snapshot is adopted."""
         self.stops_readers = plan.has(Fault.STOP_READER)
+        self.apply_time = plan.apply_times.get(member_id, 0.0)
+        """The seconds that it needs to apply a byte."""
         self.joins = member_id not in plan.founding_members
         """It learns from its log who the members are."""
         self.is_wanted = not self.joins
@@ -195,6 +197,8 @@ class Member:
         self._busy_until = 0.0
         self._latency = 0.0
         """How long the present round has kept the disk busy."""
+        self._apply_latency = 0.0
+        """How much of that time it has applied entries."""
         self._next_call = 1
         self._pending: dict[int, Message] = {}
         """By call: the requests of peers that have no reply yet."""
@@ -545,10 +549,14 @@ class Member:
         inputs, self._inbox = self._inbox, []
         if self._plan.has_long_work and len(inputs) > 1 and self.replica.raft.is_heartbeat(inputs[-1]):
             self._inbox.append(inputs.pop())  # it arrives during the round
-        self._latency = 0.0
+        self._latency = self._apply_latency = 0.0
         self._in_round = True
         more = self.replica.run_round(inputs, self.clock.read())
         self.replica.raft.carried_out(self.clock.read() + self._latency * self._plan.clock_rates[self.id])
+        if (backlog := self.replica.raft.backlog).size:
+            backlog.applied_in(self._apply_latency * self._plan.clock_rates[self.id])
+            if backlog.ms > 1000 * self.config.election_timeout:
+                world.count("faults", "rounds with a backlog")
         if self._service is not None:
             self._service.applied()
         self.checks.after_round(self.id)
@@ -591,6 +599,13 @@ class Member:
 
     def _spend(self, seconds: float) -> None:
         self._latency += seconds
+
+    def spend_on(self, entry: Entry) -> None:
+        """Take the time to apply an entry. The replay at a start takes none."""
+        if self._in_round:
+            seconds = self.apply_time * len(entry.payload)
+            self._apply_latency += seconds
+            self._spend(seconds)
 
     def cross(self, boundary: Boundary, file: str = "") -> None:
         """Pass a boundary, and crash if the trap says so. Threads in a read run meanwhile."""
@@ -738,7 +753,7 @@ class Member:
             case NotTransferred(was_refused=False):
                 row = "given up"
             case NotTransferred():
-                row = "refused: " + re.sub(r"\d+", "N", outcome.reason)
+                row = "refused: " + re.sub(r"[\d.]+", "N", outcome.reason)
             case _:
                 row = "refused: it does not lead"
         self._world.count("transfers", row)

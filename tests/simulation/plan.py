@@ -8,7 +8,7 @@ faults a run gets further into what these can cause than with all at once.
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final
 
@@ -84,6 +84,8 @@ BAD_DIRECTORIES_FROM: Final = 210
 """Half of the seeds from this one on have faults of directories, if they have three founding members or more."""
 LASTING_EVERY, LASTING_FROM = 10, 217
 """One of so many seeds, from this one on, has slow links or disks that stay slow when the faults end."""
+SLOW_APPLY_EVERY, SLOW_APPLY_FROM = 8, 205
+"""Likewise for members that apply slowly until the faults end."""
 SICKNESS_EVERY, SICKNESS_FROM = 14, 219
 """Likewise for delays that grow and end after the faults (sickness.py), unless the seed has lasting ones."""
 GROUPS_EVERY, GROUPS_FROM = 9, 222
@@ -174,6 +176,8 @@ class Plan:
     """The founding members begin with logs of the earlier release, which name no disks."""
     late_founder: int = 0
     """A founding member that is started later than the others; 0: none."""
+    apply_times: dict[int, float] = field(default_factory=dict)
+    """Member that applies slowly until the faults end -> the seconds that it needs for each byte."""
 
     @property
     def members(self) -> list[int]:
@@ -202,6 +206,7 @@ class Plan:
             f"{len(self.clients)} clients, {len(self.keys)} keys; "
             f"faults: {', '.join(fault.value for fault in Fault if fault in self.faults) or 'none'}"
             f"{f'; {self.lasting}' if self.lasting else ''}"
+            f"{f'; members {sorted(self.apply_times)} apply slowly' if self.apply_times else ''}"
         )
 
     def _describe_spares(self) -> str:
@@ -232,8 +237,22 @@ def draw(seed: int, has_users: bool = True) -> Plan:
     if has_users and seed >= USERS_FROM and (seed - USERS_FROM) % USERS_EVERY == 0:
         # `clients` have no user, and can't write.
         plan = replace(plan, has_users=True, clients=tuple(replace(client, reads=1.0) for client in plan.clients))
+    plan = _with_slow_apply(plan, random.Random(f"{seed}/apply"))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
+
+
+def _with_slow_apply(plan: Plan, rng: random.Random) -> Plan:
+    if plan.seed < SLOW_APPLY_FROM or (plan.seed - SLOW_APPLY_FROM) % SLOW_APPLY_EVERY:
+        return plan
+    if plan.lasting or plan.has_sickness:  # they need the usual settings
+        return plan
+    slow = rng.sample(plan.members, rng.randint(1, len(plan.members)))
+    return replace(
+        plan,
+        apply_times={member: plan.step * rng.choice([0.0005, 0.002]) for member in slow},
+        configs=plan.configs | {member: replace(plan.configs[member], max_apply_bytes=100) for member in slow},
+    )
 
 
 def _with_lasting_conditions(plan: Plan, rng: random.Random) -> Plan:

@@ -113,18 +113,24 @@ class Sickness:
 
     def _write(self, past: Member | None = None) -> float:
         """Write through any leader but `past`. Returns the seconds until it has succeeded, and then waits a step."""
-        world, began = self._world, self._world.now
-        writer, asked, done_at = _Writer(), None, math.inf
-        while not isinstance(writer.outcome, Applied):
-            leader = self._context.leader()
-            if leader not in (None, past) and (leader is not asked or writer.outcome is not None):
-                assert leader is not None
-                writer, asked = _Writer(), leader
-                leader.bring(Write(Proposal(EntryKind.TEXT, b"DEL at-%.6f" % world.now), writer))
-            world.run(world.now + self._step / 10)
-            # A member responds in the round, but its messages leave when the round's syncs have ended.
-            done_at = max(world.now, asked.busy_until if asked else 0.0)
-            if world.now > began + _GIVE_UP * self._step:
-                raise Violation(f"no write within {_GIVE_UP} election timeouts, without a fault but slowness")
-        world.run(done_at + self._step * (0.5 + self._rng.random()))
+        began, done_at = self._world.now, write_through_leader(self._context, past)
+        self._world.run(done_at + self._step * (0.5 + self._rng.random()))
         return done_at - began
+
+
+def write_through_leader(context: FaultContext, past: Member | None = None) -> float:
+    """Write through any leader but `past`. Returns the time at which the client has the response."""
+    world, began = context.world, context.world.now
+    writer, asked, done_at = _Writer(), None, math.inf
+    while not isinstance(writer.outcome, Applied):
+        leader = context.leader()
+        if leader not in (None, past) and (leader is not asked or writer.outcome is not None):
+            assert leader is not None
+            writer, asked = _Writer(), leader
+            leader.bring(Write(Proposal(EntryKind.TEXT, b"DEL at-%.6f" % world.now), writer))
+        world.run(world.now + context.step / 10)
+        # A member responds in the round, but its messages leave when the round's syncs have ended.
+        done_at = max(world.now, asked.busy_until if asked else 0.0)
+        if world.now > began + _GIVE_UP * context.step:
+            raise Violation(f"no write within {_GIVE_UP} election timeouts, without a fault but slowness")
+    return done_at

@@ -116,6 +116,7 @@ _EXPECTED_OF_LIVENESS = {
         "served by a leader outside the core",
         "served after an upgrade",
         "priorities settled",
+        "no stall by a backlog during a higher priority",
     )
 }
 

@@ -86,6 +86,7 @@ class WatchedMachine(StateMachine):
 
     def apply(self, entry: Entry) -> list[Result]:
         self._member.cross(Boundary.APPLY)
+        self._member.spend_on(entry)
         self.pause()
         revision = self.revision
         results = super().apply(entry)
