@@ -37,6 +37,7 @@ class SimulatedClient(AsyncClient):
         self._timeout = _TIMEOUT_S
         self._cluster = Cluster(members, _TIMEOUT_S, Access(metadata=metadata))
         self._driver = self._driver_type(self._cluster, False)
+        self._queues = {}
         present().at_end.append(self._end_background)
 
     def _end_background(self) -> None:
