@@ -6,8 +6,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from raftkv.cli.cluster.folder import Description
-
 SCRIPTS: Final = {
     "install.sh": "1933f1f8131dea58a6e9d7278c027b440e2cc6cd4ca40de4117d3aa11d8a1400",
     "forward.sh": "2fdb4aef896c4f8f52f39d4ed7bb98a8e418d3226d19951af190624d5eb8afef",
@@ -29,12 +27,7 @@ def common_part(script: str) -> str:
     return re.sub("(?m)^(form=|forward ).*\n", "", script)
 
 
-def first_text(name: str, text: str, cluster: Description) -> str:
+def first_text(name: str, text: str) -> str:
     """`text` is today's for this path in the folder. For a script, the result is a digest."""
-    folder, _, file = name.partition("/")
-    if file in _ADDED:
-        text = re.sub(f"(?m)^{_ADDED[file]}", "", text)
-    if file == "node.env" and any(each.name == folder and each.is_founder for each in cluster.members):
-        founders = " ".join(each.peer_address for each in cluster.founders)
-        text = re.sub("(?m)^RAFTKV_JOIN=.*", f'RAFTKV_MEMBERS="{founders}"', text)
-    return SCRIPTS.get(file, text)
+    file = name.partition("/")[2]
+    return re.sub(f"(?m)^{_ADDED[file]}", "", text) if file in _ADDED else SCRIPTS.get(file, text)

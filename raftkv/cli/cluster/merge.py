@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from difflib import SequenceMatcher
 from typing import NamedTuple
@@ -28,9 +29,14 @@ def _lines(text: str) -> list[str]:
     return text.removesuffix("\n").split("\n")
 
 
+def _key(line: str) -> str:
+    """The items of a list in YAML all begin with the same key, so they count whole."""
+    return line if line.lstrip().startswith("- ") else re.sub("(=|: ).*", "", line)
+
+
 def _changes(base: list[str], changed: list[str]) -> Iterator[_Change]:
     """Lines are matched by their keys, so that a new value and a new line beside it are two changes."""
-    old_keys, new_keys = ([line.partition("=")[0] for line in lines] for lines in (base, changed))
+    old_keys, new_keys = ([_key(line) for line in lines] for lines in (base, changed))
     for _, start, end, first, last in SequenceMatcher(None, old_keys, new_keys, autojunk=False).get_opcodes():
         if end - start == last - first:
             pairs = enumerate(changed[first:last], start)

@@ -34,7 +34,7 @@ class Texts:
         before = before or cluster
         former = _texts(before)
         self._former = {_key(name, before): text for name, text in former.items()}
-        self._first = {_key(name, before): first_text(name, text, before) for name, text in former.items()}
+        self._first = {_key(name, before): first_text(name, text) for name, text in former.items()}
 
     def record_former(self, directory: Path) -> None:
         """Call this before the description changes: in a folder of 1.3.0, only that tells what was written."""
@@ -131,7 +131,7 @@ def _keys(text: str) -> set[str]:
 
 
 def _without_keys(text: str, keys: set[str]) -> str:
-    """A new line of ours must not override a setting that the operator has added."""
+    """A new line of ours must not override a setting that the operator has added. But a move changes whom to join."""
     return re.sub(r"(?m)^(\w+)=.*\n", lambda line: "" if line[1] in keys - {"RAFTKV_JOIN"} else line[0], text)
 
 

@@ -12,7 +12,7 @@ from subprocess import PIPE
 import pytest
 
 from raftkv import Client
-from raftkv.cli.daemon.node_log import JsonLog, TextLog
+from raftkv.cli.daemon.node_log import JsonLog, TextLog, print_error
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_port
 
@@ -87,3 +87,24 @@ def test_node_starts_serves_and_stops_while_nobody_reads_its_output(tmp_path, lo
             node.kill()
             os.close(reader)
             os.close(writer)
+
+
+def test_journal_gets_a_priority_for_each_line_and_no_time(capsys):
+    text, objects = TextLog(1), JsonLog(1)
+    for each in text, objects:
+        each.use_journal()
+        each.refuse("raftkv-node", "cannot\nlisten")
+        each.fail("stopped", None)
+    lines = capsys.readouterr().err.splitlines()
+    assert lines[:3] == ["<3>raftkv-node: cannot", "<3>listen", "<2>node 1 stopped"]
+    assert [(line[:3], json.loads(line[3:])["level"]) for line in lines[3:]] == [("<3>", "error"), ("<2>", "critical")]
+    assert text.format(logging.LogRecord("raftkv", logging.WARNING, "", 0, "slow", (), None)) == "node 1 WARNING slow"
+
+
+def test_priority_is_written_only_if_standard_error_is_the_journals_stream(tmp_path, monkeypatch):
+    with open(path := tmp_path / "errors", "w") as file, monkeypatch.context() as patch:
+        patch.setattr(sys, "stderr", file)
+        for stream in path.stat(), tmp_path.stat():
+            patch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
+            print_error("wrong")
+    assert path.read_text() == "<3>wrong\nwrong\n"
