@@ -119,6 +119,7 @@ for file in $files; do
     [ -s "$here/$file" ] || fail "$here/$file is missing; repeat raftkv setup, and copy the whole folder"
 done
 check_lines "$here/node.env"
+check_lines "$here/backup.env"
 name=$(setting NAME "$here") id=$(setting ID "$here") needs_restart=false
 [ $form = systemd ] || [ -n "$name" ] || fail "$here/node.env has no RAFTKV_NAME; delete it, and repeat raftkv setup"
 if [ $form = systemd ]; then target=$root/etc/raftkv; else target=$root/etc/raftkv/$name; fi

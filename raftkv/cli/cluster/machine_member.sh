@@ -83,7 +83,8 @@ check_node() {
 
 # rows COMMAND FIELD...: a line for each member in the response to this command of the client; none if it fails.
 rows() {
-    run_client --json --timeout 5 "$1" 2>/dev/null | tr '{' '\n' | awk -v names="$*" '/^"id": [1-9]/ {
+    run_client --json --timeout 5 "$1" 2>/dev/null | awk '{ gsub(/[{]"id"/, "\n\"id\""); print }' |
+        awk -v names="$*" '/^"id": [1-9]/ {
         count = split(names, name, " ")
         for (i = 2; i <= count; i++) {
             value = match($0, "\"" name[i] "\": [^,}]*") ? substr($0, RSTART, RLENGTH) : ""

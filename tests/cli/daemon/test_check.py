@@ -15,6 +15,12 @@ from tests.support.setup_folders import HOSTS, contents, set_up
 MEMBERS = {id: f"{host}:2380" for id, host in enumerate(HOSTS, 1)}
 
 
+def with_one_ca(machine):
+    """If clients have the same CA, members are recognized by their hosts."""
+    files = {"CERT": "server.pem", "KEY": "server.key", "CA": "ca.pem", "CRL": "crl.pem"}
+    return {f"PEER_TLS_{key}": f"c/{machine}/{name}" for key, name in files.items()}
+
+
 @pytest.fixture
 def check(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -44,7 +50,7 @@ def test_it_passes_without_a_directory_and_while_directory_and_port_are_in_use(c
         ({"LEASE_S": "off"}, 2, "do you mean RAFTKV_LEASES"),
         ({"TLS_KEY": "c/kv-1/server.key"}, 2, "TLS_KEY"),
         ({"TLS_CRL": "missing.pem"}, 2, "missing.pem"),
-        ({"PEER_TLS_CERT": "c/kv-1/peer.pem", "PEER_TLS_KEY": "c/kv-1/peer.key"}, 2, "PEER_TLS_CERT"),
+        (with_one_ca("kv-1"), 2, "not for this member's host"),
         ({"MONITORING_LISTEN": ":2379"}, 2, "the same port"),
         ({"ID": "2"}, 1, "belongs to node 1"),
         ({"MEMBERS": "kv-0:2380 kv-1:2380"}, 1, "other addresses"),
@@ -68,5 +74,6 @@ def test_blocked_directory_fails_unless_a_start_would_complete_its_recovery(chec
 
 def test_moved_node_passes_with_a_certificate_for_its_new_address(check):
     Storage("data", member_id=1, members=MEMBERS | {1: "former:2380"}).close()
-    assert check(MEMBERS="", JOIN="kv-1:2380")[0] == 0
-    assert check(MEMBERS="", JOIN="kv-1:2380", CLIENT_ADVERTISE="former:2379")[0] == 2
+    joins = with_one_ca("kv-0") | {"MEMBERS": "", "JOIN": "kv-1:2380"}
+    assert check(**joins)[0] == 0
+    assert check(**joins, CLIENT_ADVERTISE="former:2379")[0] == 2
