@@ -157,3 +157,14 @@ def test_cluster_is_recovered_from_a_backup(node):
     start_beside(node, "kv-0")
     assert set(writer.lost()).isdisjoint(saved)
     assert "lost" not in node.attempt(f"{RAFTKV} GET later").stdout
+
+
+def test_both_cas_are_replaced_under_a_writer(node):
+    node.run("cp -r cluster/apps/shop old-shop")
+    with node.writer():
+        back_up(node)
+        for step in "trust", "clients", "servers", "drop":
+            node.run(f"raftkv setup cluster --replace-cas {step} --timeout 120; {APPLY}")
+        node.run("cp cluster/apps/shop/ca.pem old-shop")
+        wait_until(lambda: not node.succeeds("raftkv --profile old-shop GET shop/k"), "the old CA is dropped", 180)
+        back_up(node)
