@@ -26,12 +26,13 @@ def merge(base: str, preferred: str, other: str) -> tuple[str, bool]:
 
 
 def _lines(text: str) -> list[str]:
-    return text.removesuffix("\n").split("\n")
+    """A pod's variable counts as one line with its value, which could otherwise end up under another name."""
+    return re.split(r"\n(?! +value: )", text.removesuffix("\n"))
 
 
 def _key(line: str) -> str:
     """The items of a list in YAML all begin with the same key, so they count whole."""
-    return line if line.lstrip().startswith("- ") else re.sub("(=|: ).*", "", line)
+    return line.partition("\n")[0] if line.lstrip().startswith("- ") else re.sub("(=|: ).*", "", line)
 
 
 def _changes(base: list[str], changed: list[str]) -> Iterator[_Change]:

@@ -26,6 +26,7 @@ from raftkv.cli.program import Failed
 RECORD: Final = "written.json"
 _FORMAT: Final = 1
 _REPEAT: Final = "Repeat any changes of your own."
+_GENERATED_SETTING: Final = re.compile(r"(?m)^(?:(\w+)=| *- name: (RAFTKV_\w+)\n).*\n")
 
 
 class Texts:
@@ -49,8 +50,8 @@ class Texts:
             if not path.exists():
                 write_file(path, text.encode(), 0o755 if is_script else 0o644)
             elif base != written[key]:
-                is_asked_for = text != self._former.get(key)
-                notes += _replace_script(path, text, base) if is_script else _update(path, text, base, is_asked_for)
+                former = self._former.get(key, base)
+                notes += _replace_script(path, text, base) if is_script else _update(path, text, base, former)
         _write_record(directory, written)
         return notes
 
@@ -108,31 +109,45 @@ def _replace_script(path: Path, text: str, digest: str) -> Iterator[str]:
     write_file(path, text.encode(), 0o755)
 
 
-def _update(path: Path, text: str, base: str, is_asked_for: bool) -> Iterator[str]:
-    """`is_asked_for`: the description changes the text, and not only a newer template. Yields notes."""
+def _update(path: Path, text: str, base: str, former: str) -> Iterator[str]:
+    """`base` differs from `former` by a newer template, and that from `text` by the description. Yields notes."""
     generated, line, own = _read(path).partition(f"{machines.OWN_SETTINGS}\n")
     edited, merged = generated + line, text
     if edited not in (base, text):
-        new = _without_keys(text, _keys(edited) - _keys(base)) if base else text
-        preferred, other = (new, edited) if is_asked_for else (edited, new)
-        merged, has_conflict = merge(base, preferred, other)
-        if not base or (path.suffix == ".yaml" and not _is_valid_yaml(merged)):
-            merged, has_conflict = preferred, True
+        merged, lacks_template = _merged(path, base, edited, former, edit_wins=True)
+        merged, lacks_edit = _merged(path, former, merged, text, edit_wins=False)
         if merged != edited:
-            yield _keep_old(path, _REPEAT if has_conflict and is_asked_for else "Your changes are kept; check them.")
-        if has_conflict and not is_asked_for:
+            yield _keep_old(path, _REPEAT if lacks_edit else "Your changes are kept; check them.")
+        if lacks_template:
             write_file(path.with_name(f"{path.name}.new"), text.encode())
             yield f"{path} keeps your changes in place of some that this version makes; compare {path.name}.new."
     write_file(path, _encoded(merged + own))
 
 
+def _merged(path: Path, base: str, edited: str, text: str, edit_wins: bool) -> tuple[str, bool]:
+    """Also returns whether there was a conflict."""
+    if text == base:
+        return edited, False
+    new = _without_keys(text, _keys(edited) - _keys(base)) if base else text
+    preferred, other = (edited, new) if edit_wins else (new, edited)
+    merged, has_conflict = merge(base, preferred, other)
+    if not base or (path.suffix == ".yaml" and not _is_valid_yaml(merged)):
+        return preferred, True
+    return merged, has_conflict
+
+
 def _keys(text: str) -> set[str]:
-    return {*re.findall(r"(?m)^(\w+)=", text)}
+    """Those of a unit, a file of variables or a pod's environment, in any spelling."""
+    return {
+        *re.findall(r"(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=", text),
+        *re.findall(r"""(?m)^[^#\n]*\bname: +["']?(RAFTKV_\w+)""", text),
+    }
 
 
 def _without_keys(text: str, keys: set[str]) -> str:
     """A new line of ours must not override a setting that the operator has added. But a move changes whom to join."""
-    return re.sub(r"(?m)^(\w+)=.*\n", lambda line: "" if line[1] in keys - {"RAFTKV_JOIN"} else line[0], text)
+    keys = keys - {"RAFTKV_JOIN"}
+    return _GENERATED_SETTING.sub(lambda found: "" if (found[1] or found[2]) in keys else found[0], text)
 
 
 def _is_valid_yaml(text: str) -> bool:

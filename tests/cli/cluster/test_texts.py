@@ -92,6 +92,46 @@ def test_edit_wins_over_a_newer_template_but_not_over_an_option(old_folder):
     assert node("kv-1") == node("kv-2") | {"logging": {"driver": "journald"}}
 
 
+def test_conflict_with_a_newer_template_costs_no_edit_if_the_upgrade_also_names_an_image(old_folder):
+    path = old_folder("compose") / "kv-0/compose.yaml"
+    edit(path, "  node:\n", "  node:\n    logging: {driver: journald}\n")
+    edit(path, "- data:/data", "- /mnt/disk:/data")
+    assert "Repeat any" not in set_up(path.parents[1], "--image", "new")
+    node = yaml.safe_load(path.read_text())["services"]["node"]
+    assert (node["image"], node["volumes"][0], node["logging"]) == ("new", "/mnt/disk:/data", {"driver": "journald"})
+
+
+@pytest.mark.parametrize(
+    ("form", "file", "line", "own"),
+    [
+        ("kubernetes", "kubernetes/nodes.yaml", " env:\n", "        - name: RAFTKV_TLS_CRL\n          value: /mine\n"),
+        ("kubernetes", "kubernetes/nodes.yaml", " env:\n", '        - { name: "RAFTKV_TLS_CRL", value: /mine }\n'),
+        ("compose", "kv-0/node.env", 'RAFTKV_ID="1"\n', "export RAFTKV_TLS_CRL=/mine\n"),
+        ("systemd", "kv-0/node.env", 'RAFTKV_ID="1"\n', " RAFTKV_TLS_CRL = /mine\n"),
+    ],
+)
+def test_operators_revocation_list_is_not_overridden(form, file, line, own, old_folder):
+    edit(path := old_folder(form) / file, line, line + own)
+    for options in [], ["--memory", "2GiB"]:
+        set_up(path.parents[1], *options)
+        text = path.read_text()
+        assert (own in text, text.count("RAFTKV_TLS_CRL"), text.count("RAFTKV_PEER_TLS_CRL")) == (True, 1, 1)
+
+
+def test_each_variable_of_a_pod_keeps_its_own_value(tmp_path):
+    def add_edits(path):
+        edit(path, "  env:\n", "  imagePullPolicy: Always\n        env:\n")
+        edit(path, "        ports:\n", "        - name: TZ\n          value: UTC\n        ports:\n")
+        return path.read_text()
+
+    set_up(tmp_path / "edited", *HOSTS, "--for", "kubernetes")
+    add_edits(edited := tmp_path / "edited/kubernetes/nodes.yaml")
+    set_up(tmp_path / "plain", *HOSTS, "--for", "kubernetes")
+    for name in "edited", "plain":
+        set_up(tmp_path / name, "--memory", "2GiB")
+    assert edited.read_text() == add_edits(tmp_path / "plain/kubernetes/nodes.yaml")
+
+
 def test_edited_script_is_set_aside(old_folder):
     folder = old_folder("systemd")
     edit(script := folder / "kv-0/install.sh", "set -eu", "set -eux")
