@@ -141,6 +141,7 @@ def test_cluster_is_recovered_from_a_survivor(node):
     assert (failed.status, "the token is mistyped" in failed.stdout) == (1, True)
     recover(node, "kv-1")
     recover(node, "kv-2 --set-aside")
+    assert "from the backup" in node.run("cluster/admin/recover kv-2 --backup=replaced-1")
     assert "kv-recover" not in node.run(f"{KUBECTL} get jobs,pods")
     start_beside(node, "kv-1")
     assert writer.lost() == []

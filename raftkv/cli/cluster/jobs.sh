@@ -139,7 +139,7 @@ recover() {
         beside_backups 'cat >uploaded' <"$backup"
         backup=uploaded
     fi
-    case $backup in '' | /*) ;; *) backup=/backups/$backup ;; esac
+    case $backup in '' | /*) ;; replaced-[1-9]*) backup=/data/$backup ;; *) backup=/backups/$backup ;; esac
     [ -z "$backup" ] || arguments="$arguments,$(as_json "--backup=$backup")"
     # Only if it is needed, since this volume may be lost too.
     case $backup in /backups | /backups/*)

@@ -15,7 +15,8 @@ usage: raftkv-machine [--member NAME] COMMAND
                      --force: even if the cluster loses its majority meanwhile
   backup             make a backup now
   backups            list this machine's backups, the latest last
-  recover [OPTIONS]  run `raftkv recover` for the stopped node; --backup takes a listed name, or a path
+  recover [OPTIONS]  run `raftkv recover` for the stopped node; it only reports, until you add --confirm TOKEN;
+                     --backup NAME: from a listed backup, or a path; --set-aside: only empty the data directory
   set-addresses ID=HOST:PORT...
                      for the stopped node, after all members have moved: store their new addresses
   uninstall          remove the node, its hourly backup and its keys; keep its data and its backups
@@ -135,6 +136,7 @@ do_recover() {
     fi
     status=0 rewording="s|/\.host/|/|g; s|\`raftkv recover|\`raftkv-machine recover|g"
     run_recover "$backup" "$@" >"$work/report" 2>"$work/errors" || status=$?
+    [ "$form" = systemd ] || rewording="s| /data\([/: ]\)| $(data_folder | sed 's/[|&\\]/\\&/g')\1|g; $rewording"
     sed "$rewording" "$work/report"
     sed "$rewording" "$work/errors" >&2
     return $status

@@ -22,7 +22,7 @@ warn() {
 
 # setting KEY FOLDER: only to tell which member this is. The service itself reads all settings that a program gets.
 setting() {
-    sed -n "s/^RAFTKV_$1=//p" "$2/node.env" 2>/dev/null | head -n 1 | tr -d "\"' \r"
+    tr -d "\"' \t\r" 2>/dev/null <"$2/node.env" | sed -n "s/#.*//; s/^export//; s/^RAFTKV_$1=//p" | head -n 1
 }
 
 installed_members() {
@@ -113,6 +113,8 @@ is_needed() {
     $serves || return 1
     voters=0 others=0 has_vote=false
     rows MEMBERS id is_learner is_wiped >"$work/members"
+    # If the leader has not responded this time, all members count as voters.
+    [ -s "$work/members" ] || sed 's/ .*/ false false/' "$work/status" >"$work/members"
     while read -r member is_learner is_wiped; do
         [ "$is_learner" = false ] || continue
         voters=$((voters + 1))
@@ -138,7 +140,7 @@ explain_exit() {
     $must_serve && fail_with_log "has ended"
     case $(last_lines | grep -aE 'raftkv-node: |"level": "(error|critical)"' | tail -n 1) in
     *"cannot join the cluster"*"add it first"*) outcome=$(awaits_addition) ;;
-    *"cannot join the cluster"*"name members that are running"*)
+    *"cannot join the cluster"*"name members that are running"* | *"cannot join the cluster"*"start a majority"*)
         survey
         $serves && fail_with_log "can't reach the cluster, although that serves"
         outcome="has no data, and finds no leader; it joins once a majority of the members runs"
@@ -156,7 +158,7 @@ awaits_addition() {
 # up, so the cluster's writes can't keep the script waiting.
 progress() {
     awk '/^VmHWM/ { print int($2 / 8192) }' "/proc/$(node_pid)/status" 2>/dev/null || :
-    last_lines | grep -a ' replays ' | tail -n 1
+    last_lines | grep -aw replays | tail -n 1
     if $is_live && [ "${applied:-0}" -lt "$committed_before" ]; then
         echo "$applied"
         du -sk "$data" 2>/dev/null || :

@@ -62,6 +62,10 @@ remove_services() {
 }
 
 make_backup() {
+    # A start only waits for a backup that is under way, and that one lacks the latest writes.
+    if [ "$(unit_property ActiveState raftkv-backup.service)" = activating ]; then
+        systemctl start raftkv-backup.service 2>/dev/null || :
+    fi
     began=$(date +%s) result=0
     systemctl start raftkv-backup.service 2>/dev/null || result=1
     journalctl --sync 2>/dev/null || :

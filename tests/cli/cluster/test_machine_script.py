@@ -5,10 +5,17 @@ import subprocess
 import pytest
 
 from raftkv.cli.cluster.templates import script
+from raftkv.cli.daemon.node_log import JsonLog, TextLog
+from raftkv.cli.node import _ReplayProgress
 from raftkv.cli.responses import JsonPrinter
 from raftkv.client.administration import ClusterMember, NodeStatus
+from raftkv.client.failures import CONNECTION_REFUSED
+from raftkv.node import joining
+from raftkv.peers.belonging.types import CannotJoin
 from raftkv.protocol.founding import AWAITS_INIT
+from tests.support.fake_cluster import FakeCluster
 from tests.support.long_tests import slow_test
+from tests.support.places import find_place
 
 pytestmark = slow_test
 
@@ -36,7 +43,7 @@ ROWS = {
     "b": {"role": "follower", "leader_id": 9, "applied_index": 7777},  # behind, and catching up
     "w": {"role": "follower", "leader_id": 9, "lacks_vote": True},
     "c": {"role": "pre-candidate"},
-    "-": {"role": "unreachable", "error": "connection refused", "seen_by": 9},
+    "-": {"role": "unreachable", "error": CONNECTION_REFUSED, "seen_by": 9},
     "s": {"role": "unreachable", "error": "no response, {really}", "seen_by": 9},
 }
 
@@ -72,6 +79,16 @@ def test_restart_that_would_cost_the_majority_needs_force_but_stop_only_warns(cl
         assert (status, "does not serve" in said) == (0, True)
 
 
+@pytest.mark.parametrize(("cluster", "status"), [("fL-", 1), ("fLw", 1), ("fLf", 0)])
+def test_majority_is_spared_even_if_the_leader_fails_to_list_the_members(cluster, status, run):
+    assert run("restart", cluster, changes="rm before-MEMBERS")[0] == status
+
+
+@pytest.mark.parametrize("line", [" RAFTKV_ID = 1", "export RAFTKV_ID=1 # the first"])
+def test_majority_is_spared_however_the_id_is_spelled(line, run):
+    assert "add --force" in run("restart", "fL-", changes=f"echo '{line}' >node.env; id=$(setting ID .)")[1]
+
+
 @pytest.mark.parametrize("cluster", ["L", "Lf", "Lfl", "fLf", "fLs", "cLf", "lLf-", "fLff-", "c--", " Lf-", ""])
 def test_no_other_restart_is_refused(cluster, run):
     status, said = run("restart", cluster)
@@ -96,6 +113,41 @@ def test_restart_fails_if_the_node_could_serve_and_does_not(before, after, run):
 def test_start_waits_as_long_as_the_node_catches_up(run):
     status, said = run("start", "bLf", changes="health() { [ $clock -gt 200 ]; }")
     assert (status, said.splitlines()[0]) == (0, "kv serves")
+
+
+@pytest.mark.parametrize("log", [TextLog, JsonLog])
+def test_start_waits_as_long_as_the_node_replays_its_log(log, run, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(_ReplayProgress, "_INTERVAL", 0)
+    progress = _ReplayProgress(log(1))
+    for step in range(20):
+        progress(step * 1024, 20 * 1024)
+    (tmp_path / "log").write_text(capsys.readouterr().err)
+    changes = "last_lines() { head -n $((clock / 10)) log; }; probe_node() { [ $clock -gt 200 ]; }"
+    assert run("start", changes=changes)[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("member", "state", "missing"),
+    [
+        pytest.param(9, {}, "ADD 1=kv:2380", id="not added"),
+        pytest.param(3, {"learners": {3}, "joined": {3: 99}}, "majority", id="its ADD is not committed"),
+        pytest.param(3, None, "majority", id="no leader"),
+    ],
+)
+def test_nodes_own_words_tell_why_it_cannot_join_yet(member, state, missing, run, tmp_path, monkeypatch, capsys):
+    if missing == "majority":
+        monkeypatch.setattr(joining, "FIRST_TIME_S", 1.0)
+    with FakeCluster() as cluster:
+        if state is None:
+            cluster.elect(0)
+        vars(cluster).update(state or {})
+        with pytest.raises(CannotJoin) as refusal:
+            find_place(member, None, cluster.addresses)
+    for log in TextLog, JsonLog:
+        log(member).refuse("raftkv-node", str(refusal.value))
+        (tmp_path / "log").write_text(capsys.readouterr().err)
+        status, said = run("start", " c-", changes="node_state() { echo restarting; }; last_lines() { cat log; }")
+        assert (status, missing in said) == (0, True), said
 
 
 @pytest.mark.parametrize("command", ["", "reboot", "stop now", "logs -n", "logs -n x", "recover --backup="])
