@@ -3,6 +3,7 @@
 import pytest
 
 from tests.hosts.cache import HERE, NoHosts
+from tests.hosts.cluster import FORMS, Cluster
 from tests.hosts.hosts import Network
 
 
@@ -30,3 +31,14 @@ pytest_runtest_call = pytest_runtest_setup
 def network():
     with Network() as network:
         yield network
+
+
+@pytest.fixture(params=FORMS)
+def form(request):
+    return request.param
+
+
+@pytest.fixture
+def cluster(network, form):
+    with Cluster(network, form) as cluster:
+        yield cluster

@@ -87,8 +87,8 @@ class Admin(Computer):
         return "admin"
 
     def use(self, program):
-        """From now on, `raftkv` is that version."""
-        self.environment["PYTHONPATH"] = program.source
+        """From now on, `raftkv` is that version. None: the one in this venv again."""
+        self.environment["PYTHONPATH"] = program.source if program else ROOT
 
     def start(self, script, log):
         """Run it in the background until `stop`, or until the network ends. `log` is a file in `directory`."""

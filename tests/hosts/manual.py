@@ -1,0 +1,22 @@
+"""Reads the commands of the operator's manual."""
+
+import re
+
+from tests.support.processes import ROOT
+
+PAGES = ROOT / "docs/operating"
+
+
+def blocks(page, heading):
+    """The blocks of shell commands between that heading and the next."""
+    text = (PAGES / page).read_text("utf-8")
+    sections = dict(part.split("\n", 1) for part in re.split(r"^##+ ", text, flags=re.M))
+    found = re.findall(r"^ *```sh\n(.*?)^ *```", sections[heading], re.M | re.S)
+    assert found, f"{page} has no commands under {heading}"
+    return found
+
+
+def commands(page, heading):
+    """Their lines, without comments."""
+    lines = (re.sub(r"(^|\s)#.*", "", line).strip() for line in "".join(blocks(page, heading)).splitlines())
+    return [line for line in lines if line]
