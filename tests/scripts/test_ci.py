@@ -58,8 +58,9 @@ class Machine:
         run(["git", "init"], self.clone)
         for version in ("3.10", "3.13", "3.15"):
             python(home / "conda" / version, version)
-        for name, text in {"micromamba": MICROMAMBA, "strace": "", "ip": "", "nft": ""}.items():
-            script(self.programs / name, text)
+        script(self.programs / "micromamba", MICROMAMBA)
+        for name in "strace", "ip", "nft", "mkfs.ext4", "mkfs.xfs", "mmdebstrap", "systemd-nspawn", "ssh":
+            script(self.programs / name, "")
         for name in TOOLS.split():
             (self.programs / name).symlink_to(shutil.which(name))
 
