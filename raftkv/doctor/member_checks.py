@@ -111,7 +111,8 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
                 WARNING,
                 "disk_full",
                 f"{member.name} has {free / _GIB:.1f} GiB of free disk space, and should have {needed / _GIB:.1f} GiB",
-                "Free some space, or move the data directory to a larger disk. Without space, the node stops.",
+                "Free some space, or move the data directory to a larger disk. Without space, the node stops. "
+                "Check any backups on that file system too, since they fail first.",
                 [member.id],
             )
 

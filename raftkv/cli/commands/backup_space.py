@@ -15,7 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.responses import notify
 from raftkv.client.backup_file import BackupInfo, earlier_backups
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
@@ -35,25 +34,23 @@ _ASK_S: Final = 4.0
 """The download pauses meanwhile, and the leader ends it after 20 s."""
 
 
-def make_space(cluster: Cluster, directory: str, size: int, may_delete: bool) -> None:
-    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough. With `may_delete`, the oldest backups
-    go first if that is enough, but never the latest."""
+def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[Path]:
+    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough. With `keep`, returns the old backups
+    that have to go for that. The new one may still fail, so they stay until it is complete, and it may take half of the
+    nodes' room meanwhile."""
     reserve = _LOG_BYTES + _STATES * size
     try:
         total, _, free = shutil.disk_usage(directory)
     except OSError:
-        return
+        return []
     missing = size + reserve - free
     if missing <= 0 or not total:  # some file systems report no sizes
-        return
+        return []
     try:
         address = _node_beside(cluster, directory)
         if address is None:
-            return
-        old = _dispensable(cluster, directory, missing) if may_delete else []
-        for path in old:
-            path.unlink(missing_ok=True)
-            notify(f"warning: deleted {path} early, to leave disk space for the node at {address}")
+            return []
+        old = _dispensable(cluster, directory, missing, keep) if keep and missing <= reserve // 2 else []
     except OSError as error:
         raise NotApplied(f"{error.filename}: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
     if not old:
@@ -63,6 +60,7 @@ def make_space(cluster: Cluster, directory: str, size: int, may_delete: bool) ->
             "space, or use another disk; no backup was made, and the earlier ones are kept",
             "FAILED_PRECONDITION",
         )
+    return old
 
 
 def _node_beside(cluster: Cluster, directory: str) -> str | None:
@@ -90,12 +88,12 @@ def _is_local(address: str) -> bool:
     return False
 
 
-def _dispensable(cluster: Cluster, directory: str, missing: int) -> list[Path]:
-    """The oldest backups of this cluster that free so many bytes; none if all but the latest do not."""
+def _dispensable(cluster: Cluster, directory: str, missing: int, keep: int) -> list[Path]:
+    """The oldest backups of this cluster that free so many bytes, or none. The latest counts only if it goes anyway."""
     status = cluster.leader(monotonic() + _ASK_S, "no backup was made").status
     assert status is not None, "a leader is found by its status"
     chosen, coming = [], BackupInfo(sys.maxsize, 0, 0, 0, status.cluster_id, os.path.join(directory, "new"))
-    for path in reversed(earlier_backups(coming)[1:]):
+    for path in reversed(earlier_backups(coming)[min(keep - 1, 1) :]):
         if (found := path.lstat()).st_nlink == 1:
             chosen.append(path)
             if (missing := missing - found.st_size) <= 0:

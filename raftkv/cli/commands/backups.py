@@ -17,7 +17,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.arguments import ADMIN
-from raftkv.cli.responses import TransientLine, shown_keys
+from raftkv.cli.responses import TransientLine, notify, shown_keys
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied, OutcomeUnknown
@@ -109,11 +109,15 @@ def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> st
     is_directory = os.path.isdir(place)
     if keep and not is_directory:
         raise UsageError(f"--keep needs a directory, and {place} is none: make it first")
-    made = _with_progress(partial(_leaving_space, client, place, keep))
+    displaced: list[Path] = []
+    made = _with_progress(partial(_leaving_space, client, place, keep, displaced))
     text = _summary(made)
     try:
         for old in earlier_backups(made)[keep - 1 :] if keep else ():
             old.unlink(missing_ok=True)
+        for old in filter(Path.exists, displaced):
+            old.unlink(missing_ok=True)
+            notify(f"warning: deleted {old} early, to leave a node room on this file system; free some space")
         if metrics:
             _write_metrics(metrics)
     except OSError as error:
@@ -122,8 +126,11 @@ def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> st
     return f"{text}: {made.path}" if is_directory else text
 
 
-def _leaving_space(client: Client, place: str, keep: int, progress: Progress, saving: Progress) -> BackupInfo:
-    from raftkv.cli.commands.backup_space import make_space
+def _leaving_space(
+    client: Client, place: str, keep: int, displaced: list[Path], progress: Progress, saving: Progress
+) -> BackupInfo:
+    """Adds the backups to `displaced` whose space the new one takes."""
+    from raftkv.cli.commands.backup_space import check_space
 
     directory, is_checked = place if os.path.isdir(place) else os.path.dirname(os.path.abspath(place)), False
 
@@ -131,7 +138,7 @@ def _leaving_space(client: Client, place: str, keep: int, progress: Progress, sa
         nonlocal is_checked
         if size and not is_checked:
             is_checked = True
-            make_space(client._cluster, directory, size, may_delete=bool(keep))
+            displaced.extend(check_space(client._cluster, directory, size, keep))
         progress(done, size)
 
     return client.backup(place, check_first, saving)

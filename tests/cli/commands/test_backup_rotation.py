@@ -1,0 +1,50 @@
+"""Which backups go, and when, if a node needs their space. The disk's figures and the download are stand-ins."""
+
+from contextlib import nullcontext
+from unittest.mock import Mock
+
+import pytest
+
+from raftkv import NotApplied
+from raftkv.cli.commands.backups import backup
+from raftkv.client.backup_file import BackupInfo
+
+CLUSTER = bytes(16)
+SIZE = 10 << 20
+"""Such a backup needs 168 MiB of free space."""
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "earlier", "keep", "error", "left", "warnings"),
+    [
+        (160, 3, 8, None, [1, 2, 3], 1),
+        (160, 3, 8, "broken off", [0, 1, 2], 0),
+        (160, 3, 3, None, [1, 2, 3], 0),
+        (160, 1, 1, None, [1], 0),
+        (140, 3, 8, "room to work", [0, 1, 2], 0),
+        (80, 12, 48, "room to work", [*range(12)], 0),
+    ],
+)
+def test_only_a_complete_backup_displaces_others(
+    free_mib, earlier, keep, error, left, warnings, tmp_path, monkeypatch, capsys
+):
+    paths = [tmp_path / f"2026Z-{CLUSTER.hex()}-{index}.raftkv" for index in range(earlier + 1)]
+    for path in paths[:-1]:
+        with path.open("wb") as file:
+            file.truncate(SIZE)
+
+    def download(place, progress, saving):
+        progress(0, SIZE)
+        if error == "broken off":
+            raise NotApplied(error, "UNAVAILABLE")
+        paths[-1].touch()
+        return BackupInfo(earlier, 1, 0, SIZE, CLUSTER, str(paths[-1]))
+
+    client, metrics = Mock(backup=download), tmp_path / "backup.prom"
+    client._cluster.leader().status.cluster_id = CLUSTER
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 30, 0, free_mib << 20))
+    monkeypatch.setattr("raftkv.cli.commands.backup_space._node_beside", lambda *_: "node:1")
+    with pytest.raises(NotApplied, match=error) if error else nullcontext():
+        backup(client, bytes(tmp_path), keep, metrics)
+    assert [index for index, path in enumerate(paths) if path.exists()] == left
+    assert (metrics.exists(), capsys.readouterr().err.count(" early,")) == (not error, warnings)
