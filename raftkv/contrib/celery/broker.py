@@ -25,8 +25,7 @@ from kombu.utils import json
 from raftkv import Absent, Client, Delete, OutcomeUnknown, Put, Queue
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.attempts import JOBS, first_id
-from raftkv.contrib.celery.calls import Purpose, call, write
-from raftkv.contrib.common import shared_client
+from raftkv.contrib.celery.calls import Purpose, await_client, call, write
 from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
@@ -47,7 +46,7 @@ class Broker:
 
     @property
     def client(self) -> Client:
-        return shared_client(self.url, password=self.password)
+        return await_client(self.url, password=self.password)
 
     def queue_key(self, name: str) -> str:
         return f"{self.prefix}queues/{name}"

@@ -16,7 +16,7 @@ from celery import current_app, current_task
 from celery.exceptions import SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError
 
-from raftkv import Error
+from raftkv import Client, Error
 from raftkv.contrib.common import (
     LOG,
     PAUSE_S,
@@ -27,6 +27,7 @@ from raftkv.contrib.common import (
     is_worker,
     note_refusal,
     outlast,
+    shared_client,
 )
 
 T = TypeVar("T")
@@ -66,16 +67,21 @@ def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     return _despite_time_limit(_wait_until_accepted, attempt) if current_app.current_worker_task else attempt()
 
 
-def await_client(create: Callable[[], T]) -> T:
+def await_client(url: str, **options: Any) -> Client:
     """Each new process of the pool reads the profile, which may be half copied or unreadable during its renewal."""
 
-    def attempt() -> T:
+    def attempt() -> Client:
         try:
-            return create()
+            return shared_client(url, **options)
         except Error as error:
             raise Refused(str(error)) from None
 
-    return call(attempt) if _works_on_task() else create()
+    try:
+        return shared_client(url, **options)
+    except Error:
+        if not _works_on_task():
+            raise
+    return call(attempt)
 
 
 def _works_on_task() -> bool:

@@ -13,12 +13,12 @@ from celery import exceptions, states
 from celery.backends.base import KeyValueStoreBackend
 from kombu.utils.encoding import ensure_bytes
 
-from raftkv import Absent, Client, Delete, Error, Put, Unchanged
+from raftkv import Absent, Client, Delete, Put, Unchanged
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, await_client, call, ends_task, write
 from raftkv.contrib.celery.chords import Chord
 from raftkv.contrib.celery.redis_settings import warn_of_redis_settings
-from raftkv.contrib.common import is_outage, shared_client
+from raftkv.contrib.common import is_outage
 from raftkv.contrib.eviction import warn_of_eviction
 
 _POLL_S: Final = 0.05
@@ -56,10 +56,7 @@ class Backend(KeyValueStoreBackend):
 
     @property
     def client(self) -> Client:
-        try:
-            return shared_client(self.url)
-        except Error:
-            return await_client(lambda: shared_client(self.url))
+        return await_client(self.url)
 
     def as_uri(self, include_password: bool = False) -> str:
         return str(self.url) if include_password else re.sub(r"(://[^:]*:).*@", r"\1**@", self.url)

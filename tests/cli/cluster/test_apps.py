@@ -255,7 +255,7 @@ def test_printed_celery_settings_run_tasks_and_the_probe_needs_a_worker(cluster,
     probe = (tmp_path / "probe.py").read_text()
     programs = {"shop": "import shop; assert shop.add.delay([1]).get(60) == 1\n" + probe, "shop-2": probe, "no": probe}
     probes = [start("-c", text, **variables, RAFTKV_PROFILE=cluster.profile(name)) for name, text in programs.items()]
-    assert [each.process.wait(90) for each in probes] == [0, 1, 1]
+    assert [each.process.wait(90) for each in probes] == [0, 0, 1]
     assert "permission denied" in probes[1].output()
     assert "RAFTKV_PROFILE" in probes[2].output()
     assert not re.search("denied|raftkv: ", worker.output())
