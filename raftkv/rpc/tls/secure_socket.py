@@ -57,7 +57,7 @@ class SecureSocket:
         self._check, self._failed = check, failed
         self.is_member = is_member
         self._socket = connected
-        self.peer_host = peer_host(connected)
+        self.peer_host = peer_host(connected) if is_server else ""  # a client may have a `PolledSocket`
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
         self._early = early

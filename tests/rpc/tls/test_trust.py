@@ -133,7 +133,10 @@ def test_only_the_incoming_connections_concerned_end(site, kind, reason):
 
 
 @pytest.mark.parametrize("reason", [REVOKED, DROPPED])
-def test_member_ends_its_own_connections_to_a_member_that_it_no_longer_trusts(site, reason):
+@pytest.mark.parametrize("polls", [False, True], ids=["blocking", "as on macOS"])
+def test_member_ends_its_own_connections_to_a_member_that_it_no_longer_trusts(site, reason, polls, monkeypatch):
+    if polls:
+        monkeypatch.setattr("raftkv.rpc.stream.needs_polling", lambda connected: True)
     leaked = site.old.issue("leaked")
     addresses = [site.serve(ServerTls(None, site.member(files), False)) for files in (leaked, site.new.issue("good"))]
     asks = [site.connect(address, site.members) for address in addresses]
