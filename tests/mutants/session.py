@@ -92,4 +92,20 @@ SESSION = [
         "a client takes any error of the leader for a refusal",
         *("ClientSession._on_error", "if code in NO_EFFECT or", "if True or"),
     ),
+    _mutant(
+        "a client gives the number of a lone write to the next one too",
+        *("ClientSession.begin_exchange", "self._next_sequence = sequence + 1", "pass"),
+    ),
+    _mutant(
+        "a client sends a lone write that its caller has cancelled",
+        *("ClientSession.begin_exchange", " or not call.claim()", ""),
+    ),
+    _mutant(
+        "a client gives a lone write that it repeats a new number",
+        *("ClientSession.adopt_exchange", "True, True, 1, sequence", "True, True, 1, 0"),
+    ),
+    _mutant(
+        "a client reports a lone write without a response as not applied",
+        *("ClientSession.adopt_exchange", "True, True, 1, sequence", "True, True, 0, sequence"),
+    ),
 ]

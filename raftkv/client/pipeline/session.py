@@ -63,7 +63,6 @@ from raftkv.protocol.operations import (
     FOUND,
     NEED_HISTORY,
     OPERATIONS,
-    OUTDATED,
     REFUSED,
     Code,
     Operation,
@@ -122,6 +121,11 @@ _DONE, _NOT_DONE = int(Status.DONE), int(Status.NOT_DONE)  # ints compare three 
 _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row.version > OLDEST_VERSION}
 """The calls that not every cluster serves -> the version of the state machine that they need."""
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
+_NO_VERSION: Final = (
+    "a member of the cluster is of an earlier release, or has been down since the cluster was founded or upgraded, "
+    "so this operation is not available: upgrade it, or start it"
+)
+"""A status does not tell these apart: a leader records a version only once each member has reported it."""
 _NEW_STATUS_S: Final = 1.0
 """How long an `UnattendedCall` waits for a status with its version. An idle client's status may predate an upgrade."""
 _IF_DONE: Final[dict[int, Any]] = {
@@ -562,7 +566,7 @@ class ClientSession:
                     is_early = call.code == Code.SET_QUOTA and not self.state_version
                     if (is_early or type(call) is UnattendedCall) and waited < min(_NEW_STATUS_S, self._timeout / 2):
                         break
-                    self.fail(call, "FAILED_PRECONDITION", OUTDATED)
+                    self.fail(call, "FAILED_PRECONDITION", _NO_VERSION)
                 elif call.is_void is not None and call.is_void():
                     self.fail(call, "FAILED_PRECONDITION", "lost: the lock or job has ended")
                     if call.sequence in self._abandoned:

@@ -1,13 +1,16 @@
 """The client's session against a state machine, without sockets, threads or a clock."""
 
+import itertools
 import random
 from collections import deque
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
 from raftkv import NotApplied, OutcomeUnknown
 from raftkv.api.native.replies import reply_with_results
+from raftkv.client import old_nodes
 from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, PendingCall, as_lone
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_METHODS, MIN_BYTES, ClientSession
 from raftkv.protocol import errors
@@ -15,6 +18,7 @@ from raftkv.protocol.operations import Code, Result, Status, decode_batch
 from raftkv.raft.types import EntryKind
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
+from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.machines import record_of
 from tests.support.state_driver import SETTINGS, Driver
 
@@ -170,6 +174,47 @@ def test_write_for_a_lost_hold_takes_no_exchange(net):
     call.is_void = lambda: True
     assert net.session.begin_exchange(as_lone(call), net.now) is None
     assert call.withdraw()
+
+
+@pytest.mark.parametrize(
+    "obstacle", ["cancelled", "late", "draining", "silence", "no session", "no history", "version"]
+)
+def test_write_that_has_to_wait_or_fail_takes_no_exchange(net, obstacle):
+    session, now = net.session, net.now + (60 if obstacle == "silence" else 0)
+    session.etcd_api_enabled, session.state_version = obstacle != "no history", 0 if obstacle == "version" else 8
+    call = PendingCall(Code.SET_WITH_TTL, b"key", b"", b"", now if obstacle == "late" else now + TIMEOUT)
+    if obstacle == "cancelled":
+        call.withdraw()
+    elif obstacle == "draining":
+        session.drain()
+    elif obstacle == "no session":
+        session.id = 0
+    assert session.begin_exchange(as_lone(call), now) is None
+    assert call.withdraw()
+
+
+@pytest.mark.parametrize("is_plain", [True, False])
+def test_interrupt_of_an_exchange_skips_no_number_and_uses_none_twice(is_plain):
+    for line in itertools.count(1):
+        net, is_complete = Network(), False
+        session, lone = net.session, PendingCall(Code.SET, b"0001", b"", b"", net.now + TIMEOUT)
+        net.calls.append(lone)
+        with suppress(Interrupted), at_line(line, interrupt):
+            request = session.begin_exchange(fields := as_lone(lone), net.now)
+            reply = net.apply(ClientRequest.FromString(request)).SerializeToString()
+            session.end_exchange(fields, reply, net.now) if is_plain else session.adopt_exchange()
+            is_complete = True
+        if session.exchange is not None:
+            session.adopt_exchange()
+        session.repair([])
+        session.connect("leader")
+        [later] = net.submit()
+        net.settle()
+        first, second = (record_of(net.server.machine, call.key) for call in (lone, later))
+        assert (later.sequence, second.version) == (3 if first else 2, 1), line
+        assert first is None or (first.version, lone.outcome) == (1, None), line
+        if is_complete:
+            break
 
 
 # ---- retries and outcomes --------------------------------------------------------------------------------------------
@@ -385,3 +430,12 @@ def test_quota_waits_for_a_new_cluster_to_record_its_version():
     assert (network.session.next_request(network.now), call.outcome) == (None, PENDING)
     network.session.state_version = 9
     assert network.session.next_request(network.now)
+
+
+def test_missing_version_is_also_blamed_on_a_member_that_is_down(net):
+    """As when a new cluster loses its first leader before that has recorded the version."""
+    net.session.etcd_api_enabled = True
+    [call] = net.submit(code=Code.SET_IF_ABSENT_WITH_TTL)
+    assert net.send() == []
+    assert "upgrade it, or start it" in str(call.outcome)
+    assert old_nodes.replaces(call, call.outcome)
