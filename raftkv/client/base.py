@@ -135,7 +135,7 @@ class BaseClient:
         self._addresses, self._timeout, arguments = state
         self._fails_fast = arguments.pop("fail_fast", False)
         # The state does not name the profile, since earlier releases could not load it then.
-        folders = (arguments[name].parent for name in ("ca", "cert") if arguments.get(name))
+        folders = (Path(arguments[name]).absolute().parent for name in ("ca", "cert") if arguments.get(name))
         profile = next((folder for folder in folders if addresses_in(folder) == self._addresses), None)
         self._open(make_access(**arguments, profile=profile), None)
 

@@ -8,6 +8,7 @@ import grpc
 import pytest
 
 from raftkv import Client, NotApplied
+from raftkv.client.inheritance import _copy
 from raftkv.rpc.tls.files import Pair, PemFile
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
 from tests.support.bare_rpc import serving
@@ -116,3 +117,9 @@ def test_tunnel_that_has_lost_its_node_is_no_reason_to_drop_tls(authority):
             tunnel.shutdown()
     assert "any tunnel or proxy there" in text
     assert "leave out" not in text
+
+
+def test_client_that_release_0_1_0_has_pickled_may_have_its_paths_as_texts(cluster, authority):
+    with _copy(Client, cluster.addresses, 30.0, {"ca": str(authority.ca), "cert": None, "tls": True}) as client:
+        client.set("pickled", "value")
+        assert client.get("pickled") == b"value"
