@@ -200,8 +200,8 @@ class Ticket:
         try:
             applied: Applied = await self._finish(call)
         except NotApplied as refusal:
+            self._renewer.check_open()  # first: `close` also ends the wait for a call that was sent
             self._has_key = had_key
-            self._renewer.check_open()
             if is_new or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
                 raise
             lease.lose()

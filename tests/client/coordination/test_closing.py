@@ -50,6 +50,21 @@ def test_job_that_is_taken_but_not_handed_out_keeps_all_attempts(client, worker,
     assert client.queue(name).take(0).attempts == 1
 
 
+def test_take_that_notices_the_close_first_returns_its_job(client, worker, name, monkeypatch):
+    async def wait_in_vain(call, seconds):
+        monkeypatch.setattr(worker._store, "wait_for", wait_for)
+        await wait_for(call, seconds)
+        worker._used_renewer._is_closed = True  # the first step of `close`
+        return False
+
+    wait_for = worker._store.wait_for
+    monkeypatch.setattr(worker._store, "wait_for", wait_in_vain)
+    with pytest.raises(NotApplied, match="closed"):
+        worker.queue(name, ttl=600).take(30)
+    worker.close()
+    assert client.queue(name).take(0).attempts == 1
+
+
 def test_take_is_not_sent_after_its_undo(client, worker, name, monkeypatch):
     precede(monkeypatch, worker._store, "finish", lambda: worker._portal.run(worker._used_renewer.close()))
     with pytest.raises(NotApplied, match="closed"):
