@@ -194,13 +194,13 @@ class RemoteStore:
         """Create a lease of `ttl` seconds. The cluster may make it longer."""
         return await self.grant_as(new_lease_id(), ttl)
 
-    async def grant_as(self, lease: int, ttl: int) -> rpc.LeaseGrantResponse:
+    async def grant_as(self, lease: int, ttl: int, mark: bytes = b"") -> rpc.LeaseGrantResponse:
         """A write in the session, unlike the method LeaseGrant, is applied once, and before a later revocation."""
         self.min_ttl = self.min_ttl or (await self.ask(wire.WaitRequest())).min_lease_ttl
         request = rpc.LeaseGrantRequest(ID=lease, TTL=max(ttl, self.min_ttl), process=this_process())
         if ttl > MAX_TTL_S:
             await self._call("LeaseGrant", request, NOT_DONE)  # the cluster refuses it
-        await self._write(request_operation(RequestKind.LEASE_GRANT, request))
+        await self._write(request_operation(RequestKind.LEASE_GRANT, request, mark))
         return rpc.LeaseGrantResponse(ID=lease, TTL=request.TTL)
 
     async def revoke(self, lease: int, deadline: float | None = None) -> None:

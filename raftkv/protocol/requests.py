@@ -67,6 +67,8 @@ NOT_RENEWED: Final = -1
 """In place of a time to live: the lease may exist, but its renewal was refused."""
 ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
+SIGN_OF_LIFE: Final = b"sign of life"
+"""Beside a grant of client/keys/signs_of_life.py. It selects a reserve at the leader; the state machine ignores it."""
 
 
 def put_operation(request: rpc.PutRequest) -> Operation:
@@ -79,7 +81,7 @@ def put_operation(request: rpc.PutRequest) -> Operation:
 def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") -> Operation:
     """`secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash
     of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys, and for
-    a grant it may be ENDS_WITH_KEYS."""
+    a grant it may be ENDS_WITH_KEYS or SIGN_OF_LIFE."""
     return Operation(Code.REQUEST, bytes([kind]), request.SerializeToString(), secret)
 
 

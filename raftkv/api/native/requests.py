@@ -27,7 +27,7 @@ from raftkv.protocol.operations import (
     without_operations,
 )
 from raftkv.protocol.versions import OLDEST_VERSION, STATE_VERSION
-from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Refused, Served, Unknown, Write
+from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Refused, ReplicaCaller, Served, Unknown, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.accounts import Account
@@ -35,7 +35,7 @@ from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.batches import authorize_batch, denied_keys
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys
-from raftkv.server.leases.limit import GRANT_NOTHING
+from raftkv.server.leases.limit import GRANT_NOTHING, UNCOUNTED_BYTES
 from raftkv.server.queues import bytes_to_take
 from raftkv.state.entries import proposal_of
 from raftkv.state.machine import StateMachine
@@ -64,6 +64,8 @@ class NativeRequests:
         self.account = account
         self.caller = caller
         """Renewed before each request, unless it is unchecked."""
+        self._may_grant = False
+        """Whether the batch that was checked last may grant a lease. It is proposed before the next one is checked."""
 
     def is_waiting(self) -> bool:
         """Whether the requests that have not been proposed yet still should be."""
@@ -98,9 +100,8 @@ class NativeRequests:
         refused: Refusals = {}
         if denied or invalid or outdated:
             refused = self.refuse(denied, invalid, outdated)
-        if codes.translate(None, GRANT_NOTHING) and (
-            grants := self.context.server.leases.limit.check_batch(batch, len(codes), refused)
-        ):
+        self._may_grant = codes.translate(None, GRANT_NOTHING) != b""
+        if self._may_grant and (grants := self.context.server.leases.limit.check_batch(batch, len(codes), refused)):
             refused = self.refuse_grants(grants, refused)
         if refused:
             batch = without_operations(batch, refused)
@@ -125,9 +126,11 @@ class NativeRequests:
     ) -> None:
         """Propose a checked batch. For the arguments see `proposal_of`."""
         if taken := bytes_to_take(self.context.host.state.jobs, batch):
-            waiter: _Waiter = _TakingWaiter(self, id, len(batch), respond, taken)
+            waiter: ReplicaCaller = _TakingWaiter(self, id, len(batch), respond, taken)
         else:
             waiter = _Waiter(self, id, len(text.encode() or batch), respond, is_write=True)
+        if self._may_grant and self.context.requests.used > UNCOUNTED_BYTES:
+            waiter = self.context.server.leases.limit.count_pending(batch, waiter)
         self.context.host.enqueue(Write(proposal_of(batch, auth_revision, text), waiter))
 
     def read_keys(

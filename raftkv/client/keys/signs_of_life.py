@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from raftkv.client.errors import NotApplied
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.errors import LEASE_EXISTS
+from raftkv.protocol.requests import SIGN_OF_LIFE
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 
@@ -20,7 +21,7 @@ async def touch_lease(store: RemoteStore, name: str, ttl: int) -> int:
     id = _lease_id(name, ttl)
     if not await store.keep_alive(id):
         try:
-            await store.grant_as(id, ttl)
+            await store.grant_as(id, ttl, SIGN_OF_LIFE)
         except NotApplied as error:
             if error.code != LEASE_EXISTS.code.name or not await store.keep_alive(id):
                 raise

@@ -1,7 +1,8 @@
 """Limits the number of leases. The leader refuses a grant before it proposes it, so no entry changes its effect.
 
-It counts the applied leases, so grants that are under way may exceed the limit. The budgets for waiting requests bound
-these. A deadline that becomes a lease needs no grant: it counts, but is never refused.
+It counts the applied leases, and the pending grants of batches: MAX_WAITING_BYTES alone would admit millions of these.
+Only single calls of etcd's API, and the first UNCOUNTED_BYTES of batches, may exceed the limit while they are pending.
+A deadline that becomes a lease needs no grant: it counts, but is never refused.
 
 A reserve counts the leases that this member has admitted to it, not the excess over the limit. Otherwise a store that
 is far above the limit, as after an upgrade, would refuse all locks and jobs.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import Counter
 from collections.abc import Container
 from contextlib import suppress
 from enum import Enum
@@ -18,7 +20,8 @@ from typing import Final, NamedTuple
 
 from raftkv.protocol.capacity import SHORTAGES
 from raftkv.protocol.operations import Code, Malformed, Operation, arguments_of, codes_where, decode_batch
-from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, decode_request
+from raftkv.protocol.requests import ENDS_WITH_KEYS, SIGN_OF_LIFE, RequestKind, decode_request
+from raftkv.replica.inputs import Outcome, ReplicaCaller
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.server.host import Host
@@ -30,7 +33,9 @@ MIN_LEASES: Final = 1000
 RESERVED_LEASES: Final = 10_000
 """The size of each reserve."""
 SHORT_TTL_S: Final = 300
-"""It covers the sessions of etcd's clients (60 s), and the queues for events that Celery's workers declare."""
+"""It covers the sessions of etcd's clients (60 s), and the usual leases of Celery with the library of 1.3.0."""
+UNCOUNTED_BYTES: Final = 64 << 10
+"""While no more bytes of requests wait, a batch is not decoded to count its grants as pending."""
 _RECOUNT_S: Final = 1.0
 _APPLIED_WITHIN_S: Final = 10.0
 _OF_HOLDERS: Final = codes_where(lambda row: "process" in row.signature._fields)
@@ -46,6 +51,10 @@ class Reserve(Enum):
     HOLDERS = "locks and jobs"
     DEADLINES = "transactions with a ttl"
     """Such a lease exists only until the transaction has given its keys deadlines."""
+    SIGNS_OF_LIFE = "Celery"
+
+
+_MARKED: Final = {ENDS_WITH_KEYS: Reserve.DEADLINES, SIGN_OF_LIFE: Reserve.SIGNS_OF_LIFE}
 
 
 class _Grant(NamedTuple):
@@ -62,6 +71,8 @@ class LeaseLimit:
         self._admitted: dict[Reserve, dict[int, float]] = {reserve: {} for reserve in Reserve}
         """Id of a lease -> when its grant was admitted."""
         self._used = dict.fromkeys(Reserve, 0)
+        self._pending: Counter[int] = Counter()
+        """Id of a lease -> the number of its grants that wait for their outcomes."""
         self._counted_at = 0.0
         self.refused = 0
 
@@ -73,7 +84,7 @@ class LeaseLimit:
 
     def check_batch(self, batch: bytes, count: int, skipped: Container[int]) -> dict[int, RpcError]:
         """Find the grants that must not be proposed among the `count` operations of a valid batch, by position."""
-        leases, refused = len(self._host.state.leases), {}
+        leases, refused = self._count(), {}
         if leases + count > MIN_LEASES and 0 < self.max_leases < leases + count:
             for position, operation in enumerate(decode_batch(batch).operations):
                 if position not in skipped and (grant := _grant_in(operation)):
@@ -85,11 +96,28 @@ class LeaseLimit:
 
     def check_request(self, request: LeaseGrantRequest) -> RpcError | None:
         """A follower admits all: the leader checks the batch in which it forwards the request."""
-        return self._admit(_grant_of(request), len(self._host.state.leases))
+        return self._admit(_grant_of(request), self._count())
+
+    def count_pending(self, batch: bytes, caller: ReplicaCaller) -> ReplicaCaller:
+        """Count the grants of a checked batch until the returned caller gets the outcome."""
+        ids = [grant.id for grant in map(_grant_in, decode_batch(batch).operations) if grant]
+        with self._lock:
+            self._pending.update(ids)
+        return _PendingGrants(self, ids, caller)
+
+    def _end_pending(self, ids: list[int]) -> None:
+        with self._lock:
+            for id in ids:
+                self._pending[id] -= 1
+                if not self._pending[id]:
+                    del self._pending[id]
+
+    def _count(self) -> int:
+        return len(self._pending) + len(self._host.state.leases)  # in this order, no grant is missed as it is applied
 
     def _admit(self, grant: _Grant, leases: int) -> RpcError | None:
         limit, reserve = self.max_leases, grant.reserve
-        is_repeated = grant.id in self._host.state.leases  # then it gets its first result, or fails
+        is_repeated = self._has(grant.id)  # then it gets its first result, or fails
         if not 0 < limit <= leases or is_repeated or not self._host.is_leader:
             return None
         with self._lock:
@@ -99,6 +127,9 @@ class LeaseLimit:
         rest = f"the reserve for {reserve.value} is used up" if reserve else f"the ttl is above {SHORT_TTL_S} s"
         text = f"too many leases: the cluster has {leases}, MAX_STATE_BYTES allows {limit}, and {rest}"
         return RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text}: {SHORTAGES['leases'].fix}", had_no_effect=True)
+
+    def _has(self, id: int) -> bool:
+        return id in self._pending or id in self._host.state.leases
 
     def _take_from(self, reserve: Reserve, id: int) -> bool:
         if (now := time.monotonic()) >= self._counted_at + _RECOUNT_S:
@@ -110,11 +141,24 @@ class LeaseLimit:
         return True
 
     def _recount(self, now: float) -> None:
-        """A lease that the state lacks has ended, or has got no job or lock, or its grant is still under way."""
-        leases, recently, self._counted_at = self._host.state.leases, now - _APPLIED_WITHIN_S, now
+        """A missing lease has ended, or has got no job or lock, or its grant is pending without being counted."""
+        recently, self._counted_at = now - _APPLIED_WITHIN_S, now
         for reserve, admitted in self._admitted.items():
-            self._admitted[reserve] = {id: at for id, at in admitted.items() if at > recently or id in leases}
-            self._used[reserve] = sum(id in leases for id in admitted)
+            used = {*filter(self._has, admitted)}
+            self._admitted[reserve] = {id: at for id, at in admitted.items() if at > recently or id in used}
+            self._used[reserve] = len(used)
+
+
+class _PendingGrants:
+    def __init__(self, limit: LeaseLimit, ids: list[int], caller: ReplicaCaller) -> None:
+        self._limit, self._ids, self._caller = limit, ids, caller
+
+    def is_waiting(self) -> bool:
+        return self._caller.is_waiting()
+
+    def respond(self, outcome: Outcome) -> None:
+        self._limit._end_pending(self._ids)
+        self._caller.respond(outcome)
 
 
 def _grant_of(request: LeaseGrantRequest) -> _Grant:
@@ -128,5 +172,6 @@ def _grant_in(operation: Operation) -> _Grant | None:
         if operation.code is Code.REQUEST and operation.key.startswith(_LEASE_GRANT):
             request = decode_request(operation)
             assert isinstance(request, LeaseGrantRequest)
-            return _Grant(request.ID, Reserve.DEADLINES) if operation.expected == ENDS_WITH_KEYS else _grant_of(request)
+            reserve = _MARKED.get(operation.expected)
+            return _Grant(request.ID, reserve) if reserve else _grant_of(request)
     return None

@@ -6,12 +6,15 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.config import NodeConfig
+from raftkv.node.settings import service_limits
 from raftkv.protocol import signatures as ops
-from raftkv.protocol.operations import Code, Operation, encode_arguments, encode_operations
-from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
+from raftkv.protocol.operations import Code, Operation, count_operations, encode_arguments, encode_operations
+from raftkv.protocol.requests import ENDS_WITH_KEYS, SIGN_OF_LIFE, RequestKind, request_operation
 from raftkv.server.leases import limit
 from raftkv.server.leases.limit import MIN_LEASES, LeaseLimit
 from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
+from tests.api.native.test_client_stream import Client, Held
+from tests.support.fake_host import fake_node
 
 RESERVED = 3
 
@@ -23,6 +26,7 @@ def grant(id, ttl=301, secret=b""):
 KINDS = {
     "short": lambda id: grant(id, 300),
     "ttl": lambda id: grant(id, 86400, ENDS_WITH_KEYS),
+    "celery": lambda id: grant(id, 86400, SIGN_OF_LIFE),
     "lock": lambda id: Operation(*encode_arguments(ops.Lock(b"n", b"", id, 600))),
     "shared": lambda id: Operation(*encode_arguments(ops.LockShared(b"n", b"", id, 600))),
     "job": lambda id: Operation(*encode_arguments(ops.TakeJob(b"n", id, 600))),
@@ -78,7 +82,7 @@ def test_reserve_lasts_far_above_the_limit_and_is_freed_by_the_end_of_its_leases
 
 
 def test_reserves_are_separate(leader):
-    assert [len(leader.granted(kind)) for kind in ("short", "ttl", "lock")] == [RESERVED] * 3
+    assert [len(leader.granted(kind)) for kind in ("short", "ttl", "celery", "lock")] == [RESERVED] * 4
 
 
 def test_operations_that_add_no_lease_are_never_refused(leader):
@@ -90,3 +94,27 @@ def test_operations_that_add_no_lease_are_never_refused(leader):
 def test_follower_leaves_the_decision_to_the_leader(leader):
     leader.is_leader = False
     assert leader.limit.check_request(LeaseGrantRequest(ID=-1, TTL=86400)) is None
+
+
+@pytest.mark.parametrize("ttl", [86400, 60])
+def test_pending_grants_count_until_their_outcome(leader, ttl):
+    for id in range(RESERVED if ttl == 86400 else 0):
+        del leader.state.leases[id]
+    grants, outcomes = [grant(-1 - n, ttl) for n in range(RESERVED)], []
+    assert leader.refused(*grants) == []
+    caller = leader.limit.count_pending(encode_operations(grants, 0, 0), SimpleNamespace(respond=outcomes.append))
+    leader.now += 1000
+    assert leader.refused(grants[0], grant(-9, ttl)) == [1]
+    caller.respond("not applied")
+    leader.now += 1
+    assert (leader.refused(grant(-9, ttl)), outcomes) == ([], ["not applied"])
+
+
+def test_batches_that_wait_for_their_commit_stay_within_the_limit(monkeypatch):
+    monkeypatch.setattr(LeaseLimit, "max_leases", 5000)
+    with fake_node(service_limits(NodeConfig())) as node:
+        held, client = Held(node), Client(node)
+        for n in (1, 2):
+            client.send(n, batch=encode_operations([grant((n << 50) + id) for id in range(4000)], 0, 0))
+        held.wait_for(2)
+        assert [count_operations(write.proposal.payload) for write in held.items] == [4000, 1000]
