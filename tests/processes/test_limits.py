@@ -13,6 +13,7 @@ import pytest
 
 from raftkv import NotApplied, Put
 from raftkv.doctor.diagnosis import diagnose
+from raftkv.protocol.lock_keys import key_of
 from raftkv.protocol.operations import encode_operations
 from raftkv.server.leases.limit import MIN_LEASES
 from raftkv.wire import raft_pb2 as wire
@@ -88,6 +89,21 @@ def test_leases_are_limited_in_all_apis_while_locks_and_jobs_go_on(make_cluster)
         with ThreadPoolExecutor(4) as threads:
             [*threads.map(lambda id: call_lease(client, "LeaseRevoke", ID=id), range(1, 11))]
         assert client.lease(86400).grant().is_alive
+
+
+def test_observer_of_an_election_waits_for_a_free_watch(make_cluster, caplog):
+    cluster = make_cluster(size=1, settings={"MAX_WATCHES": 1})
+    cluster.start()
+    with ThreadPoolExecutor(1) as thread, cluster.client(timeout=30) as client:
+        leaders = client.election("chief").observe()
+        with client.watch("a") as only:
+            client.set("a", "1")
+            assert (next(only).key, next(leaders)) == (b"a", None)
+            leader = thread.submit(next, leaders)
+            wait_until(lambda: "MAX_WATCHES" in caplog.text or leader.done(), "the refusal")
+            lease = client.lease(600).grant()  # a real candidate would compete for the watch
+            client.transaction(then=Put(key_of(b"chief", lease.id), "me", lease))
+        assert leader.result(30) == b"me"
 
 
 def test_watches_are_limited(make_cluster):

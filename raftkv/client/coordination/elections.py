@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
+from functools import partial
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holding import AsyncHolding, Holding
@@ -98,7 +99,8 @@ class AsyncElection(AsyncHolding):
                 last_yielded = proclaimed
                 yield tickets[0].value if tickets else None
             start, end = (tickets[0].key, b"") if tickets else bounds(self._name)
-            await next_change(self._store, start, header.revision, end, cluster_id=header.cluster_id)
+            change = partial(next_change, self._store, start, header.revision, end, cluster_id=header.cluster_id)
+            await self._store.outage.outlast(change)  # the member may be at its limit of watches
 
     @property
     def is_leader(self) -> bool:

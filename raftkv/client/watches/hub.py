@@ -47,6 +47,8 @@ _MAX_STEPS: Final = 240
 """The upper limit for the number of these requests. The number doubles each time a member has responded but was too
 slow, because a member may need long to search its history. An event or a successful check resets the number to
 `_STEPS`."""
+_RETRIES_PER_STEP: Final = 32
+"""So many watches that wait at a member's limit are asked for again in each step."""
 _IDLE_S: Final = 30.0
 """How long the connection stays open without watches."""
 _FIRST_KEY: Final = b"\0"
@@ -78,6 +80,8 @@ class RemoteWatcher:
         """The cluster to which `next_revision` belongs; 0: the hub's present one."""
         self.is_created = False
         """The member has confirmed the watch."""
+        self.was_created = False
+        """Some member has. Then the watch waits at a limit of watches, or each reconnection could end it."""
         self.needs_leader = False
         """A follower has refused the watch. It may lack the latest change of users or roles, so the leader decides."""
         self.confirmed_at = float("-inf")
@@ -122,6 +126,8 @@ class RemoteWatchHub:
         self._last_id = 0
         self._asked: deque[int] = deque()
         """The ids of the watchers that the member has to create, in the order in which it responds."""
+        self._at_limit: deque[int] = deque()
+        """The ids of the watchers that wait until the member is below its limit of watches."""
         self._stream: MemberStream | None = None
         self._task: Task | None = None
         self.cluster_id = 0
@@ -319,6 +325,7 @@ class RemoteWatchHub:
         has_served = False
         stream = self._stream = MemberStream(address, self._store.cluster.access.open)
         self._asked.clear()
+        self._at_limit.clear()
         for watcher in self._watchers.values():
             watcher.is_created = False
             self._create(stream, watcher)
@@ -346,6 +353,11 @@ class RemoteWatchHub:
         stream.send(watcher.request())
         self._asked.append(watcher.id)
 
+    def _retry_at_limit(self, stream: MemberStream) -> None:
+        for _ in range(min(len(self._at_limit), _RETRIES_PER_STEP)):
+            if (watcher := self._watchers.get(self._at_limit.popleft())) is not None:
+                self._create(stream, watcher)
+
     def _take(self, response: rpc.WatchResponse, address: str) -> None:
         self._is_heard = True
         id = response.watch_id
@@ -359,10 +371,12 @@ class RemoteWatchHub:
         elif watcher is None:
             return  # it has been removed
         elif response.created and not response.canceled:
-            watcher.is_created = self._has_moved = True
+            watcher.is_created = watcher.was_created = self._has_moved = True
             watcher.needs_leader = False
         elif response.canceled and self._store.cluster.access.renew_token(response.cancel_reason):
             raise StreamEnded("the token has expired")  # the next stream gets a new one
+        elif response.created and watcher.was_created and kind_of(response.cancel_reason) is FailureKind.WATCH_LIMIT:
+            self._at_limit.append(id)  # if it falls behind meanwhile, `_check` tries another member
         elif response.created and not (response.compact_revision or watcher.needs_leader) and self._follows(address):
             watcher.needs_leader = True
             raise StreamEnded("a follower has refused a watch")
@@ -428,6 +442,7 @@ class RemoteWatchHub:
         try:
             while silent < self._steps + self._store.cluster.search.distance_s // _STEP_S and self._watchers:
                 self._is_heard = self._has_moved = False
+                self._retry_at_limit(stream)
                 stream.send(_PROGRESS)
                 await sleep(_STEP_S)
                 if not asking.ended.is_set():  # the read may have to wait for a new leader

@@ -21,7 +21,16 @@ from raftkv.contrib.celery import attempts, pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
 from raftkv.contrib.celery.loop_thread import LoopThread
-from raftkv.contrib.common import LOG, PAUSE_S, REFUSED_PAUSE_S, is_outage, is_refusal, is_worker, note_refusal
+from raftkv.contrib.common import (
+    LOG,
+    PAUSE_S,
+    REFUSED_PAUSE_S,
+    is_outage,
+    is_refusal,
+    is_worker,
+    note_refusal,
+    warn_once,
+)
 from raftkv.contrib.settings import client_settings
 
 T = TypeVar("T")
@@ -284,6 +293,9 @@ class Receiver:
             except Error as error:  # the worker was cut off for long, or the cluster was restored
                 if is_outage(error):
                     LOG.warning("raftkv: broadcasts of %s may have been missed: %s", exchange, error)
+                elif error.code == "RESOURCE_EXHAUSTED":  # tasks need no watch, so they go on
+                    warn_once(f"broadcasts of {exchange} are missed until a watch is free: {error}")
+                    await asyncio.sleep(REFUSED_PAUSE_S)
                 elif not await _pause_if_refused(error):
                     raise
             finally:

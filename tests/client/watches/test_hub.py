@@ -125,6 +125,19 @@ def test_watch_continues_at_the_next_member_after_the_last_revision_received(run
     run(test)
 
 
+def test_running_watch_waits_at_the_limit_of_its_next_member(run):
+    async def test(hub, watcher, stream):
+        stream.say(watch_id=watcher.id, created=True)
+        stream.tell(watcher.id, 10)
+        following = await reconnect(stream)
+        following.say(watch_id=-1, created=True, canceled=True, cancel_reason="too many watches at this member")
+        while watcher.id and len(following.creations) < 2:
+            await asyncio.sleep(0)
+        assert (watcher.told, [each.start_revision for each in following.creations]) == ([10], [11, 11])
+
+    run(test)
+
+
 def test_watch_that_the_member_refuses_fails_alone(run):
     async def test(hub, watcher, stream):
         forbidden = Noting(3)
