@@ -38,7 +38,8 @@ from raftkv.peers.belonging.lineage import (
 )
 from raftkv.peers.belonging.succession import is_new_cluster
 from raftkv.peers.belonging.types import Peers, Stop
-from raftkv.protocol.addresses import parse_members
+from raftkv.protocol.addresses import canonical, parse_members
+from raftkv.protocol.endpoints import parse_endpoints
 from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, LogPosition
 from raftkv.rpc.tls.files import TlsError
 from raftkv.rpc.tls.members import MemberTls
@@ -185,7 +186,10 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
         return [*old.report, "there is nothing to set aside"]
     if arguments.backup:
         old = replace(old, state=None)  # the node's memory need not hold both states
-    plan = _plan_setting_aside(node, old, peers) if arguments.set_aside else _plan_recovery(arguments, node, old, peers)
+    if arguments.set_aside:
+        plan = _plan_setting_aside(node, old, peers)
+    else:
+        plan = _plan_recovery(arguments, node, old, peers, config)
     warnings = [*_warn_of_founding(arguments, node)] if config.founding == "auto" else []
     if tls_problem:
         warnings.append(f"warning: {_UNUSABLE_TLS}: {tls_problem}")
@@ -300,7 +304,9 @@ def _plan_setting_aside(node: _Node, old: _Contents, peers: Peers) -> _Plan:
     )
 
 
-def _plan_recovery(arguments: argparse.Namespace, node: _Node, old: _Contents, peers: Peers) -> _Plan:
+def _plan_recovery(
+    arguments: argparse.Namespace, node: _Node, old: _Contents, peers: Peers, config: NodeConfig
+) -> _Plan:
     if (node.directory / SUPERSEDED).exists() and not arguments.even_if_superseded:
         raise Failed(
             f"{old.report[0]}, but it is superseded: another cluster has taken its place, and may have newer writes; "
@@ -325,6 +331,7 @@ def _plan_recovery(arguments: argparse.Namespace, node: _Node, old: _Contents, p
         [
             f"a recovery would make a new cluster of {made}; every write after entry {state.applied_index} is lost",
             *(f"warning: {warning}" for warning in (backup.warnings if backup else ())),
+            *(() if arguments.address or node.address or old.identity else _warn_of_move(members[node.id], config)),
             *notes_on(lineage),
             "recover only one member" + ("" if backup else ": that with the highest term, and then the highest entry"),
         ],
@@ -337,6 +344,16 @@ def _plan_recovery(arguments: argparse.Namespace, node: _Node, old: _Contents, p
             "then ADD the other members in the client, as their logs say, and restart your programs",
         ],
     )
+
+
+def _warn_of_move(address: str, config: NodeConfig) -> Iterator[str]:
+    """For an address that only the backup tells. This is no reason to refuse: clients may have another network."""
+    hosts = {canonical(each.address).rpartition(":")[0] for each in parse_endpoints(config.client_advertise)}
+    if hosts and canonical(address).rpartition(":")[0] not in hosts:
+        yield (
+            f"warning: the backup has this member at {address}, but its clients use {config.client_advertise}; if it "
+            "has moved since, add --address HOST:PORT --replaces-original, with its new address for members"
+        )
 
 
 def _is_elsewhere(node: _Node, old: _Contents) -> bool:

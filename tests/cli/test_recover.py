@@ -243,6 +243,17 @@ def test_restore_can_pass_the_revisions_of_a_recovered_cluster(run, monkeypatch)
     assert read_survivor("new").state.revision > state().revision
 
 
+def test_backup_from_before_a_move_warns_of_its_address(run, monkeypatch):
+    shutil.rmtree(DATA)
+    for name, value in {"JOIN": "a:1 c:1", "CLIENT_LISTEN": ":2", "CLIENT_ADVERTISE": "B:2"}.items():
+        monkeypatch.setenv(f"RAFTKV_{name}", value)
+    assert "has moved" not in run("--backup=backup")
+    monkeypatch.setenv("RAFTKV_CLIENT_ADVERTISE", "new:2")
+    assert "has moved since, add --address HOST:PORT --replaces-original" in run("--backup=backup")
+    report = run.confirmed("--backup=backup", "--address=new:1", "--replaces-original")
+    assert ("it is a copy" in report, read_identity(DATA).own_address) == (False, "new:1")
+
+
 def test_copy_with_the_settings_of_another_site_never_contacts_the_original(run, asked):
     staging = "2", "x:1", "y:1", "z:1"
     assert "--address" in run(*staging, status=1)
