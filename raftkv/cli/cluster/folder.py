@@ -215,7 +215,9 @@ def read_ca(admin: Path, name: str = CLIENT_CA) -> CertifiedKey:
     try:
         return load_ca(read_file(certificate), read_file(key))
     except ExpiredCa as error:
-        advice = f"if this computer's clock is right, run `raftkv setup DIR --replace-cas {AT_ONCE}`"
+        is_unused = name in (CLIENT_CA, PEER_CA) and read_description(admin).ca_step == "servers"
+        step = "drop" if is_unused else AT_ONCE
+        advice = f"if this computer's clock is right, run `raftkv setup DIR --replace-cas {step}`"
         raise Failed(f"{certificate}: {error}; {advice}") from None
     except ValueError as error:
         raise Failed(f"{certificate} and {key}: {error}; restore them from your copy of this folder") from None

@@ -23,7 +23,7 @@ from raftkv.cli.cluster.folder import (
 from raftkv.cli.cluster.inventory import all_leaves, app_folders, unrevoked_machines
 from raftkv.cli.cluster.machines import KEPT_BACKUPS
 from raftkv.cli.cluster.node_settings import limits_for
-from raftkv.cli.cluster.plan import CLIENT_PORT, find_machine, next_step
+from raftkv.cli.cluster.plan import CLIENT_PORT, find_machine, find_removed, next_step
 from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.units import show_bytes
 
@@ -44,11 +44,13 @@ class Report:
 
     def lines(self, arguments: argparse.Namespace) -> Iterator[str]:
         cluster = self._cluster
+        for each in unrevoked_machines(cluster) if not arguments.remove else ():
+            yield f"Warning: the former member {each.id} has valid certificates. Revoke them: {self._removal(each)}"
         if arguments.name or arguments.drop_name or (cluster.names and arguments.renew):
             yield f"The nodes' further names: {' '.join(cluster.names) or 'none'}"
         if arguments.add and (added := find_machine(cluster.members, arguments.add)) and not added.is_founder:
             yield from self._added(added)
-        elif arguments.remove and (removed := find_machine(cluster.removed, arguments.remove)):
+        elif arguments.remove and (removed := find_removed(cluster, arguments.remove)):
             yield from self._removed(removed)
         elif arguments.move:
             yield from self._moved() if cluster.cluster_id else self._corrected()
@@ -95,7 +97,7 @@ class Report:
         if machine in unrevoked_machines(cluster):
             yield f"{machine.name} was member {machine.id}. Remove it, and repeat this command, which revokes them:"
             yield remove
-            yield f"  {self._setup} --remove {_host(machine.client_address)}"
+            yield f"  {self._removal(machine)}"
         elif not any(each.holder == machine.holder for each in cluster.issued):
             why = (
                 "pods share their certificates" if cluster.form == "kubernetes" else "the folder lacks its certificates"
@@ -107,9 +109,14 @@ class Report:
         else:
             yield f"The certificates of {machine.name} and its backups are revoked. Install the lists:"
             yield from self._install(cluster.members)
-            yield f"If {machine.name} still runs, run `raftkv-machine uninstall` there, and delete its data."
+            if not find_machine(cluster.members, machine.name):
+                yield f"If {machine.name} still runs, run `raftkv-machine uninstall` there, and delete its data."
             yield from self._limits_of_revocation()
         yield from self._copy_profiles()
+
+    def _removal(self, machine: Machine) -> str:
+        has_its_host = find_removed(self._cluster, machine.name) == machine
+        return f"{self._setup} --remove {_host(machine.client_address) if has_its_host else machine.id}"
 
     def _corrected(self) -> Iterator[str]:
         yield "The host is corrected. A node that has run remembers the former hosts, so on each machine that has one,"
@@ -123,6 +130,7 @@ class Report:
             yield "The move is complete. Install the files without the old addresses; no node needs a restart:"
             yield from self._install(members)
             yield from self._copy_profiles()
+            yield "Then run `raftkv-machine backup` on a machine, since the earlier backups have the old addresses."
             return
         yield "The certificates and profiles have the old addresses and the new ones."
         yield from self._copy_profiles()

@@ -92,6 +92,12 @@ def find_machine(machines: Sequence[Machine], text: str) -> Machine | None:
     return next((each for each in reversed(machines) if each.name == name), None)
 
 
+def find_removed(cluster: Description, text: str) -> Machine | None:
+    """Also by its id, since a member may have got its host. Only pods use an id again."""
+    by_id = {str(each.id): each for each in cluster.removed if cluster.form != "kubernetes"}
+    return by_id.get(text) or (None if find_machine(cluster.members, text) else find_machine(cluster.removed, text))
+
+
 def _with(cluster: Description, text: str) -> Description:
     if find_machine(cluster.members, text):
         return cluster
@@ -101,10 +107,10 @@ def _with(cluster: Description, text: str) -> Description:
 
 
 def _without(cluster: Description, text: str) -> Description:
+    if find_removed(cluster, text):
+        return cluster
     machine = find_machine(cluster.members, text)
     if machine is None:
-        if find_machine(cluster.removed, text):
-            return cluster
         raise WrongUsage(f"{text!r} is not one of the machines: {_names(cluster)}")
     if cluster.form == "kubernetes" and (machine.is_founder or machine != cluster.members[-1]):
         raise WrongUsage(f"only the last added pod can be removed; to replace {machine.name}, delete it and its volume")
@@ -169,11 +175,13 @@ def in_domain(cluster: Description, domain: str) -> Description:
 
 
 def _with_names(cluster: Description, added: Sequence[str], dropped: Sequence[str]) -> Description:
-    gone = {text if text in cluster.names else _further_name(text) for text in dropped}
-    if own := gone.intersection(each.host for each in cluster.members).difference(cluster.names):
+    further = {*cluster.names, *cluster.peer_names}
+    gone = {text if text in further else _further_name(text) for text in dropped}
+    if own := gone.intersection(each.host for each in cluster.members).difference(further):
         raise WrongUsage(f"{min(own)} is the host of a member; change it with --move OLD NEW")
     names = dict.fromkeys([*cluster.names, *map(_further_name, added)])
-    return replace(cluster, names=tuple(each for each in names if each not in gone))
+    peer_names = tuple(each for each in cluster.peer_names if each not in gone)
+    return replace(cluster, names=tuple(each for each in names if each not in gone), peer_names=peer_names)
 
 
 def _further_name(text: str) -> str:

@@ -36,7 +36,8 @@ class Members:
     def require_ready_for(self, step: str) -> None:
         """`step` is the next one in the replacement of the CAs. Raises Failed."""
         admin, cluster = self._admin, self._cluster
-        prepare_cas(admin, cluster.ca_step, cluster.ca_step)  # an expired CA would show only as a failed handshake
+        if step != "drop":
+            prepare_cas(admin, cluster.ca_step, cluster.ca_step)  # an expired CA would show only as a failed handshake
         cas = {
             kind: [read_next_ca(admin, kind).certificate]
             if cluster.ca_step
@@ -63,20 +64,26 @@ class Members:
         return self._ask(machines, _why_not_arrived, waits=True)
 
     def _ask(self, machines: Sequence[Machine], check: _Check, waits: bool) -> dict[Machine, str]:
-        try:
-            target = choose_target(None, {"profile": self._admin, "ca": None, "cert": None, "key": None})
-            # A node that listens on all addresses responds at its old one too.
-            former = {address for each in machines for address in each.moving_from}
-            addresses = [each for each in target.addresses if each not in former]
-            with closing(Surveyor(addresses or target.addresses, make_access(**target.options))) as surveyor:
-                while True:
-                    leader = self._leader_in(found := surveyor.survey(()))
-                    reasons = {m: check(m, leader, found) if leader else "the cluster has no leader" for m in machines}
-                    if (leader and not (waits and any(reasons.values()))) or not self._may_wait():
-                        return reasons
-                    time.sleep(_PAUSE_S)
-        except (NoResponse, WrongValue) as error:
-            return dict.fromkeys(machines, f"no member can be asked: {error}; --force goes on without them")
+        while True:
+            try:
+                leader = self._leader_in(found := self._survey(machines))
+                reasons = {m: check(m, leader, found) if leader else "the cluster has no leader" for m in machines}
+                is_final = leader is not None and not (waits and any(reasons.values()))
+            except (NoResponse, WrongValue) as error:
+                reasons = dict.fromkeys(machines, f"no member can be asked: {error}; --force goes on without them")
+                is_final = not waits or isinstance(error, WrongValue) or error.is_final
+            if is_final or not self._may_wait():
+                return reasons
+            time.sleep(_PAUSE_S)
+
+    def _survey(self, machines: Sequence[Machine]) -> Survey:
+        """With a new surveyor each time, since one gives up an address that has been silent."""
+        target = choose_target(None, {"profile": self._admin, "ca": None, "cert": None, "key": None})
+        # A node that listens on all addresses responds at its old one too.
+        former = {address for each in machines for address in each.moving_from}
+        addresses = [each for each in target.addresses if each not in former]
+        with closing(Surveyor(addresses or target.addresses, make_access(**target.options))) as surveyor:
+            return surveyor.survey(())
 
     def _leader_in(self, found: Survey) -> StatusReply | None:
         """That of the recorded cluster, or of one that a recovery has made of it."""

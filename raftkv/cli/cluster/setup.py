@@ -28,12 +28,14 @@ from raftkv.cli.cluster.folder import (
     Description,
     file_errors,
     locked,
+    read_certificates,
     read_description,
 )
 from raftkv.cli.cluster.inventory import remembered, unrevoked_machines, with_revoked
+from raftkv.cli.cluster.issuing import KINDS
 from raftkv.cli.cluster.next_steps import Report
 from raftkv.cli.cluster.node_settings import MAX_MEMORY, MIN_MEMORY
-from raftkv.cli.cluster.plan import CLIENT_PORT, DEFAULT_MEMORY, LABEL, find_machine, plan
+from raftkv.cli.cluster.plan import CLIENT_PORT, DEFAULT_MEMORY, LABEL, find_machine, find_removed, plan
 from raftkv.cli.cluster.writing import write_folder
 from raftkv.cli.program import exit_status, print_result
 from raftkv.protocol.units import parse_bytes, show_bytes
@@ -159,10 +161,12 @@ def _narrowed(
     members = safety.Members(arguments.dir / ADMIN, before, arguments.timeout)
     if arguments.revoke:
         return with_revoked(cluster, {_user(cluster, arguments.revoke)}), []
+    if arguments.replace_cas == "drop" and not cluster.ca_step:
+        _require_single_cas(arguments.dir / ADMIN)
     if cluster.ca_step not in (before.ca_step, AT_ONCE) and not arguments.force:
         members.require_ready_for(cluster.ca_step)
     if arguments.remove and (waiting := unrevoked_machines(cluster)):
-        named = find_machine(cluster.removed, arguments.remove)
+        named = find_removed(cluster, arguments.remove)
         reasons = {each: "" for each in waiting if each == named} if arguments.force else members.why_not_gone(waiting)
         cluster = with_revoked(cluster, {each.holder for each, reason in reasons.items() if not reason})
         return cluster, [f"The certificates of {each.name} stay valid: {why}." for each, why in reasons.items() if why]
@@ -173,6 +177,13 @@ def _narrowed(
         obstacles = [f"The move to {each.name} is not complete: {why}." for each, why in reasons.items() if why]
         return replace(cluster, members=machines), obstacles
     return cluster, []
+
+
+def _require_single_cas(admin: Path) -> None:
+    """A repeated `drop` changes nothing, so it must not claim to have dropped a CA that was added by hand."""
+    for kind in KINDS:
+        if len(read_certificates(file := admin / f"{kind}.pem")) > 1:
+            raise WrongUsage(f"{file} has a CA of your own: delete it there, or the next step is --replace-cas trust")
 
 
 def _user(cluster: Description, name: str) -> str:

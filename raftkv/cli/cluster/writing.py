@@ -47,7 +47,12 @@ def write_folder(
     prepare_cas(admin, cluster.ca_step, before.ca_step)
     texts.record_former(directory)
     _rename_folders(directory, cluster, before)
-    write_description(admin, cluster)
+    try:
+        write_description(admin, cluster)
+    except BaseException:
+        # Any other command would write the missing folder anew, without the operator's edits.
+        _rename_folders(directory, read_description(admin), cluster)
+        raise
     write_cas(admin, cluster.ca_step)
     cluster = remembered(admin, cluster)
     issuer = Issuer(admin, cluster, renews)

@@ -10,10 +10,12 @@ from base64 import b64decode
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
+from unittest.mock import MagicMock, Mock
 
 import pytest
 import yaml
 
+from raftkv.cli.cluster import safety
 from raftkv.cli.cluster.folder import (
     CA_STEPS,
     FORMS,
@@ -26,7 +28,11 @@ from raftkv.cli.cluster.folder import (
     write_profile,
 )
 from raftkv.cli.cluster.setup import main
+from raftkv.cli.cluster.survey import NoResponse, Survey
 from raftkv.node.certificates import as_pem, hosts_of, new_ca, new_certificate, new_revocation_list
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
+from raftkv.wire.raft_pb2 import FoundReply
 from tests.cli.cluster.test_setup import (
     ADMIN,
     DIR,
@@ -74,7 +80,8 @@ def let_cas_end_in(days):
     for kind in "ca", "peer-ca":
         ca = read_ca(ADMIN, kind)
         name = ca.certificate.subject.rfc4514_string().removeprefix("CN=")
-        (ADMIN / f"{kind}.pem").write_bytes(new_ca(name, days, key=ca.key).certificate_pem())
+        others = read_certificates(path := ADMIN / f"{kind}.pem")[1:]
+        path.write_bytes(as_pem(new_ca(name, days, key=ca.key).certificate, *others))
 
 
 @slow_variants
@@ -103,6 +110,28 @@ def test_certificates_last_five_years_but_no_longer_than_their_ca():
         assert "--replace-cas now" in refusal(DIR, *change.split(), status=1)
     set_up(DIR, "--replace-cas", "now")
     assert validities() == {5 * 365}
+
+
+def test_old_cas_that_expire_before_the_last_step_need_no_outage(monkeypatch):
+    set_up_with_app()
+    for step in CA_STEPS[:-1]:
+        set_up(DIR, "--replace-cas", step, "--force")
+    keys = contents(SHOP, "*.key")
+    let_cas_end_in(-1)
+    assert "--replace-cas drop" in refusal(DIR, "--renew", status=1)
+    monkeypatch.setattr(safety, "Client", MagicMock())
+    monkeypatch.setattr(safety, "ask_members", lambda _: [])
+    set_up(DIR, "--replace-cas", "drop")
+    assert (len(certificates(DIR)), contents(SHOP, "*.key")) == (11, keys)
+
+
+def test_name_that_was_added_by_hand_to_a_members_certificate_can_be_dropped():
+    set_up_with_app()
+    write_certificate(peer := DIR / "kv-0/peer.pem", "by.hand", ["kv-0", "nat"], read_ca(ADMIN, "peer-ca"), 10)
+    set_up(DIR, "--renew")
+    assert hosts_of(certificate(peer)) == ["kv-0", "nat"]
+    set_up(DIR, "--drop-name", "nat")
+    assert hosts_of(certificate(peer)) == ["kv-0"]
 
 
 def test_domain_is_in_all_files_and_is_fixed_once_the_cluster_is_founded():
@@ -160,6 +189,20 @@ def test_machine_is_not_revoked_while_no_member_responds():
     assert listed(DIR / "kv-0/peer-crl.pem") == serials(DIR / "kv-1/peer.pem")
 
 
+@pytest.mark.parametrize("change", ["--add kv-1", "--move kv-2 kv-1"])
+def test_removed_machine_can_be_revoked_after_another_has_got_its_host(change):
+    set_up_with_app()
+    earlier = serials(DIR / "kv-1/peer.pem")
+    set_up(DIR, "--remove", "kv-1")
+    assert f"{DIR} --remove kv-1\n" in set_up(DIR, "--renew")
+    assert f"{DIR} --remove 2\n" in set_up(DIR, *change.split())
+    members = read_description(ADMIN).members
+    assert f"{DIR} --remove 2\n" in set_up(DIR, "--remove", "2")
+    assert "uninstall" not in set_up(DIR, "--remove", "2", "--force")
+    assert (listed(ADMIN / "peer-crl.pem"), read_description(ADMIN).members) == (earlier, members)
+    assert "--remove" not in set_up(DIR)
+
+
 @slow_variants
 @pytest.mark.parametrize("form", FORMS)
 def test_files_of_each_step_accept_those_of_the_step_before(form):
@@ -205,6 +248,7 @@ def test_ca_that_is_replaced_by_hand_reaches_all_profiles():
     (ADMIN / "ca.key").write_bytes(new.key_pem())
     set_up(DIR, "--renew")
     assert {*contents(DIR, "ca.pem").values()} == {new.certificate_pem() + old.certificate_pem()}
+    assert "the next step is --replace-cas trust" in refusal(DIR, "--replace-cas", "drop")
     assert len(certificates(DIR)) == 11
 
 
@@ -240,6 +284,27 @@ def test_moved_machine_keeps_its_id_and_edits_and_has_both_hosts_until_the_end(f
     assert [b"RAFTKV_MEMBERS" in text for text in contents(DIR, "node.env*").values()] == [False] * 3
     if form == "compose":
         assert yaml.safe_load((DIR / "new/compose.yaml").read_text())["name"] == "raftkv-kv-1", "it names the volumes"
+
+
+def test_move_waits_for_a_member_that_does_not_respond_at_first(monkeypatch):
+    set_up_with_app()
+    set_up(DIR, "--move", "kv-1", "new")
+    status = {"serving": True, "cluster_id": b"\xab" * 16, "members": [{"id": 2, "address": "new:2380"}]}
+    surveys = [Survey({1: FoundReply(status=status)}, direct) for direct in ({}, {2: "new:2379"})]
+    silence = NoResponse({"new:2379": RpcError(StatusCode.UNAVAILABLE, "connection refused")})
+    surveyors = [Mock(survey=Mock(side_effect=[each])) for each in (silence, *surveys)]
+    monkeypatch.setattr(safety, "Surveyor", Mock(side_effect=surveyors))
+    assert "The move is complete" in set_up(DIR, "--move", "kv-1", "new", "--timeout", 60)
+
+
+def test_move_that_cannot_be_recorded_leaves_the_machine_its_folder():
+    set_up_with_app()
+    files = contents(DIR / "kv-1")
+    (obstacle := ADMIN / ".cluster.json.new").mkdir()
+    assert run_main(main, DIR, "--move", "kv-1", "new").status == 1
+    obstacle.rmdir()
+    set_up(DIR)
+    assert contents(DIR / "kv-1") == files
 
 
 def test_move_before_init_only_corrects_the_host():
