@@ -480,3 +480,10 @@ def test_worker_keeps_a_result_until_its_certificate_and_its_rights_are_back(job
         wait_until(lambda: second.refresh() or second.is_finished, "the worker takes tasks again", 120)
         assert (finished(result).return_value, second.return_value, gate.runs) == ("passed", "aa", 1)
         assert running.process.poll() is None
+        gate = Gate(tmp_path / "second gate")
+        result = jobs.wait.enqueue(gate.name)
+        wait_until(lambda: gate.runs, "the task runs")
+        with shop.revoked():
+            gate.open()
+            wait_until(lambda: "revoked" in running.output(), "the worker says why it waits", 60)
+        assert (finished(result).return_value, gate.runs, running.process.poll()) == ("passed", 1, None)

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from raftkv import NotApplied
 from raftkv.cli.client import main
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test
@@ -37,7 +38,11 @@ def back_up(addresses, *words):
     return done.status, (done.out + done.errors).decode()
 
 
-def test_oldest_backups_make_room_for_the_node_and_the_latest_always_stays(folder):
+def break_off(download):
+    raise NotApplied("the leader has stopped", "UNAVAILABLE")
+
+
+def test_oldest_backups_make_room_for_the_node_and_the_latest_always_stays(folder, monkeypatch):
     with StandaloneCluster(folder.parent / "cluster", 1) as cluster:
         cluster.start()
         client = cluster.client()
@@ -48,15 +53,26 @@ def test_oldest_backups_make_room_for_the_node_and_the_latest_always_stays(folde
         leave_free(folder, 113)
         for place in folder, folder / "monday":
             assert back_up(cluster.addresses, place)[0] == 1
+        with monkeypatch.context() as patch:
+            patch.setattr("raftkv.client.backup_file._Download.finish", break_off)
+            assert "the leader has stopped" in back_up(cluster.addresses, folder, "--keep", 8)[1]
+        assert all(path.exists() for path in old)
         status, text = back_up(cluster.addresses, folder, "--keep", 8)
         assert (status, [path.exists() for path in (*old, foreign)]) == (0, [False, True, True, True]), text
         assert f"deleted {old[0]} early" in text
 
+        old[1].unlink()
         take(max(before := {*folder.iterdir()}), 30 << 20)
-        leave_free(folder, 53)  # enough only without the latest
+        leave_free(folder, 83)  # enough only without the latest
         status, text = back_up(cluster.addresses, folder, "--keep", 8, "--metrics", folder / "m.prom")
         assert (status, {*folder.iterdir()}) == (1, before)
         assert "room to work" in text
+        assert b"backups" in run_main(main, *cluster.addresses, "DOCTOR").out
+
+        status, text = back_up(cluster.addresses, folder, "--keep", 1)
+        assert (status, "early" in text, before & {*folder.iterdir()}) == (0, False, {foreign})
+        take(max(folder.iterdir()), 110 << 20)  # its space would come too late
+        assert "room to work" in back_up(cluster.addresses, folder, "--keep", 1)[1]
         client.set("key", "value")
 
 

@@ -58,3 +58,18 @@ def test_schedule_and_waiter_for_a_lock_go_on_when_the_certificate_is_renewed(sh
             runs.clear()
         assert waiter.result(60)
         wait_until(lambda: len(runs) > 1, "the schedule goes on", 60)
+
+
+def test_revocation_ends_a_hold_but_no_wait_and_no_schedule(shop, caplog):
+    runs = []
+    with ThreadPoolExecutor() as threads, Client(profile=shop.profile, timeout=2) as client:
+        threads.submit(client.every, "shop/revoked", 0.1, lambda: runs.append(1))
+        wait_until(lambda: runs, "the first run")
+        (held := client.lock("shop/held", ttl=3)).acquire()
+        with shop.root.lock("shop/awaited", ttl=60):
+            waiter = threads.submit(client.lock("shop/awaited").acquire)
+            with shop.revoked():
+                wait_until(lambda: not held.locked() and "waits for the cluster" in caplog.text, "the lock is lost", 60)
+                runs.clear()
+        assert waiter.result(60)
+        wait_until(lambda: len(runs) > 1, "the schedule goes on", 60)

@@ -11,7 +11,8 @@ from tests.contrib.programs.celery_app import make_app
 from tests.contrib.programs.gates import Gate
 from tests.support.application import application
 from tests.support.long_tests import slow_test
-from tests.support.processes import wait_until
+from tests.support.pages import write_programs
+from tests.support.processes import ROOT, wait_until
 
 pytestmark = slow_test
 WAITS = "waits until its profile is renewed"
@@ -90,3 +91,28 @@ def test_message_whose_acknowledgement_was_refused_is_not_delivered_again(shop, 
 def test_program_that_is_no_worker_gets_the_error(shop, prefix):
     with make_app(shop.url, prefix) as app, shop.without_rights(), pytest.raises(Error, match="permission denied"):
         app.backend.mark_as_failure("id", ValueError())
+
+
+def test_process_that_first_sends_a_task_waits_for_the_profile(shop, app, worker, tmp_path):
+    running, gate = worker(RAFTKV_URL=shop.url), Gate(tmp_path / "gate")
+    result = (app.tasks["wait"].s(gate.name) | app.tasks["echo"].s()).delay()
+    wait_until(lambda: gate.runs, "the task runs")
+    with shop.half_copied():
+        gate.open()
+        wait_until(lambda: WAITS in running.output(), "the worker says why it waits", 20)
+    assert (result.get(20), gate.runs) == ("passed", 1)
+
+
+@pytest.mark.parametrize("variables", [{}, {"ACKS_EARLY": "1"}], ids=["late", "early"])
+def test_revoked_worker_keeps_its_results_and_passes_the_probe(shop, app, worker, start, prefix, tmp_path, variables):
+    write_programs(ROOT / "docs/programming/celery.md", tmp_path)
+    (tmp_path / "shop.py").write_text("from tests.contrib.programs.celery_app import worker_app as app")
+    running, gate = worker(RAFTKV_URL=f"{shop.url}&timeout=2", **variables), Gate(tmp_path / "gate")
+    result = chord([app.tasks["wait"].s(gate.name) for _ in range(3)], app.tasks["echo"].s())()
+    wait_until(lambda: gate.runs == 2, "two tasks run, and the third waits")
+    with shop.revoked():
+        gate.open()
+        wait_until(lambda: "revoked" in running.output(), "the worker says why it waits", 60)
+        probe = start("probe.py", RAFTKV_URL=shop.url, PREFIX=prefix)
+        assert (probe.process.wait(90), "revoked" in probe.output()) == (0, True)
+    assert (result.get(60), gate.runs) == (["passed"] * 3, 3)

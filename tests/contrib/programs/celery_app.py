@@ -17,7 +17,8 @@ def make_app(url, prefix):
     if "MAX_ATTEMPTS" in os.environ:
         app.conf.broker_transport_options["max_attempts"] = int(os.environ["MAX_ATTEMPTS"])
     app.conf.result_backend_transport_options = {"key_prefix": prefix}
-    app.conf.task_acks_late = app.conf.task_track_started = True
+    app.conf.task_acks_late = "ACKS_EARLY" not in os.environ
+    app.conf.task_track_started = True
     return app
 
 
