@@ -61,10 +61,22 @@ def test_estimate_follows_the_bytes_and_the_latest_pace():
     backlog = Backlog()
     backlog.update(1_000, 40_000_000)
     assert backlog.ms == pytest.approx(10_000, abs=1)
-    for seconds, expected in ((0.001, 40_000), (0.0001, 4_000)):
+    for applying, expected in ((200_000, 40_000), (2_000_000, 4_000)):
+        backlog.update(applying, 40_000_000)
         for _ in range(30):
-            backlog.applied_in(seconds)
+            backlog.applied_in(0.2)
         assert backlog.ms == pytest.approx(expected, rel=0.01)
+
+
+def test_run_of_large_values_does_not_hide_the_small_writes_behind_it():
+    backlog = Backlog()
+    for applying, seconds in [(250_000, 0.25)] * 10 + [(1_000_000, 0.002)] * 20:
+        backlog.update(applying, 20_000_000)
+        backlog.applied_in(seconds)
+    assert backlog.ms == pytest.approx(20_000, rel=0.1)
+    backlog.update(1_000_000, 0)
+    backlog.update(1_000_000, 20_000_000)
+    assert backlog.ms < 100, "the next backlog begins with the latest pace"
 
 
 def test_reply_counts_the_entries_that_it_acknowledges():

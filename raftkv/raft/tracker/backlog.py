@@ -7,12 +7,16 @@ orders of magnitude. What a single Ready applies is no backlog, so a member that
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 _ASSUMED_RATE: Final = 4e6
 """Bytes per second, until the first measurement."""
 _DECAY: Final = 0.75
 """The weight that the earlier measurements keep at each new one."""
+_HALF_LIFE: Final = 0.5
+"""During a backlog, the estimated cost of a byte halves at most once in this many seconds. A byte of a large value
+costs far less than one of a small write, so a short run of large values says nothing about the entries behind it."""
 
 
 class Backlog:
@@ -24,18 +28,28 @@ class Backlog:
         self._applying = 0
         self._measured_bytes = 0.0
         self._measured_seconds = 0.0
+        self._least_pace = 0.0
 
     def update(self, applying: int, left: int) -> None:
         """A Ready applies `applying` bytes, and leaves `left` bytes to later ones."""
         self._applying, self.size = applying, left
+        if not left:
+            self._least_pace = 0.0
         self._estimate()
 
     def applied_in(self, seconds: float) -> None:
         """The driver calls this after each Ready that leaves a `size`, with the time that it took without its syncs."""
+        seconds = max(seconds, 0.0)
         self._measured_bytes = _DECAY * self._measured_bytes + self._applying
-        self._measured_seconds = _DECAY * self._measured_seconds + max(seconds, 0.0)
+        self._measured_seconds = _DECAY * self._measured_seconds + seconds
+        self._least_pace *= math.pow(0.5, seconds / _HALF_LIFE)
+        self._least_pace = self._pace()
         self._estimate()
 
-    def _estimate(self) -> None:
+    def _pace(self) -> float:
+        """Seconds per byte."""
         pace = self._measured_seconds / self._measured_bytes if self._measured_bytes >= 1 else 1 / _ASSUMED_RATE
-        self.ms = int(1000 * pace * self.size)
+        return max(pace, self._least_pace)
+
+    def _estimate(self) -> None:
+        self.ms = int(1000 * self._pace() * self.size)
