@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.replica.inputs import NotTransferred, TransferOutcome, TransferRequest
+from raftkv.replica.inputs import NotLeader, NotTransferred, TransferOutcome, Transferred, TransferRequest
 from raftkv.server.host import Host, Slot
 
 _PAUSE_S: Final = 0.05
@@ -21,15 +21,22 @@ def transfer_when_ready(
     host: Host, target: int, seconds: float, call_timeout: float, is_wanted: Callable[[], bool] = lambda: True
 ) -> TransferOutcome | None:
     """Blocks the calling thread for at most `seconds`. Returns None if an attempt has no outcome by then, or within
-    `call_timeout`: this member may be cut off, and the caller should ask another."""
-    began = time.monotonic()
+    `call_timeout`: this member may be cut off, and the caller should ask another.
+
+    Once the wait has begun, no refusal ends it. A target that installs a snapshot may be silent for a while, and the
+    leader may just be handing over to it for its priority."""
+    began, has_waited = time.monotonic(), False
     while True:
         slot = Slot[TransferOutcome]()
         host.submit(TransferRequest(target, slot.respond, by_operator=True, can_wait=True))
         outcome = slot.wait(min(began + seconds - time.monotonic(), call_timeout))
+        if has_waited and target and outcome == NotLeader(target):
+            return Transferred(target)
+        may_wait = isinstance(outcome, NotTransferred) and (outcome.is_behind or (has_waited and outcome.was_refused))
         has_time = time.monotonic() + _PAUSE_S < began + _SHARE_FOR_WAITING * seconds
-        if not (isinstance(outcome, NotTransferred) and outcome.is_behind and has_time):
+        if not (may_wait and has_time):
             return outcome
+        has_waited = True
         time.sleep(_PAUSE_S)
         if not is_wanted():
             return outcome

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.doctor.diagnosis import diagnose
+from raftkv.protocol.relay import HEADER
 from raftkv.replica.inputs import TransferRequest
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
@@ -69,7 +70,13 @@ def move_leader(behind):
         calls.Maintenance.MoveLeader(targetID=3)
 
 
-@pytest.mark.parametrize("ask", [transfer, move_leader])
+def relayed_without_timeout(behind):
+    """Clients of 1.3.0 send no `timeout_ms`."""
+    follower = RaftNodeStub(behind.members.channel_to(behind.members.nodes[2]))
+    assert follower.TransferLeadership(wire.TransferLeadershipRequest(target=3), 60, [(HEADER, "1")]).success
+
+
+@pytest.mark.parametrize("ask", [transfer, move_leader, relayed_without_timeout])
 def test_named_transfer_waits_for_the_backlog_and_blocks_no_write(behind, ask, monkeypatch):
     attempts = []
 
