@@ -1,5 +1,6 @@
 """`raftkv setup` brings a folder of 1.3.0 up to date, and keeps the operator's edits."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -12,7 +13,7 @@ from raftkv.cli.cluster.folder import FORMS
 from raftkv.cli.cluster.setup import main
 from tests.support.long_tests import slow_test
 from tests.support.programs import run_main
-from tests.support.releases import program_of
+from tests.support.releases import ROOT, program_of
 from tests.support.secured_cluster import plain_environment, variables_in
 from tests.support.setup_folders import HOSTS, contents, set_up
 
@@ -147,3 +148,14 @@ def test_damaged_record_is_named(content, tmp_path):
     (tmp_path / "admin/written.json").write_text(content)
     done = run_main(main, tmp_path)
     assert (done.status, b"written.json: it is damaged" in done.errors) == (1, True)
+
+
+def test_sample_of_the_record_tells_an_edit_from_what_was_generated(tmp_path):
+    set_up(tmp_path, *HOSTS, "--memory", "2GiB")
+    settings = tmp_path / "kv-0/node.env"
+    expected = variables_in(settings) | {"RAFTKV_MONITORING_LISTEN": ":9100"}
+    sample = shutil.copy(ROOT / "tests/cli/cluster/samples/written-1.json", tmp_path / "admin/written.json")
+    settings.write_text(json.loads(sample.read_text())["texts"]["1/node.env"])
+    edit(settings, ":2381", ":9100")
+    set_up(tmp_path)
+    assert variables_in(settings) == expected
