@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 WARNING_DAYS: Final = 30
 """How long before a certificate expires the library and DOCTOR warn. The alert rules have the same figure."""
 _BLOCK: Final = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
+_COMMENT: Final = re.compile(rb"^[ \t]*#.*", re.MULTILINE)
 _VERSION: Final = 0xA0
 
 
@@ -32,7 +33,7 @@ class Fields(NamedTuple):
 def parse_pem(data: bytes) -> tuple[Fields, ...]:
     """All certificates in the contents of a file. A damaged one does not hide the others."""
     found = []
-    for block in _BLOCK.findall(data):
+    for block in _BLOCK.findall(_COMMENT.sub(b"", data)):
         with suppress(ValueError, IndexError):
             found.append(parse_der(a2b_base64(block)))
     return tuple(found)

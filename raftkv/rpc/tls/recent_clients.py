@@ -84,7 +84,9 @@ class RecentClients:
 
     def keep_expired(self, host: str) -> None:
         """A handshake from this host has failed with an expired certificate. OpenSSL does not tell with which."""
-        self.keep(peer for peer in self._seen_at if peer.host == host and peer.has_expired())
+        with self._lock:
+            expired = [peer for peer in self._seen_at if peer.host == host and peer.has_expired()]
+        self.keep(expired)
 
     def add_refusal(self, host: str, reason: str) -> None:
         with self._lock:

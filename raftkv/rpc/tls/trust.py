@@ -98,7 +98,14 @@ class Trust:
         if any(each.serial in self.revoked.current for each in peer.chain):
             return REVOKED
         keys = {ca.public_key for ca in self.cas}
-        return DROPPED if keys and peer.path and keys.isdisjoint(each.public_key for each in peer.path) else ""
+        if not keys or not peer.path or any(each.public_key in keys for each in peer.path):
+            return ""
+        # A path ends at the first trusted certificate. The file may now have that one's issuer in its place.
+        presented = [each for each in peer.chain if each.public_key == peer.path[-1].public_key]
+        with suppress(ImportError, OSError):  # without a free descriptor, cryptography can't be loaded
+            if any(is_signed_by(each.der, ca.der) for each in presented for ca in self.cas):
+                return ""
+        return DROPPED
 
     def connections(self) -> list[tuple[Severable, Peer]]:
         known = ((key(), peer) for key, peer in self._open.copy().items())

@@ -157,6 +157,29 @@ def test_connection_outlasts_an_expiry_a_renewed_ca_and_damaged_files(site, expi
         assert ask() == SERVED
 
 
+@pytest.mark.parametrize("presents_it", [True, False])
+def test_connection_outlasts_the_change_from_an_intermediate_ca_to_its_root_if_a_new_one_works(site, presents_it):
+    middle = Authority(site.ca.parent, "middle", site.new)
+    files = middle.issue("shop")
+    if presents_it:
+        replace(files.cert, files.cert.read_bytes() + middle.ca.read_bytes())
+    replace(site.ca, middle.ca.read_bytes() + site.new.ca.read_bytes())
+    site.tls.refresh()
+    ask = site.connect(address := site.serve(), site.client(files))
+    assert ask() == SERVED
+    site.distrust(DROPPED, files)
+    assert (site.connect(address, site.client(files))() == SERVED) == presents_it
+    wait_until(lambda: presents_it or any(DROPPED in line for line in site.notes), "the node says why")
+    assert (ask() == SERVED) == presents_it
+
+
+def test_ca_that_is_commented_out_is_dropped(site):
+    comments = b"".join(b"# " + line for line in site.old.ca.read_bytes().splitlines(keepends=True))
+    replace(site.ca, comments + site.new.ca.read_bytes())
+    site.tls.refresh()
+    assert site.clients.trust.cas == parse_pem(site.new.ca.read_bytes())
+
+
 def handshake(site, address, context, session=None):
     plain = socket.create_connection(("127.0.0.1", int(address.rpartition(":")[2])), 30)
     return site.stack.enter_context(context.wrap_socket(plain, server_hostname="localhost", session=session))
@@ -277,6 +300,16 @@ def test_client_is_remembered_while_it_is_connected_or_is_refused_for_its_expiry
     assert memory.listed() == [("refused", 1, "b"), ("worker", 1, "a")]
     memory.now += REMEMBERED_S
     assert memory.listed() == []
+
+
+def test_client_may_connect_while_another_is_refused_for_its_expiry(site, monkeypatch):
+    memory = Memory(site)
+    memory.connect("refused", 1)
+    keep = memory.keep
+    with monkeypatch.context() as patch:
+        patch.setattr(memory, "keep", lambda peers: (memory.connect("other", 1), keep(peers)))
+        memory.keep_expired("a")
+    assert memory.listed() == [("other", 1, "a"), ("refused", 1, "a")]
 
 
 def test_memory_is_bounded_and_keeps_the_first_to_expire(site, monkeypatch):
