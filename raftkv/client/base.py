@@ -105,7 +105,7 @@ class BaseClient:
     def _replace_inherited(self) -> None:
         old = self._cluster
         if old.worker.is_inherited() and not old.worker.is_closed:
-            access = make_access(**old.access.arguments, profile=old.access.profile)  # the old one has locks
+            access = old.access.successor()
             keep(self)
             self._open(access, old)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -62,6 +63,11 @@ class Access:
         """As for `make_access`."""
         return None if self.renewal is None else self.renewal.profile
 
+    def successor(self) -> Access:
+        """For a forked or patched process, which can't use this one's locks."""
+        inherited = None if self.renewal is None else self.renewal.tls
+        return make_access(**self.arguments, profile=self.profile, inherited=inherited)
+
     def renew_token(self, reason: str) -> bool:
         """Return whether `reason`, with which a member has refused a call, means that the user's token has expired. If
         so, the next stream gets a new token."""
@@ -86,6 +92,9 @@ class Access:
 
 
 _MAX_PASSWORD_BYTES: Final = 4096
+_COPY_S: Final = 3.0
+"""How long a new client waits for the rest of its TLS files, if one has just been replaced."""
+_COPY_PAUSE_S: Final = 0.125
 PLAIN: Final = Access()
 """Without TLS and user."""
 
@@ -100,9 +109,10 @@ def make_access(
     password: FilePath | None = None,
     transport: str | None = None,
     profile: Path | None = None,
+    inherited: ClientTls | None = None,
 ) -> Access:
     """Check the arguments of a client, which `Client` explains. `profile` is the one from which the client has its
-    addresses. Raises WrongValue and WrongType."""
+    addresses. `inherited` is that of the parent process. Raises WrongValue and WrongType."""
     chosen = transport or os.environ.get("RAFTKV_TRANSPORT", "").lower() or BUILTIN
     if chosen not in TRANSPORTS:
         source = "transport" if transport else "RAFTKV_TRANSPORT"
@@ -116,7 +126,7 @@ def make_access(
     if isinstance(password, os.PathLike):
         password = Path(password).absolute()
     given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
-    connector, login = _make_tls(*files) if has_tls else None, _checked_login(user, password)
+    connector, login = _make_tls(inherited, *files) if has_tls else None, _checked_login(user, password)
     access = Access(connector, *login, transport=chosen, arguments={**given, "tls": has_tls, "transport": chosen})
     if connector is not None and any(files):
         from raftkv.client.access.renewal import Renewal  # here, because most programs do not need it
@@ -135,13 +145,29 @@ def _checked_path(name: str, path: FilePath | None) -> Path | None:
     return Path(path).absolute()  # the file is read again later, when the program may be in another directory
 
 
-def _make_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ClientTls:
+def _make_tls(inherited: ClientTls | None, ca: Path | None, cert: Path | None, key: Path | None) -> ClientTls:
     from raftkv.rpc.tls.client import ClientTls  # here, because most programs do not need it
+    from raftkv.rpc.tls.files import HalfCopied
 
+    waited_s = 0.0
+    while True:
+        try:
+            return ClientTls(ca, cert, key, inherited=inherited)
+        except (OSError, ValueError) as error:
+            may_be_copied = isinstance(error, HalfCopied) and any(map(_has_just_changed, filter(None, (ca, cert, key))))
+            if not may_be_copied or waited_s >= _COPY_S:
+                raise WrongValue(str(error)) from None
+        time.sleep(_COPY_PAUSE_S)
+        waited_s += _COPY_PAUSE_S
+
+
+def _has_just_changed(path: Path) -> bool:
     try:
-        return ClientTls(ca, cert, key)
-    except (OSError, ValueError) as error:
-        raise WrongValue(str(error)) from None
+        status = path.stat()
+    except OSError:
+        return True
+    # A copy may keep the original's mtime, and on Windows ctime is the time of creation.
+    return abs(time.time() - max(status.st_mtime, status.st_ctime)) < _COPY_S
 
 
 def _checked_login(user: str | None, password: FilePath | None) -> tuple[str | None, Callable[[], str] | None]:

@@ -30,7 +30,7 @@ _warned: Final[dict[Path, tuple[str, float]]] = {}
 class Renewal:
     def __init__(self, tls: ClientTls, call: Callable[..., object], profile: Path | None) -> None:
         """`call` is `Access.call`."""
-        self._tls = tls
+        self.tls = tls
         self._call = call
         self._presented = tls.chain
         self._refusal = ""
@@ -40,8 +40,8 @@ class Renewal:
 
     def read(self) -> list[str]:
         """Read the files again, which blocks if a disk hangs. Returns the profile's addresses, if there are any."""
-        self._tls.refresh()
-        before, self._refusal = self._refusal, self._tls.refusal
+        self.tls.refresh()
+        before, self._refusal = self._refusal, self.tls.refusal
         if self._refusal not in ("", before):
             _LOG.warning("raftkv: the client keeps its old TLS files: %s", self._refusal)
         self._warn()
@@ -49,7 +49,7 @@ class Renewal:
 
     def present(self, leader: str, members: Iterable[str]) -> None:
         """Show the certificate at these addresses, unless a leader has seen it."""
-        chain = self._tls.chain
+        chain = self.tls.chain
         if chain == self._presented:
             return
 
@@ -62,8 +62,8 @@ class Renewal:
             self._call(address, "Status", b"", lambda *_: None, silence_s=CONNECT_S)
 
     def _warn(self) -> None:
-        (_, pair), now = self._tls.files, time.time()
-        end = min((each.not_after for each in self._tls.chain), default=None)
+        (_, pair), now = self.tls.files, time.time()
+        end = min((each.not_after for each in self.tls.chain), default=None)
         if pair is None or end is None or end > now + WARNING_DAYS * _DAY_S:
             return
         path = pair.certificate.path

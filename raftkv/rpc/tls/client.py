@@ -30,17 +30,23 @@ class ClientTls:
     """How a client connects with TLS. Any number of connections may share it."""
 
     def __init__(
-        self, ca: Path | None = None, cert: Path | None = None, key: Path | None = None, server_name: str = ""
+        self,
+        ca: Path | None = None,
+        cert: Path | None = None,
+        key: Path | None = None,
+        server_name: str = "",
+        inherited: ClientTls | None = None,
     ) -> None:
         """`ca` has the CAs that the client trusts; by default, they are those of the system, or those that
         SSL_CERT_FILE and SSL_CERT_DIR name. `cert` is the certificate that the client presents; without `key`, the same
         file has its key. `server_name`: the name that the servers' certificates must have, if that is not the host name
-        in their address. Raises TlsError."""
+        in their address. `inherited` is as for `Reloading`. Raises TlsError."""
         self._ca_certs = None if ca is None else PemFile("ca", Path(ca))
         self._pair = None if cert is None else Pair(PemFile("cert", Path(cert)), PemFile("key", Path(key or cert)))
         self._server_name = server_name
         files = [*(self._pair or ()), *([self._ca_certs] if self._ca_certs else ())]
-        self._reloading = Reloading(self._create, files)
+        earlier = None if inherited is None else inherited._reloading
+        self._reloading: Reloading[ssl.SSLContext] = Reloading(self._create, files, inherited=earlier)
         self._trust = Trust(self._reloading, self._ca_certs, None, lambda level, line: None)
 
     @property

@@ -33,6 +33,10 @@ class NotYetValid(TlsError):
     """The clock is behind the start of a certificate's validity, as it may be for a while after a boot."""
 
 
+class HalfCopied(TlsError):
+    """The files look as they do in the middle of a copy: one is incomplete, or the key is another certificate's."""
+
+
 class PemFile(NamedTuple):
     name: str
     """The setting or argument that names the file."""
@@ -56,9 +60,9 @@ def add_pair(context: ssl.SSLContext, pair: Pair) -> None:
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
             text = f"the key does not belong to the certificate in {certificate.path}; name the key made for it"
-            raise wrong(key, text) from None
+            raise wrong(key, text, HalfCopied) from None
         if error.reason in (None, "PEM_LIB"):
-            raise wrong(certificate, f"this file or {key.path} is damaged; copy both files again") from None
+            raise wrong(certificate, f"this file or {key.path} is damaged; copy both files again", HalfCopied) from None
         raise wrong(certificate, f"{reason_of(error)}; make another certificate") from None
     except OSError as error:
         raise _unreadable(certificate, error) from None
@@ -71,7 +75,7 @@ def add_ca_certs(context: ssl.SSLContext, ca_certs: PemFile) -> None:
     try:
         context.load_verify_locations(ca_certs.path)
     except ssl.SSLError as error:
-        raise wrong(ca_certs, f"{reason_of(error)}; copy the file again") from None
+        raise wrong(ca_certs, f"{reason_of(error)}; copy the file again", HalfCopied) from None
     except OSError as error:
         raise _unreadable(ca_certs, error) from None
 
@@ -103,11 +107,13 @@ def _check(file: PemFile, kind: str) -> None:
             f"has no {kind}, or has it in another encoding or with other line ends; name another file, or save this "
             "one as plain ASCII text",
         )
-    raise wrong(file, f"has no {kind} in PEM format (-----BEGIN ...); name another file")
+    raise wrong(
+        file, f"has no {kind} in PEM format (-----BEGIN ...); name another file", TlsError if data else HalfCopied
+    )
 
 
-def wrong(file: PemFile, text: str) -> TlsError:
-    return TlsError(f"{file.name}: {file.path}: {text}")
+def wrong(file: PemFile, text: str, kind: type[TlsError] = TlsError) -> TlsError:
+    return kind(f"{file.name}: {file.path}: {text}")
 
 
 def _unreadable(file: PemFile, error: OSError) -> TlsError:
@@ -133,10 +139,12 @@ class Reloading(Generic[T]):
         files: Iterable[PemFile],
         note: Note = lambda level, line: None,
         create_early: Callable[[], T] | None = None,
+        inherited: Reloading[T] | None = None,
     ) -> None:
         """`create` reads the files and returns the contexts, or raises TlsError. `note` gets a line for the log when
         the files have changed. `create_early` is like `create`, but ignores the clock. It is used only if the first
-        files are not yet valid: later, the old ones are the better choice."""
+        files are not yet valid: later, the old ones are the better choice. `inherited` is that of the parent
+        process, whose contexts are used if the files are being copied."""
         self._create = create
         self._files = [*files]
         self._note = note
@@ -150,12 +158,18 @@ class Reloading(Generic[T]):
         """About the first files."""
         self.refusal = ""
         """Why the files that are there now are not used; empty if they are."""
+        self._certificates: dict[PemFile, tuple[Fields, ...]]
         try:
-            self.current = create()
+            self.current: T = create()
         except NotYetValid as error:
             if create_early is None:
                 raise
             self.current, self.warning = create_early(), str(error)
+        except HalfCopied:
+            if inherited is None:
+                raise
+            self.current, self._certificates, self._used = inherited.current, inherited._certificates, []
+            return
         self._certificates = self._read_certificates()
 
     def certificates(self, file: PemFile) -> tuple[Fields, ...]:

@@ -2,13 +2,18 @@
 
 import pickle
 import shutil
+import subprocess
+import sys
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv import Client, NotApplied, RaftNode
+from raftkv.client.errors import WrongValue
 from raftkv.client.search import OTHER_CLUSTER
 from raftkv.doctor.certificates import ask_members, recent_clients
+from raftkv.rpc.tls.der import parse_pem
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
@@ -68,6 +73,53 @@ def test_process_warns_once_about_each_state_of_its_certificate(site, caplog):
     soon, past = warnings(caplog)
     assert f"{site.profile / 'client.pem'} expires on " in soon
     assert " expired on " in past
+
+
+def fake_pauses(monkeypatch, key, age_s, sleep):
+    clock = SimpleNamespace(time=lambda: key.stat().st_ctime + age_s, sleep=sleep)
+    monkeypatch.setattr("raftkv.client.access.access.time", clock)
+
+
+@pytest.mark.parametrize("size", [0, 100, None], ids=["empty", "half written", "only the key"])
+def test_new_client_waits_for_the_rest_of_a_copy(site, monkeypatch, size):
+    (key := site.profile / "client.key").write_bytes(site.authority.issue("shop").key.read_bytes()[:size])
+    fake_pauses(monkeypatch, key, 0, lambda _: site.renew(9))
+    [presented] = site.client()._cluster.access.renewal.tls.chain
+    assert (presented,) == parse_pem((site.profile / "client.pem").read_bytes())
+
+
+@pytest.mark.parametrize(("age_s", "waited_s"), [(0, 3), (60, 0), (-60, 0)])
+def test_wrong_key_is_reported_at_once_unless_it_is_new(site, monkeypatch, age_s, waited_s):
+    key, pauses = site.authority.issue("shop").key.replace(site.profile / "client.key"), []
+    fake_pauses(monkeypatch, key, age_s, pauses.append)
+    with pytest.raises(WrongValue, match="the key does not belong"):
+        site.client()
+    assert sum(pauses) == pytest.approx(waited_s)
+
+
+FORKS = """
+import os, sys, raftkv
+profile, cert, key = sys.argv[1:]
+client = raftkv.Client(profile=profile, timeout=30)
+os.replace(key, profile + "/client.key")
+if os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+client.set("key", "of the child")
+tls = client._cluster.access.renewal.tls
+old = tls.chain
+os.replace(cert, profile + "/client.pem")
+tls.refresh()
+assert tls.chain != old
+"""
+
+
+@slow_test
+@pytest.mark.builtin_transport
+def test_process_that_is_forked_during_a_copy_begins_with_the_certificate_of_its_parent(site):
+    with site.node(site.old):
+        command = [sys.executable, "-c", FORKS, site.profile, *site.authority.issue("shop")]
+        subprocess.run(command, check=True, timeout=60)
+        assert site.client().get("key") == b"of the child"
 
 
 @slow_test
