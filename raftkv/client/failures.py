@@ -71,9 +71,12 @@ class MemberFailure(NamedTuple):
         return f"{self.reason}; {self.advice}" if self.advice else self.reason
 
 
+_UNKNOWN_CA: Final = (
+    "give the CA certificate that signed the server's certificate (ca, --cacert), or the latest copy of your profile"
+)
 _ADVICE: Final = {
-    "local issuer certificate": "give the CA certificate that signed the server's certificate (ca, --cacert)",
-    "self-signed certificate": "give the CA certificate that signed the server's certificate (ca, --cacert)",
+    "local issuer certificate": _UNKNOWN_CA,
+    "self-signed certificate": _UNKNOWN_CA,
     "is not valid for": "use an address that the certificate names",
     "not yet valid": "check the clocks of both machines",
     "not accepted: certificate has expired": "renew it, or check this machine's clock",

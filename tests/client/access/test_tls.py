@@ -91,6 +91,7 @@ def test_errors_name_the_cause_and_what_to_do(authority, tmp_path):
     with server(own, authority.ca) as address:
         assert "this port needs TLS; give the CA certificate" in failure(address)
         assert "give the CA certificate that signed the server's" in failure(address, ca=foreign.ca)
+        assert "the latest copy of your profile" in failure(address, ca=foreign.ca)
         assert "give a client's certificate and its key" in failure(address, ca=authority.ca)
         certificates = {
             "renew the client's certificate": late,
