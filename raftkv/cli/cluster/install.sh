@@ -21,8 +21,8 @@ is_copy_only() {
 
 check_is_same_member() {
     [ ! -e "$target/node.env" ] || is_same_member "$target" ||
-        fail "$target belongs to another member or cluster; to replace that, run raftkv-machine uninstall," \
-            "and move its settings and its data away"
+        fail "$target belongs to another member or cluster; check that this is the machine for $name. To replace" \
+            "that member, run raftkv-machine uninstall, and then move $target and its data away"
 }
 
 # place_of FILE
