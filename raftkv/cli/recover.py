@@ -205,7 +205,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
             f"no data has been changed; to go ahead, repeat this command with --confirm {token}",
         ]
     if token != arguments.confirm.strip():
-        raise Failed(f"{node.directory}: the token is for another end of the log, or for other options; {_AGAIN}")
+        problem = "the token is incomplete, for another end of the log, or for other options"
+        raise Failed(f"{node.directory}: {problem}; {_AGAIN}")
     kept = replace_files(node.directory, plan.write)
     owner = kept.stat()
     return [
