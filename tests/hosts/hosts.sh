@@ -23,7 +23,7 @@ remove_cgroup() {
 # Also tries what a host needs from the kernel.
 create() {
     mkdir -p "$cgroup/admin" "$dir"/probe/{lower,upper,work}
-    ls "$cgroup/cgroup.kill"
+    ls "$cgroup/cgroup.kill" >/dev/null
     ip netns add "$name-admin"
     # Without an address of its own, a bridge may take that of each new port.
     ip -n "$name-admin" -batch - <<END
