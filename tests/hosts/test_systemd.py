@@ -56,6 +56,12 @@ def test_program_on_the_path_is_linked_unless_the_unit_would_hide_it(cluster):
     assert host.run(f"systemctl is-enabled {units}; systemctl is-active {units}") == "enabled\n" * 2 + "active\n" * 2
 
 
+def test_folder_of_another_machine_is_refused(cluster):
+    cluster.prepare(size=1)
+    cluster.admin.run("raftkv setup other 10.0.0.2; rm -r cluster/10.0.0.1; mv other/10.0.0.2 cluster/10.0.0.1")
+    assert "10.0.0.2, which is no address of this machine" in refusal(cluster)
+
+
 def test_setting_that_systemd_would_drop_is_refused(cluster):
     cluster.prepare(size=1)
     cluster.add_setting(cluster[1], "export RAFTKV_TLS_CRL=/etc/raftkv/own.pem")

@@ -2,7 +2,7 @@
 # Checks this folder, installs it on its machine with the command raftkv-machine, starts the node and its backups, and
 # waits until the node works. Run it as root, and again after each change. It never restarts a node that runs.
 #
-# With --force, it installs a folder that seems older than the installed one.
+# With --force, it installs a folder that seems older than the installed one, or meant for another machine.
 # With DESTDIR=FOLDER, it only copies the files below that folder, and runs no program of raftkv.
 set -eu
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
@@ -23,6 +23,15 @@ check_is_same_member() {
     [ ! -e "$target/node.env" ] || is_same_member "$target" ||
         fail "$target belongs to another member or cluster; check that this is the machine for $name. To replace" \
             "that member, run raftkv-machine uninstall, and then move $target and its data away"
+}
+
+# The first folder makes the machine this member's, and `raftkv-node --check` binds no port. An override may be for NAT.
+check_has_address() {
+    [ ! -e "$target/node.env" ] && [ "$(grep -c RAFTKV_LISTEN "$here/node.env")" = 1 ] || return 0
+    address=$(setting LISTEN "$here" | sed 's/:[0-9]*$//; s/[][]//g')
+    case $address in '' | 0.0.0.0 | ::) return ;; *:*) family=-6 ;; *) family=-4 ;; esac
+    routes=$(ip $family route show table local match "$address" 2>/dev/null) || return 0
+    [ -n "$routes" ] || fail "this folder is for $address, which is no address of this machine; install it on that one"
 }
 
 # place_of FILE
@@ -130,6 +139,7 @@ $force || check_not_older
 if ! is_copy_only; then
     command -v $manager >/dev/null || fail "this machine has no $manager; install it, or choose another --for of raftkv setup"
     prepare_commands
+    $force || check_has_address
     check_memory
     if [ $form = systemd ]; then
         find_programs

@@ -116,7 +116,7 @@ do_backups() {
 }
 
 require_stopped() {
-    [ "$(node_state)" = stopped ] || fail "$name is still running; first run: $machine stop"
+    [ "$(node_state)" = stopped ] || fail "$name is running, or would be started again; first run: $machine stop"
 }
 
 do_set_addresses() {
