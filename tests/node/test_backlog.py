@@ -13,12 +13,13 @@ from raftkv.protocol.relay import HEADER
 from raftkv.replica.inputs import TransferRequest
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
+from tests.support.compiled import plain_only
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, metrics_of
 from tests.support.processes import wait_until
 
-pytestmark = slow_test
+pytestmark = [slow_test, plain_only]
 
 
 class Behind:
