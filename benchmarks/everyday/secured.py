@@ -48,10 +48,10 @@ def compare(is_chosen: Callable[[str], bool], processes: int, seconds: float) ->
 
 
 def _start_clusters(stack: ExitStack) -> Columns:
-    folder, ca = Path(stack.enter_context(tempfile.TemporaryDirectory())), new_ca("benchmark", 1)
+    folder, ca = Path(stack.enter_context(tempfile.TemporaryDirectory())), new_ca("benchmark", 365)
     ca.save(folder / "ca.pem", folder / "ca.key")
     for name, hosts in ("node", ["localhost", "127.0.0.1"]), (_USER, []):
-        new_certificate(name, hosts, 1, ca).save(folder / f"{name}.pem", folder / f"{name}.key")
+        new_certificate(name, hosts, 365, ca).save(folder / f"{name}.pem", folder / f"{name}.key")
     defaults = {name: getattr(NodeConfig(), name.lower()) for name in SETTINGS}  # in place of those for tests
     files = {"TLS_CERT": folder / "node.pem", "TLS_KEY": folder / "node.key", "TLS_CA": folder / "ca.pem"}
     plain = stack.enter_context(RaftCluster(3, defaults))
