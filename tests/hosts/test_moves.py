@@ -17,6 +17,8 @@ def renumber(host, address):
     """From outside, since a host may lack the capability."""
     for words in ["flush"], ["add", f"{address}/24"]:
         execute("ip", "-n", f"{host.directory.parent.name}-{host.number}", "address", *words, "dev", "eth0")
+    # The writer has tried the address already, and ssh would share the failure of that ARP request.
+    execute("ip", "-n", f"{host.directory.parent.name}-admin", "neighbour", "flush", "to", address, "nud", "all")
     host.address = address
 
 
