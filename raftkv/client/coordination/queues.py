@@ -64,6 +64,8 @@ _MAX_ID_BYTES: Final = 1024
 _CLEARED_AT_ONCE: Final = 200
 _LARGE_JOB_BYTES: Final = 64 << 10
 _NO_JOB: Final = TakenJob(b"", b"", 0, False)
+_PUT, _, _, _NO_DELAY = encode_arguments(ops.PutJob(b"", b"", 0, b""))
+"""Most jobs have no options, so these parts of their operation are encoded only once."""
 _NUMBERS: Final = itertools.count(1 << 44)
 """The ids that a process draws ascend, since the jobs of one transaction are taken in the order of their ids."""
 
@@ -408,6 +410,10 @@ class AsyncQueue(Generic[V]):
     def _prepare_put(
         self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
     ) -> tuple[str, tuple[int, bytes, bytes, bytes]]:
+        if expires is None and type(delay) is type(priority) is int and not (delay or priority):
+            jobs, id = self._jobs, _checked_id(id)
+            jobs.seems_empty = False
+            return id, (_PUT, jobs.name, jobs.codec.encode(value), _NO_DELAY + id.encode())
         name, id, data, seconds, priority, ttl = self._checked_job(value, delay, id, priority, expires)
         operation: tuple[Any, ...] = ops.PutJob(name, data, seconds or 0, id.encode())
         if priority or ttl:
