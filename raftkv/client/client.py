@@ -44,7 +44,6 @@ from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import read_at_one_revision
-from raftkv.client.keys.signs_of_life import has_lease, make_leases, touch_lease
 from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
@@ -679,21 +678,6 @@ class Client(BaseClient):
             failed.set_exception(error)
             return failed
 
-    # ---- for the adapters in raftkv.contrib --------------------------------------------------------------------------
-
-    def _touch_lease(self, name: str, ttl: Seconds) -> int:
-        return self._run(touch_lease(self._store, name, checked_ttl(ttl)))
-
-    def _has_lease(self, name: str, ttl: Seconds) -> bool:
-        return self._run(has_lease(self._store, name, checked_ttl(ttl)))
-
-    def _make_leases(self, keys: Iterable[bytes]) -> None:
-        self._run(make_leases(self._store, keys))
-
-    def _follow_restore(self) -> None:
-        """Do what a call that waits does after a failed attempt (outage.py)."""
-        self._store.outage.follow_restore()
-
     # ---- opening and closing -----------------------------------------------------------------------------------------
 
     def _open(self, access: Access, before: Cluster | None) -> None:
@@ -701,13 +685,6 @@ class Client(BaseClient):
         super()._open(access, before)
         for resume in [*portal.resumers.values()] if portal else []:
             start(resume)
-
-    def _successor(self) -> Client:
-        """Return a new client with the same arguments, which already knows the members of the cluster."""
-        client = Client.__new__(type(self))
-        client._timeout, client._addresses, client._fails_fast = self._timeout, self._addresses, self._fails_fast
-        client._open(self._cluster.access, self._cluster)
-        return client
 
     def __enter__(self) -> Client:
         return self

@@ -116,14 +116,14 @@ class Search:
         self._access = access
         self.members = tuple(KnownMember(address) for address in dict.fromkeys(addresses))
         """It is never changed in place, but replaced by another tuple, so any thread can read it."""
-        self._identity: StatusReply | None = None
+        self.identity: StatusReply | None = None
         """The status of the first leader found. It identifies the client's cluster: responses from any other cluster
         are ignored. A follower's status is not used, because the follower may be a stray node of another cluster. Such
         a node reaches no quorum of its cluster, so it can't lead. The members' lists may also name the leader of
         another cluster by mistake. So if the leader's address comes from such a list, its status is used only if a
         member whose address the user gave belongs to the same cluster."""
         self.origin = b""
-        """That of the first `_identity` (protocol/cluster_ids.py). The client follows no cluster of another origin."""
+        """That of the first `identity` (protocol/cluster_ids.py). The client follows no cluster of another origin."""
         self.leader: KnownMember | None = None
         """The leader that was found last; None after `suspect`."""
         self._leader_term = 0
@@ -141,7 +141,7 @@ class Search:
         self._is_reading_files = False
         worker.at_end.append(self._close)
         if before is not None:
-            self._identity, self.origin = before._identity, before.origin
+            self.identity, self.origin = before.identity, before.origin
             earlier = before.members
             self.members = tuple(KnownMember(known.address, known.id) for known in earlier)
             for member, known in zip(self.members, earlier, strict=True):
@@ -171,7 +171,7 @@ class Search:
 
     def is_own_cluster(self, etcd_id: int) -> bool:
         """Whether a response with this cluster id in its header is from the client's cluster. Safe from any thread."""
-        identity = self._identity
+        identity = self.identity
         return identity is not None and etcd_id_of(identity.cluster_id) == etcd_id
 
     def suspect(self, member: KnownMember) -> None:
@@ -240,7 +240,7 @@ class Search:
 
     def forget_cluster(self) -> None:
         """Accept the next cluster of the same origin in which a leader is found."""
-        self._identity, self.leader, self._leader_term = None, None, 0
+        self.identity, self.leader, self._leader_term = None, None, 0
         for member in self.members:
             member.status = None
         self.reset()
@@ -348,8 +348,8 @@ class Search:
             self.leader = member
         self._leader_term = reply.term
         self._heard_at = monotonic()
-        self._identity = self._identity or reply
-        self.origin = origin_of(self._identity.cluster_id)
+        self.identity = self.identity or reply
+        self.origin = origin_of(self.identity.cluster_id)
         # The handshakes of further rounds must not fill a thin link.
         self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, STATUS_MARGIN_S)
         self._round, self._has_found_none = None, False
@@ -407,7 +407,7 @@ class Search:
             # This may resolve host names, which takes time. So the call's own thread does it, without the lock.
             identifies_cluster = reply is not None and self._may_identify_cluster(member, reply)
             refusals = count_refusals(status.code, status.details, self._access.login is not None, member.refusals)
-            if self._identity is not None and status.code is StatusCode.PERMISSION_DENIED:
+            if self.identity is not None and status.code is StatusCode.PERMISSION_DENIED:
                 refusals = 0  # usually a TLS error, but TLS has worked before: perhaps certificates are being replaced
             failure = member_failure(member.address, status.code, status.details)
             with suppress(RuntimeError):  # the system cannot start a thread
@@ -446,8 +446,8 @@ class Search:
         return self._access.call(member.address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)
 
     def _may_identify_cluster(self, leader: KnownMember, reply: StatusReply) -> bool:
-        """Whether this response may identify the client's cluster (`_identity`). Called without the lock."""
-        if self._identity is not None or self.origin or leader.is_given or reply.role != "leader":
+        """Whether this response may identify the client's cluster (`identity`). Called without the lock."""
+        if self.identity is not None or self.origin or leader.is_given or reply.role != "leader":
             return True
         statuses = [member.status for member in self.members if member.is_given and member.status is not None]
         return any(same_cluster(reply, known) or _same_endpoints(reply, known) for known in statuses)
@@ -455,9 +455,9 @@ class Search:
     def _is_ours(self, reply: StatusReply) -> bool:
         """Whether the response comes from the client's cluster. A node of another cluster may listen at a member's
         address. Without this check, the client would open a new session there, and change the wrong data."""
-        if self._identity is None:
+        if self.identity is None:
             return self.origin in (b"", origin_of(reply.cluster_id))
-        return same_cluster(reply, self._identity)
+        return same_cluster(reply, self.identity)
 
     def _learn_from(self, member: KnownMember, reply: StatusReply) -> None:
         """Store the member's status and id, and the members that it lists."""

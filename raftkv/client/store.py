@@ -276,6 +276,10 @@ class RemoteStore:
         data = await self._call("Queues", wire.QueuesRequest(name=name), NOT_READ)
         return wire.QueuesResponse.FromString(data).queues
 
+    async def old_keys(self, request: wire.OldKeysRequest) -> wire.OldKeysResponse:
+        """Read a page of the keys as they were at an earlier revision."""
+        return wire.OldKeysResponse.FromString(await self._call("OldKeys", request, NOT_READ))
+
     async def ask(self, request: wire.WaitRequest) -> wire.WaitResponse:
         """Ask whether a job or a lock is free. With a token, this begins a wait."""
         return wire.WaitResponse.FromString(await self._call("Wait", request, NOT_DONE))

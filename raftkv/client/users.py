@@ -38,8 +38,11 @@ class Permission:
     end: bytes = b""
     """The end of the range, which does not belong to it. Empty: only `key`. A zero byte: all keys from `key` on."""
 
-    def _overlaps(self, prefix: bytes) -> bool:
-        return self.key.startswith(prefix) or (self.key < prefix and (self.end == NO_END or prefix < self.end))
+
+def applies_under(permission: Permission, prefix: bytes) -> bool:
+    """Whether the permission applies to any key with the prefix."""
+    key, end = permission.key, permission.end
+    return key.startswith(prefix) or (key < prefix and (end == NO_END or prefix < end))
 
 
 class Users:

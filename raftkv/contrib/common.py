@@ -1,4 +1,4 @@
-"""What all adapters need: one client for each cluster in a process, keys of any length, and patience in an outage."""
+"""What all adapters need: one client for each cluster in a process, keys of any length, and retries in an outage."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 from raftkv import Client, Error, NotApplied
+from raftkv.client import internal
 from raftkv.contrib.settings import LOG as LOG
 from raftkv.contrib.settings import Location, client_settings
 
@@ -59,7 +60,7 @@ class SharedClient:
         client = _clients[self._key]
         if _is_worker:
             with suppress(NotApplied):  # the call shows whether the unrelated cluster is still there
-                client._follow_restore()
+                internal.follow_restore(client)
         return client
 
     def _create(self, options: Mapping[str, Any]) -> Client | Error:
@@ -93,7 +94,7 @@ def follow_restore() -> None:
     """Call this after a call has found no cluster. Raises ClusterReplaced."""
     for client in filter(None, map(_clients.get, [*_task_clients])) if _is_worker else ():
         try:
-            client._follow_restore()
+            internal.follow_restore(client)
         except NotApplied as error:
             if _stop_worker is not None:
                 text = "an unrelated cluster has taken the addresses of this worker's: start the worker again to use it"
@@ -116,7 +117,8 @@ def close_clients() -> None:
 def follow_default_addresses(addresses: list[str]) -> None:
     """For the fixtures of pytest, which change them: a test can't create an adapter's client again by itself."""
     for key, client in [*_clients.items()]:
-        if client._has_default_addresses and client._addresses != addresses:
+        settings = internal.settings_of(client)
+        if settings.has_default_addresses and settings.addresses != addresses:
             _clients.pop(key).close()
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from raftkv.client.internal import cluster_of
 from raftkv.doctor.profiles import admin_folder, other_profiles, why_locked_out
 from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, some
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
@@ -85,7 +86,7 @@ def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
     """The members don't know a client that runs rarely, or whose certificate expired before they started."""
     files = [profile / "client.pem" for profile in other_profiles(view)]
     if view.client is not None and not any(member.reply.certificates.clients for member in view.responding):
-        files += filter(None, [view.client._cluster.access.arguments.get("cert")])
+        files += filter(None, [cluster_of(view.client).access.arguments.get("cert")])
     soon, ending = time.time() + WARNING_DAYS * _DAY_S, []
     for file in files:
         try:

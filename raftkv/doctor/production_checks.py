@@ -12,6 +12,8 @@ from typing import Final
 from raftkv.client.arguments import NO_END
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
+from raftkv.client.internal import parts_of
+from raftkv.client.users import applies_under
 from raftkv.doctor.certificate_checks import check_lockouts
 from raftkv.doctor.report import NOTICE, WARNING, Finding, some
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
@@ -173,7 +175,7 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
         yield from check_backups(view, _BACKUP_USER in users)
         yield from _check_rights(client, users, view.newest.reply.quota_bytes)
     except Error as error:
-        problem = f"rights, quotas and backups are not checked: {error._reason}"
+        problem = f"rights, quotas and backups are not checked: {parts_of(error).reason}"
         yield Finding(WARNING, "not_checked", problem, "Repeat the command as root, as with --profile DIR/admin.")
 
 
@@ -202,7 +204,7 @@ def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int)
         advice = "Unless they are administrators, give each the rights to its own prefix only."
         yield Finding(NOTICE, "broad_rights", f"these users may use all keys: {some(names)}", advice)
     written = {r for user in users.keys() - broad for r in rights[user] if r.end and r.rights != "read"}
-    if free := {describe_keys(r.key, r.end) for r in written if not any(r._overlaps(q.prefix) for q in quotas)}:
+    if free := {describe_keys(r.key, r.end) for r in written if not any(applies_under(r, q.prefix) for q in quotas)}:
         problem = f"one application can fill the store, since no quota limits {some(sorted(free))}"
         yield Finding(WARNING, "no_quota", problem, "Give each such prefix a QUOTA.")
     elif not quotas and (names or not users):

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from raftkv.client.internal import settings_of
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.rpc.tls.client import ClientTls
 from raftkv.rpc.tls.der import parse_pem
@@ -17,7 +18,7 @@ from raftkv.wire.raft_pb2 import Certificates
 
 
 def admin_folder(view: ExaminedCluster) -> Path | None:
-    profile = None if view.client is None else view.client._profile
+    profile = None if view.client is None else settings_of(view.client).profile
     return profile.resolve() if profile is not None and (profile / "cluster.json").exists() else None
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.administration import NodeStatus, without_vote, witnesses
 from raftkv.client.failures import MemberFailure, member_failure
+from raftkv.client.internal import cluster_of
 from raftkv.client.known_member import KnownMember
 from raftkv.client.routes import ATTEMPTS_PER_MEMBER
 from raftkv.client.threads import start
@@ -142,7 +143,8 @@ class ExaminedCluster:
 def look(client: Client) -> ExaminedCluster:
     """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
     rows = client.status()
-    members = client._cluster.search.members
+    cluster = cluster_of(client)
+    members = cluster.search.members
     # A node that was started with a wrong id claims the id of another member, which is known by its address.
     listed = {(row.id, row.address) for row in rows}
     responding = [(m.status.id, m) for m in members if m.status and not m.error]
@@ -151,9 +153,9 @@ def look(client: Client) -> ExaminedCluster:
     failures = {str(member.failure): member.failure for member in members}
 
     def call(id: int, request: StatusRequest) -> bytes:
-        deadline = time.monotonic() + client._timeout
+        deadline = time.monotonic() + cluster.timeout
         for _ in range(ATTEMPTS_PER_MEMBER * len(rows)):
-            data = client._cluster.call(known[id], "Status", request, deadline)
+            data = cluster.call(known[id], "Status", request, deadline)
             if StatusReply.FromString(data).id == id:
                 return data
         raise RpcError(StatusCode.UNAVAILABLE, "other members respond at its address")

@@ -119,7 +119,7 @@ class DataDirectory:
             except FileNotFoundError:
                 names = []
             if IDENTITY not in names:
-                self._refuse_foreign_files(names)
+                self.refuse_foreign_files(names)
                 make_directories(self._disk, self.path)
             try:
                 return self._disk.lock(self.path_of(LOCK))
@@ -127,7 +127,7 @@ class DataDirectory:
                 advice = "stop that one first, or give this node a directory of its own"
                 raise StorageError(f"{self.path}: in use by another process", advice) from None
 
-    def _refuse_foreign_files(self, names: Sequence[str]) -> None:
+    def refuse_foreign_files(self, names: Sequence[str]) -> None:
         """Called if the identity is missing. Raises if there is a file that an interrupted first start does not leave:
         it belongs to another program, or to a member that has lost its identity."""
         found = [n for n in names if n.removesuffix(TEMPORARY_SUFFIX) not in _BEFORE_IDENTITY and not is_quarantine(n)]

@@ -11,6 +11,7 @@ from raftkv import Client
 from raftkv.cli.responses import TransientLine
 from raftkv.cli.shell.runner import Shell
 from raftkv.client.backup_file import BackupInfo
+from raftkv.client.internal import reopened
 from tests.support.fake_cluster import hang_undone
 from tests.support.processes import wait_until
 
@@ -20,15 +21,15 @@ def press_ctrl_c():
 
 
 def test_second_ctrl_c_leaves_a_client_that_works(cluster, monkeypatch):
-    def successor(client, original=Client._successor):
+    def successor(client):
         press_ctrl_c()
-        return original(client)
+        return reopened(client)
 
     def interrupt():
         wait_until(lambda: cluster.leader.calls > calls, "the write has arrived")
         press_ctrl_c()
 
-    monkeypatch.setattr(Client, "_successor", successor)
+    monkeypatch.setattr("raftkv.cli.shell.runner.reopened", successor)
     shell = Shell(Client(cluster.addresses), io.TextIOWrapper(io.BytesIO()), as_json=False)
     shell.run("SET k 1")
     calls = cluster.leader.calls

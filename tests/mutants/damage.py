@@ -148,7 +148,7 @@ _REPAIRS = [
     ),
     (
         "a directory with damaged files aside can't begin anew",
-        *(_DIRECTORY, "DataDirectory._refuse_foreign_files", " and not is_quarantine(n)", ""),
+        *(_DIRECTORY, "DataDirectory.refuse_foreign_files", " and not is_quarantine(n)", ""),
     ),
 ]
 

@@ -227,7 +227,7 @@ DURABILITY = [
     ),
     Mutant(
         "a node refuses the temporary files of its interrupted first start",
-        (Patch(_DIRECTORY, "DataDirectory._refuse_foreign_files", "n.removesuffix(TEMPORARY_SUFFIX)", "n"),),
+        (Patch(_DIRECTORY, "DataDirectory.refuse_foreign_files", "n.removesuffix(TEMPORARY_SUFFIX)", "n"),),
         ("tests/storage",),
     ),
     Mutant(

@@ -34,8 +34,9 @@ from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.profile import VARIABLE
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, WrongValue
+from raftkv.client.internal import call_leader, parts_of
 from raftkv.client.keys.space import MIN_QUOTA_BYTES, checked_size
-from raftkv.client.users import Permission
+from raftkv.client.users import Permission, applies_under
 from raftkv.protocol.key_ranges import prefix_range, quoted
 from raftkv.protocol.spared_keys import overlaps
 from raftkv.protocol.units import show_bytes
@@ -110,7 +111,7 @@ def _add(arguments: argparse.Namespace, admin: Path, name: str) -> str:
             warnings = [*application.warnings()]
             application.create()
         except Error as error:
-            raise Failed(f"{error._reason}; correct that, and repeat the command") from None
+            raise Failed(f"{parts_of(error).reason}; correct that, and repeat the command") from None
     write_description(admin, cluster)
     issuer.write_profile(profile_leaf(folder, name), cluster.client_addresses)
     write_description(admin, remembered(admin, cluster))
@@ -186,7 +187,7 @@ class _Application:
         if self._role not in self._roles and self._has_keys(self._data):
             yield f"{quoted(self._data)} has keys already, which {self._name} may now read and write"
         for role, rights in self._roles.items():
-            if role not in (self._role, ADMIN_USER) and any(r._overlaps(p) for r in rights for p in self.sizes):
+            if role not in (self._role, ADMIN_USER) and any(applies_under(r, p) for r in rights for p in self.sizes):
                 yield f"the role {role!r} also has rights to keys of {self._name}"
         total, limit = sum(self._all_sizes.values()), max(member.quota_bytes for member in self._client.status())
         if 0 < limit < total:
@@ -201,7 +202,8 @@ class _Application:
             users.add_role(self._role)
         if self._name not in self._users:
             options = auth_pb2.UserAddOptions(no_password=True)
-            users._change("UserAdd", rpc.AuthUserAddRequest(name=self._name, options=options))
+            request = rpc.AuthUserAddRequest(name=self._name, options=options)
+            call_leader(self._client, "/etcdserverpb.Auth/UserAdd", request)
         if not self._has_role:
             users.grant(self._name, self._role)
         for prefix, size in self.sizes.items():

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import sys
-import time
 from base64 import b64decode, b64encode
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -20,7 +19,9 @@ from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
+from raftkv.client.internal import call_leader, run_on_store
 from raftkv.client.keys.transactions import Absent, Put
+from raftkv.client.store import RemoteStore
 from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from raftkv.protocol.operations import MAX_TTL_S
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
@@ -50,8 +51,7 @@ def export_keys(
 
 
 def _export_current(client: Client, prefix: bytes) -> Iterator[JsonLines]:
-    portal = client._portal
-    seconds_left = cache(lambda lease: portal.call(portal.store.time_to_live(lease)))
+    seconds_left = cache(lambda lease: run_on_store(client, RemoteStore.time_to_live, lease))
     for page in read_pages(client, *range_of_prefix(prefix)):
         lines = []
         for entry in page:
@@ -154,22 +154,22 @@ def _write(client: Client, batch: list[Put]) -> None:
         if error.code != "INVALID_ARGUMENT" or len(batch) > 1:
             raise
         request = _large_put(client, batch[0])
-        client._administration.call_leader("/etcdserverpb.KV/Put", request, time.monotonic() + client._timeout)
+        call_leader(client, "/etcdserverpb.KV/Put", request)
 
 
 def _write_large_if_absent(client: Client, put: Put) -> bool:
     write = rpc.RequestOp(request_put=_large_put(client, put))
     request = rpc.TxnRequest(compare=[Absent(put.key).compare()], success=[write])
-    data = client._administration.call_leader("/etcdserverpb.KV/Txn", request, time.monotonic() + client._timeout)
+    data = call_leader(client, "/etcdserverpb.KV/Txn", request)
     is_written = rpc.TxnResponse.FromString(data).succeeded
     if put.ttl and not is_written:
-        client._run(client._store.revoke(write.request_put.lease))
+        run_on_store(client, RemoteStore.revoke, write.request_put.lease)
     return is_written
 
 
 def _large_put(client: Client, put: Put) -> rpc.PutRequest:
     """etcd's API takes values above MAX_VALUE_BYTES, so an export may have them."""
-    lease = client._run(client._store.grant(checked_ttl(put.ttl))).ID if put.ttl else 0
+    lease = run_on_store(client, RemoteStore.grant, checked_ttl(put.ttl)).ID if put.ttl else 0
     return rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
 
 

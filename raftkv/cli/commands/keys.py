@@ -9,7 +9,9 @@ from typing import Any, Final
 from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
+from raftkv.client.internal import run_on_store
 from raftkv.client.keys.entries import Entries
+from raftkv.client.store import RemoteStore
 from raftkv.client.watches.feed import Event
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
@@ -65,7 +67,7 @@ def scan_keys(client: Client, prefix: bytes) -> Iterator[KeyValue]:
     start, end = range_of_prefix(prefix)
     request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_SCANNED_KEYS)
     while True:
-        found = client._portal.call(client._store.range(request))
+        found = run_on_store(client, RemoteStore.range, request)
         yield from found.kvs
         if not found.more:
             return

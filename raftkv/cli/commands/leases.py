@@ -12,6 +12,7 @@ from raftkv.cli.words import UsageError, to_text
 from raftkv.client.client import Client
 from raftkv.client.clock import now
 from raftkv.client.errors import Error, NotApplied
+from raftkv.client.internal import run_on_store
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import sleep
 
@@ -42,22 +43,21 @@ def lease(
 ) -> Value | Held | Iterator[Value]:
     name = to_text(action).upper()
     name = _OTHER_NAMES.get(name, name)
-    portal = client._portal
     try:
         match name, [*map(to_text, words)]:
             case "GRANT", [seconds] if program:
                 return _hold(client, number(seconds), program)
             case "GRANT", [seconds]:
-                return f"{portal.call(portal.store.grant(number(seconds))).ID:x}"
+                return f"{run_on_store(client, RemoteStore.grant, number(seconds)).ID:x}"
             case "KEEPALIVE", [id] if not program:
                 return _keep_alive(client, lease_id(id))
             case "REVOKE", [id] if not program:
-                portal.call(portal.store.revoke(lease_id(id)))
+                run_on_store(client, RemoteStore.revoke, lease_id(id))
                 return "OK"
             case "TTL", [id] if not program:
-                return portal.call(portal.store.time_to_live(lease_id(id)))
+                return run_on_store(client, RemoteStore.time_to_live, lease_id(id))
             case "LIST", [] if not program:
-                return [b"%x" % id for id in portal.call(portal.store.leases())]
+                return [b"%x" % id for id in run_on_store(client, RemoteStore.leases)]
     except Error:
         raise
     except ValueError as error:
@@ -71,11 +71,10 @@ def _hold(client: Client, seconds: int, program: Sequence[bytes]) -> Held:
 
 
 def _keep_alive(client: Client, id: int) -> Iterator[Value]:
-    portal = client._portal
-    seconds = portal.call(portal.store.keep_alive(id))
+    seconds = run_on_store(client, RemoteStore.keep_alive, id)
     if seconds:
         yield seconds
-        portal.call(_renew_until_it_ends(portal.store, id, seconds))
+        run_on_store(client, _renew_until_it_ends, id, seconds)
     raise NotApplied("there is no such lease", "NOT_FOUND")
 
 

@@ -14,11 +14,13 @@ from raftkv.cli.responses import notify, shown_keys
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
 from raftkv.client.errors import NOT_READ, NotApplied
+from raftkv.client.internal import run_on_store
 from raftkv.client.keys.space import UNKNOWN_CALL
+from raftkv.client.store import RemoteStore
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.protocol.queue_keys import JOBS, PRIORITY, TAKEN, split_key
 from raftkv.protocol.revisions import from_etcd
-from raftkv.wire.raft_pb2 import OldKey, OldKeysRequest, OldKeysResponse
+from raftkv.wire.raft_pb2 import OldKey, OldKeysRequest
 
 if TYPE_CHECKING:
     from raftkv.state.machine import FrozenState
@@ -32,7 +34,7 @@ def from_history(client: Client, prefix: bytes, revision: int) -> Iterator[OldKe
     request = OldKeysRequest(key=start, range_end=end, revision=revision)
     while True:
         try:
-            page = OldKeysResponse.FromString(client._run(client._store._call("OldKeys", request, NOT_READ)))
+            page = run_on_store(client, RemoteStore.old_keys, request)
         except NotApplied as error:
             if error.code not in UNKNOWN_CALL:
                 raise

@@ -26,6 +26,7 @@ from raftkv.client.coordination.elections import Election
 from raftkv.client.coordination.leases import Lease
 from raftkv.client.coordination.locks import Lock
 from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.internal import cluster_of, settings_of
 
 STOP_SIGNALS: Final = signals("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT")
 _FROM_TERMINAL: Final = signals("SIGINT", "SIGQUIT")
@@ -85,11 +86,11 @@ def disable_fork_handlers() -> None:
 
 def environment_of(client: Client) -> dict[str, str | bytes]:
     """Environment variables with which the program can run `raftkv` without an address."""
-    given = client._cluster.access.arguments
+    given = cluster_of(client).access.arguments
     scheme = "https://" if given.get("tls") else ""
     is_file = isinstance(given.get("password"), os.PathLike)
     variables = {
-        "RAFTKV_PROFILE": client._profile,
+        "RAFTKV_PROFILE": settings_of(client).profile,
         "RAFTKV_CACERT": given.get("ca"),
         "RAFTKV_CERT": given.get("cert"),
         "RAFTKV_KEY": given.get("key"),
@@ -101,7 +102,7 @@ def environment_of(client: Client) -> dict[str, str | bytes]:
         for name, value in variables.items()
         if value
     }
-    return found | {"RAFTKV_ADDRESSES": " ".join(scheme + address for address in client._addresses)}
+    return found | {"RAFTKV_ADDRESSES": " ".join(scheme + address for address in settings_of(client).addresses)}
 
 
 @contextmanager

@@ -10,7 +10,9 @@ from raftkv.cli.words import UsageError, shown
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues import QueueStats
 from raftkv.client.errors import Error, OutcomeUnknown
+from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
+from raftkv.client.store import RemoteStore
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.queue_keys import FAILED, is_failed_job
 
@@ -68,16 +70,16 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
 
     if all == bool(given):
         raise UsageError("expected RETRY name id ..., or RETRY name --all")
-    queue = client.queue(name)._twin
+    queue = async_twin(client.queue(name))
     ids = _failed_ids(client, name) if all else [*given]
     count = 0
     for first in range(0, len(ids), _RETRIED_AT_ONCE):
-        outcomes = client._portal.call(client._store.gather(map(outcome_of, ids[first : first + _RETRIED_AT_ONCE])))
+        outcomes = run_on_store(client, RemoteStore.gather, map(outcome_of, ids[first : first + _RETRIED_AT_ONCE]))
         count += outcomes.count(True)
         for error in outcomes:
             if isinstance(error, Error) and (count or any(isinstance(each, OutcomeUnknown) for each in outcomes)):
                 consequence = f"at least {count} of {len(ids)} jobs are back in the queue: run it again for the others"
-                raise OutcomeUnknown._because(error._reason, consequence, error.code)
+                raise partly_done(error, consequence)
             if isinstance(error, BaseException):
                 raise error
     return count

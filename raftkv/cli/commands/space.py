@@ -10,10 +10,10 @@ from raftkv.cli.words import UsageError, to_text
 from raftkv.client.arguments import warn_if_pattern
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied
+from raftkv.client.internal import cluster_of, run_on_store
 from raftkv.client.keys.space import Quota, before_deletion, checked_size, delete_in_steps, describe_revision
 from raftkv.protocol.key_ranges import describe_keys, prefix_range, quoted
 from raftkv.protocol.units import parse_bytes, show_bytes
-from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import BeforeDeletionRequest, BeforeDeletionResponse
 
 
@@ -33,7 +33,7 @@ def quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False
     client.set_quota(prefix, text, evict)
     if has_evicted:
         print("warning: the prefix no longer evicts; to keep evicting, repeat this with --evict", file=sys.stderr)
-    leader = client._cluster.search.leader
+    leader = cluster_of(client).search.leader
     if leader and leader.status and 0 < (limit := leader.status.quota_bytes) < parse_bytes(text):
         problem = f"the quota is above MAX_STATE_BYTES ({show_bytes(limit)}), so the prefix can fill the store"
         print(f"warning: {problem}; choose a smaller size", file=sys.stderr)
@@ -69,7 +69,7 @@ def delete_prefix(client: Client, prefix: bytes = b"", all: bool = False) -> int
         notify(f"deleting {shown_keys(before.keys)}; {describe_revision(before)}")
         notify(f"to undo this: {_export_command(prefix, revision)}, and IMPORT --missing of its output")
 
-    if not (deleted := client._run(delete_in_steps(client._store, prefix, report))):
+    if not (deleted := run_on_store(client, delete_in_steps, prefix, report)):
         warn_if_pattern(prefix)
     elif _is_compacted(client, prefix, revision):
         notify(f"warning: revision {revision} is compacted already, so only an earlier backup has the keys")
@@ -92,7 +92,7 @@ def _export_command(prefix: bytes, revision: int) -> str:
 
 
 def _ask_before_deletion(client: Client, prefix: bytes) -> BeforeDeletionResponse:
-    return client._run(before_deletion(client._store, BeforeDeletionRequest(prefix=prefix, only_asks=True)))
+    return run_on_store(client, before_deletion, BeforeDeletionRequest(prefix=prefix, only_asks=True))
 
 
 def _size_of(client: Client, prefix: bytes) -> int | None:
@@ -112,7 +112,7 @@ def _beyond_history(before: BeforeDeletionResponse, keys: int, size: int) -> str
 
 def _is_compacted(client: Client, prefix: bytes, revision: int) -> bool:
     try:
-        client._run(client._store.range(RangeRequest(key=prefix or b"\0", revision=revision, count_only=True)))
+        client.range(prefix, prefix + b"\1", limit=1, revision=revision)  # any small range of the prefix will do
     except Error as error:
         return error.code == "OUT_OF_RANGE"
     return False

@@ -49,7 +49,7 @@ def _check_directory(start: Start) -> None:
     refuse_superseded(path)
     with disk_errors(path):
         if IDENTITY not in (names := directory.names()):
-            directory._refuse_foreign_files(names)
+            directory.refuse_foreign_files(names)
         else:
             with suppress(Damaged):  # a leader repairs that
                 directory.read_identity()

@@ -22,6 +22,7 @@ from raftkv.cli.words import UsageError
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
 from raftkv.client.failures import CONNECTION_REFUSED
+from raftkv.client.internal import cluster_of, parts_of, reopened, settings_of
 from raftkv.client.threads import start
 from raftkv.doctor.report import Report
 
@@ -141,7 +142,7 @@ class Shell:
             if received:  # within `caught`: a second Ctrl-C must not interrupt this
                 given_up = self._client
                 self._give_up_client()
-                self._client = given_up._successor()
+                self._client = reopened(given_up)
                 wait([outcome], _INTERRUPTED_S)
                 error = outcome.exception() if outcome.done() else None
                 raise interrupted_by(received, 128 + received[0]) from error
@@ -232,14 +233,14 @@ class _WaitNotice:
                 self._rows = start(self._client.status)
 
     def _hint(self, client: Client) -> None:
-        members = client._cluster.search.members
+        members = cluster_of(client).search.members
         if self._has_hinted or any(member.error != CONNECTION_REFUSED for member in members):
             return
         self._has_hinted = True
         hint = f"nothing responds at {', '.join(member.address for member in members)} yet; the client goes on trying"
-        if client._addresses == [client_arguments.DEFAULT_ADDRESS]:
+        if settings_of(client).addresses == [client_arguments.DEFAULT_ADDRESS]:
             self._note(f"{hint}; unless one is starting there, `{program_name()} serve` starts a node")
-        elif not self._line.is_visible and client._cluster.timeout > 2 * _SLOW_S:  # else the error comes soon enough
+        elif not self._line.is_visible and cluster_of(client).timeout > 2 * _SLOW_S:  # else the error comes soon enough
             self._note(hint)
 
     def close(self) -> None:
@@ -266,10 +267,11 @@ def _describe_wait(rows: list[NodeStatus], reason: str) -> str:
 def _interrupted(request: ParsedCommand | None, error: BaseException | None, by: str) -> Error:
     """Return the error for a request that Ctrl-C or a signal has interrupted. `error` is the call's own error, if there
     is one, and says whether the write may have been applied."""
+    consequence = parts_of(error).consequence if isinstance(error, Error) else ""
     if isinstance(error, OutcomeUnknown):
-        return OutcomeUnknown(f"given up by {by}; {error._consequence or 'it may have been done'}", "CANCELLED")
+        return OutcomeUnknown(f"given up by {by}; {consequence or 'it may have been done'}", "CANCELLED")
     if isinstance(error, Error):
-        return NotApplied(f"given up by {by}; {error._consequence or 'nothing was done'}", "CANCELLED")
+        return NotApplied(f"given up by {by}; {consequence or 'nothing was done'}", "CANCELLED")
     if request is not None and request.command.changes:
         is_backup = request.command.name == "BACKUP"
         outcome = "the backup may have been made" if is_backup else "the write may have been applied"

@@ -20,6 +20,7 @@ from raftkv.cli.top.picture import Screen, draw, leader_of
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied
+from raftkv.client.internal import cluster_of
 from raftkv.client.routes import ATTEMPTS_PER_MEMBER
 from raftkv.protocol.member_call import Done, MemberCall
 from raftkv.rpc import StatusCode
@@ -55,19 +56,20 @@ class ObservedCluster:
         """`once`: only one picture is wanted. Raises NotApplied if no member has ever responded to the client."""
         rows = client.status()
         self.once = once
-        self._access = client._cluster.access
+        cluster = cluster_of(client)
+        self._access = cluster.access
         self._addresses: Mapping[int, str] = {row.id: row.address for row in rows if row.id}
         """The cluster's list of members."""
         self._places = {
             m.address: [known.address, m.address]
-            for known in client._cluster.search.members
+            for known in cluster.search.members
             for m in (known.status.members if known.status else ())
             if m.id == known.id
         }
         """Address in that list -> the addresses at which to ask the member in turn until it responds. The first is
         where the client has reached it, for example a forwarded port."""
         self._leader = next((row.id for row in rows if row.role == "leader"), 0)
-        self._entry = next((known.address for known in client._cluster.search.members if not known.error), "")
+        self._entry = next((known.address for known in cluster.search.members if not known.error), "")
         """An address at which a member responds."""
         self._hidden = {row.id for row in rows if row.relayed_by or row.seen_by}
         """The members that run, but were not reached directly. While one of them leads, it is asked by a relay."""

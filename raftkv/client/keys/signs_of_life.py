@@ -8,29 +8,34 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
+from raftkv.client.arguments import checked_ttl
 from raftkv.client.errors import NotApplied
-from raftkv.client.store import RemoteStore
 from raftkv.protocol.errors import LEASE_EXISTS
 from raftkv.protocol.requests import SIGN_OF_LIFE
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
+if TYPE_CHECKING:
+    from raftkv.client.store import RemoteStore
 
-async def touch_lease(store: RemoteStore, name: str, ttl: int) -> int:
+
+async def touch_lease(store: RemoteStore, name: str, ttl: float) -> int:
     """Renew or grant the lease that all clients share for this name and `ttl`, and return its id."""
-    id = _lease_id(name, ttl)
+    seconds = checked_ttl(ttl)
+    id = _lease_id(name, seconds)
     if not await store.keep_alive(id):
         try:
-            await store.grant_as(id, ttl, SIGN_OF_LIFE)
+            await store.grant_as(id, seconds, SIGN_OF_LIFE)
         except NotApplied as error:
             if error.code != LEASE_EXISTS.code.name or not await store.keep_alive(id):
                 raise
     return id
 
 
-async def has_lease(store: RemoteStore, name: str, ttl: int) -> bool:
+async def has_lease(store: RemoteStore, name: str, ttl: float) -> bool:
     """Whether the lease of `touch_lease` has not run out."""
-    return await store.time_to_live(_lease_id(name, ttl)) is not None
+    return await store.time_to_live(_lease_id(name, checked_ttl(ttl))) is not None
 
 
 def _lease_id(name: str, ttl: int) -> int:

@@ -21,6 +21,7 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from raftkv import Absent, Delete, Entry, Error, Put, Unchanged
+from raftkv.client.internal import has_lease, run_on_store, touch_lease
 from raftkv.contrib.celery.attempts import FAILED, JOBS
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
@@ -125,7 +126,9 @@ class Bindings:
                 key, row = unwritten[-1]
                 puts = [Put(key, json.dumps([*row, expires or None]))] if row else []
                 if expires:
-                    lease = lease or client._touch_lease(self._broker.queue_key(queue), _lease_ttl(expires))
+                    lease = lease or run_on_store(
+                        client, touch_lease, self._broker.queue_key(queue), _lease_ttl(expires)
+                    )
                     puts.append(Put(key + _ALIVE, "", lease))
                 try:
                     client.transaction(then=puts, reserve=reserve)
@@ -167,7 +170,8 @@ class Bindings:
     def _has_lease(self, queue: str, bindings: list[Entry]) -> bool:
         """The undo of a deletion brings back the bindings and the jobs, but no key that has a lease."""
         ttls = {_lease_ttl(json.loads(entry.value)[3]) for entry in bindings}
-        return any(call(self._broker.client._has_lease, self._broker.queue_key(queue), ttl) for ttl in ttls)
+        client, name = self._broker.client, self._broker.queue_key(queue)
+        return any(call(run_on_store, client, has_lease, name, ttl) for ttl in ttls)
 
     def _delete_queue(self, queue: str, bindings: list[Entry]) -> None:
         """A declaration or a renewal ends the deletion."""

@@ -23,6 +23,7 @@ from celery import current_app
 from kombu.utils import json
 
 from raftkv import Absent, Client, Delete, OutcomeUnknown, Put, Queue
+from raftkv.client.internal import run_on_store, touch_lease
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.attempts import JOBS, first_id
 from raftkv.contrib.celery.calls import Purpose, await_client, call, write
@@ -78,7 +79,7 @@ class Broker:
                         raise OutcomeUnknown("a large message may have expired while it was sent", "DEADLINE_EXCEEDED")
             elif sent and len(data) <= 1 << 20:  # a higher MAX_VALUE_BYTES does not apply to transactions
                 job = queue.putting(data, id=id, **options)
-                lease = client._touch_lease(f"{self.prefix}sent/{int(time.time())}", _SENT_S)
+                lease = run_on_store(client, touch_lease, f"{self.prefix}sent/{int(time.time())}", _SENT_S)
                 client.transaction(Absent(sent), [Put(sent, "", lease), job], reserve=reserve)
             elif reserve:
                 client.transaction(then=queue.putting(data, id=id, **options), reserve=reserve)

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 from kombu.utils import json
 
 from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Delete, Error
+from raftkv.client.internal import cluster_of
 from raftkv.contrib.celery import attempts, pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
@@ -78,6 +79,7 @@ class Receiver:
 
     def __init__(self, broker: Broker, ttl: float, max_attempts: int | None = None) -> None:
         self._broker, self._ttl, self._max_attempts = broker, ttl, max_attempts
+        self._queue_prefix = broker.queue_key("")
         self._held: dict[str, Delivery] = {}
         self._unconfirmed: dict[str, bytes | None] = {}
         """The tags that the consumer has acknowledged but the cluster has not, with that cluster's id. They are not
@@ -182,8 +184,8 @@ class Receiver:
 
     async def _take(self, queues: AsyncQueueGroup[bytes], timeout: float | None) -> Delivery | None:
         while job := await queues.take(timeout, through_outages=True):
-            name = job.queue.decode().removeprefix(self._broker.queue_key(""))
-            tag, identity = f"{name}/{job.id}", self._client._cluster.search._identity
+            name = job.queue.decode().removeprefix(self._queue_prefix)
+            tag, identity = f"{name}/{job.id}", cluster_of(self._client).search.identity
             cluster_id = identity.cluster_id if identity else None
             try:
                 value = await self._whole(name, job.value)

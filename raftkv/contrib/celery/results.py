@@ -14,6 +14,7 @@ from celery.backends.base import KeyValueStoreBackend
 from kombu.utils.encoding import ensure_bytes
 
 from raftkv import Absent, Client, Delete, Put, Unchanged
+from raftkv.client.internal import make_leases, run_on_store
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, await_client, call, ends_task, write
 from raftkv.contrib.celery.chords import Chord
@@ -160,7 +161,7 @@ class Backend(KeyValueStoreBackend):
             names = [self.prefix + key for key in some]
             for key, value in zip(some, call(self.client.get_many, names), strict=True):
                 names += pieces.keys(self._pieces_of(key), value)
-            call(self.client._make_leases, names)
+            call(run_on_store, self.client, make_leases, names)
 
     def wait_for(
         self, task_id: str, timeout: Any = None, interval: float = 0.5, no_ack: bool = True, on_interval: Any = None

@@ -26,6 +26,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
+from raftkv.client.internal import cluster_of
 from raftkv.contrib.common import (
     LOG,
     PAUSE_S,
@@ -183,7 +184,7 @@ class TaskBackend(BaseTaskBackend):
             try:
                 return queue.take(stop=stop, through_outages=True)
             except Error as error:
-                if not (is_refusal(error) and self._client._cluster.search.origin):
+                if not (is_refusal(error) and cluster_of(self._client).search.origin):
                     raise
                 note_refusal(error)
             time.sleep(REFUSED_PAUSE_S)

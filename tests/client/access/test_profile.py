@@ -7,6 +7,7 @@ import pytest
 from raftkv import Client, NotApplied, WrongType, WrongValue
 from raftkv.cli.cluster.folder import write_profile
 from raftkv.cli.commands.programs import environment_of
+from raftkv.client.internal import reopened
 from raftkv.config import load_config
 from raftkv.contrib.common import close_clients, shared_client
 from raftkv.contrib.settings import client_settings
@@ -31,6 +32,14 @@ def target(addresses=None, **options):
     with Client(addresses, **options) as client, pickle.loads(pickle.dumps(client)) as copy:
         found = environment_of(copy)
     return found["RAFTKV_ADDRESSES"], found.get("RAFTKV_CERT", "/").split("/")[-2]
+
+
+def test_client_that_replaces_an_interrupted_one_keeps_its_profile(tmp_path):
+    with Client(profile="b") as client:
+        before = environment_of(client)
+    with reopened(client) as new:
+        assert environment_of(new) == before
+    assert before["RAFTKV_PROFILE"] == str(tmp_path / "b")
 
 
 def test_arguments_go_before_the_variable():

@@ -11,6 +11,7 @@ import pytest
 
 from raftkv import Client, NotApplied, RaftNode
 from raftkv.client.errors import WrongValue
+from raftkv.client.internal import reopened
 from raftkv.client.search import OTHER_CLUSTER
 from raftkv.doctor.certificates import ask_members, recent_clients
 from raftkv.rpc.tls.der import parse_pem
@@ -134,7 +135,7 @@ def test_client_and_its_copies_find_a_cluster_that_has_moved(site):
         assert "no member responds" in failure(fixed)
         site.point_to(site.new)
         assert waiting.result() == copy.get("key") == b"value"
-        with client._successor() as successor:  # as after a fork
+        with reopened(client) as successor:  # as after a fork
             assert successor.get("key") == b"value"
         assert "no member responds" in failure(fixed), "its addresses are not those of the profile"
 

@@ -1,0 +1,113 @@
+"""What the adapters, the programs and DOCTOR need of a client beyond its public methods.
+
+This is not public API, and may change in any release. `contrib/`, `cli/` and `doctor/` use no private name of the
+client, so a change of one concerns only this folder. Add a function only if no public method can do the job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
+
+from raftkv.client.errors import Error, OutcomeUnknown
+from raftkv.client.keys.signs_of_life import has_lease as has_lease
+from raftkv.client.keys.signs_of_life import make_leases as make_leases
+from raftkv.client.keys.signs_of_life import touch_lease as touch_lease
+
+if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
+    from google.protobuf.message import Message
+
+    from raftkv.client.base import BaseClient
+    from raftkv.client.client import Client
+    from raftkv.client.cluster import Cluster
+    from raftkv.client.portal import Blocking
+    from raftkv.client.store import RemoteStore
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+# ---- which cluster a client uses -------------------------------------------------------------------------------------
+
+
+class ClientSettings(NamedTuple):
+    """What a client has made of its arguments, its profile and the environment."""
+
+    addresses: list[str]
+    has_default_addresses: bool
+    """Whether the program has named neither addresses nor a profile."""
+    profile: Path | None
+
+
+def settings_of(client: BaseClient) -> ClientSettings:
+    return ClientSettings(client._addresses, client._has_default_addresses, client._profile)
+
+
+def cluster_of(client: BaseClient) -> Cluster:
+    """The members that the client knows, its credentials, and calls to a single member. A fork replaces the object."""
+    return client._cluster
+
+
+def follow_restore(client: Client) -> None:
+    """If a cluster that was restored from a backup has replaced the client's, use it from now on. Raises NotApplied if
+    an unrelated cluster has taken the addresses."""
+    client._store.outage.follow_restore()
+
+
+def reopened(client: Client) -> Client:
+    """Return a new client with the same settings, which already knows the members. `client` may be closed."""
+    new = object.__new__(type(client))
+    new._addresses, new._has_default_addresses, new._profile = settings_of(client)
+    new._timeout, new._fails_fast = client._timeout, client._fails_fast
+    new._open(client._cluster.access, client._cluster)
+    return new
+
+
+# ---- requests that have no public method -----------------------------------------------------------------------------
+
+
+def run_on_store(
+    client: Client,
+    function: Callable[Concatenate[RemoteStore, P], Coroutine[Any, Any, T]],
+    *arguments: P.args,
+    **options: P.kwargs,
+) -> T:
+    """Run `function(store, ...)` on the calling thread, for example `RemoteStore.range` or `touch_lease`.
+
+    The store sends requests in the client's session, with the retries and errors of the public methods. The coroutine
+    may await only what tasks.py allows. Don't pass `RemoteStore.transact`, which old_nodes.py overrides."""
+    return client._portal.call(function(client._store, *arguments, **options))
+
+
+def async_twin(blocking: Blocking[T]) -> T:
+    """The `AsyncQueue` of a `Queue`, for example. With it, `run_on_store` can make many calls at once."""
+    return blocking._twin
+
+
+def call_leader(client: Client, method: str, request: Message) -> bytes:
+    """Send a write to the leader outside the session, and return the encoded response. `method` is a gRPC path."""
+    return client._administration.call_leader(method, request, monotonic() + client._timeout)
+
+
+def add_new_member(client: Client, member: int, address: str) -> None:
+    """Like `Client.add_member`, but raises NotApplied if the member exists at another address."""
+    client._administration.add_member(member, address, is_new=True)
+
+
+# ---- rewording an error ----------------------------------------------------------------------------------------------
+
+
+class ErrorParts(NamedTuple):
+    reason: str
+    consequence: str
+    """Such as "nothing was done". Empty if the message has no such part."""
+
+
+def parts_of(error: Error) -> ErrorParts:
+    return ErrorParts(error._reason, error._consequence)
+
+
+def partly_done(error: Error, consequence: str) -> Error:
+    """The `OutcomeUnknown` of a command with several writes, of which one has failed with `error`."""
+    return OutcomeUnknown._because(error._reason, consequence, error.code)
