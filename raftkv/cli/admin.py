@@ -1,4 +1,4 @@
-"""The program `python -m raftkv.admin`, which shows, creates and changes data directories of stopped nodes.
+"""The commands of `raftkv` that show, create and change data directories of stopped nodes.
 
     dump                prints a data directory, as storage.py does in a clone
     restore             creates the data directory of one member of a new cluster from a backup or etcd's snapshot
@@ -21,8 +21,6 @@ from typing import Final
 
 from raftkv.cli import id_exchange
 from raftkv.cli.arguments import (
-    ADMIN,
-    SET_ADDRESSES,
     Parser,
     WrongUsage,
     check_is_member,
@@ -49,6 +47,7 @@ from raftkv.cli.restore import (
     opened_storage,
     read_survivor,
 )
+from raftkv.cli.tools import TOOLS
 from raftkv.peers.belonging.lineage import Lineage, lineage_of
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.protocol.revisions import to_etcd
@@ -65,7 +64,7 @@ _MAX_BUMP: Final = 10**16 - 1
 """Above the revisions that `raftkv recover` sets, and small enough for 64 bits after hundreds of restores."""
 
 
-def main(argv: Sequence[str] | None = None, program: str = ADMIN) -> int:
+def main(argv: Sequence[str] | None = None, program: str = "raftkv") -> int:
     """Run the command. Returns the exit status: 0 done, 1 failed, 2 wrong arguments, 130 ended by Ctrl-C."""
     return exit_status(program, lambda: _run(program, sys.argv[1:] if argv is None else argv))
 
@@ -74,7 +73,7 @@ def _run(program: str, words: Sequence[str]) -> int:
     is_named = any(word.partition("=")[0] == "--name" for word in words)
     arguments = _parser(program, is_named).parse_args(words, argparse.Namespace(program=program))
     if arguments.run is None:
-        return print_directory(ADMIN, arguments)
+        return print_directory(program, arguments)
     return print_result("\n".join(arguments.run(arguments)), f"{program}: done, but cannot write what to do next")
 
 
@@ -82,10 +81,14 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     """Id and addresses are optional only with --name (`is_named`): no option may stand between optional arguments."""
     parser = Parser(prog=program, description="Creates and changes data directories of nodes that are not running.")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
-    dump = commands.add_parser("dump", help="print a member's identity, metadata and log")
+
+    def add_command(name: str) -> argparse.ArgumentParser:
+        return commands.add_parser(name, help=TOOLS[name].does, description=TOOLS[name].does)
+
+    dump = add_command("dump")
     add_dump_arguments(dump)
     dump.set_defaults(run=None)
-    restore = commands.add_parser("restore", help="make a member of a new cluster out of a backup or etcd's snapshot")
+    restore = add_command("restore")
     restore.add_argument(
         "backup", type=path, metavar="BACKUP", help="a file of BACKUP or of `etcdctl snapshot save`, or etcd's data"
     )
@@ -108,10 +111,7 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     etcd.add_argument("--initial-advertise-peer-urls", default="", metavar="URL", help="this member's peer URL")
     etcd.add_argument("--initial-cluster-token", metavar="TEXT", help="has no effect: the cluster gets a random id")
     restore.set_defaults(run=_restore)
-    force = commands.add_parser(
-        "force-new-cluster",
-        help="make a cluster of one out of the directory of one member; LOSES what that member does not have",
-    )
+    force = add_command("force-new-cluster")
     force.add_argument("directory", type=path, metavar="OLD_DIR", help="the data directory; it is not changed")
     force.add_argument("--data-dir", type=path, required=True, metavar="NEW_DIR", help="the directory to make")
     force.add_argument("--address", help="host:port of the new member (default: as before)")
@@ -126,9 +126,7 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
             metavar="N",
             help="add N (more than all lost changes) to the revision, so that no revision or lock token is used twice",
         )
-    move = commands.add_parser(
-        "set-addresses", help="tell a member where all members are, after all of them have moved"
-    )
+    move = add_command("set-addresses")
     move.add_argument("directory", type=path, metavar="DIR", help="the member's data directory")
     move.add_argument("addresses", nargs="+", metavar="address", help="the new host:port of each member, or id=address")
     move.add_argument("--cluster-id", type=_cluster_id, help="as printed for the first member")
@@ -367,7 +365,7 @@ def _set_addresses(arguments: argparse.Namespace) -> list[str]:
         lines += ["now the same for the other members, each on its machine, with its own data directory:"]
         words = [f"{m}={address}" for m, address in members.items()]
         words += ["--cluster-id", identity.cluster_id.hex()] if identity.cluster_id else []
-        lines += [f"  {SET_ADDRESSES} DIRECTORY {shlex.join(words)}"]
+        lines += [f"  {arguments.program} set-addresses DIRECTORY {shlex.join(words)}"]
     founders = [f"{m}={address}" for m, address in identity.members.items()]
     others = ["--join", *([address for m, address in members.items() if m != me] or [members[me]])]
     return [

@@ -14,8 +14,7 @@ from raftkv.protocol.paths import parse_path
 from raftkv.protocol.units import parse_seconds
 from raftkv.version import __version__
 
-ADMIN: Final = "python -m raftkv.admin"
-SET_ADDRESSES: Final = f"{ADMIN} set-addresses"
+SET_ADDRESSES: Final = "raftkv set-addresses"
 LIKE_AN_ADDRESS: Final = re.compile(r"(https?://)?[^\s/]+:[0-9]+")
 
 
@@ -97,7 +96,7 @@ def check_is_member(member: int, members: Mapping[int, str]) -> None:
 def add_access(parser: argparse.ArgumentParser) -> None:
     """Add the options for TLS and users. Most have the same names as in etcdctl."""
     variables = "RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY, RAFTKV_USER, RAFTKV_PASSWORD and RAFTKV_PASSWORD_FILE"
-    group = parser.add_argument_group("TLS and users", f"Environment variables for these options: {variables}.")
+    group = parser.add_argument_group("TLS and users", f"Environment variables for these options:\n{variables}.")
     group.add_argument(
         "--profile", type=path, metavar="FOLDER", help="has the addresses and TLS files (default: RAFTKV_PROFILE)"
     )

@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
@@ -40,11 +41,13 @@ def _parser() -> argparse.ArgumentParser:
     user = commands.add_parser("user", help="make NAME.pem and NAME.key for a client, which logs in as NAME")
     user.add_argument("name", type=_name, metavar="NAME")
     user.set_defaults(hosts=())
-    for command, days in ((authority, 3650), (member, 365), (user, 365)):
-        command.add_argument(
-            "--days", type=whole_number(1, _MAX_DAYS), default=days, help=f"how long it is valid (default: {days})"
-        )
-        command.add_argument("--dir", type=path, default=Path(), help="the directory of all files (default: this one)")
+    parser.set_defaults(days=None, dir=Path())
+    for command, days in ((parser, "that of the command"), (authority, 3650), (member, 365), (user, 365)):
+        command.set_defaults(default_days=days)
+        # A command's default would replace an option that stands before the command.
+        add = partial(command.add_argument, default=argparse.SUPPRESS)
+        add("--days", type=whole_number(1, _MAX_DAYS), help=f"how long it is valid (default: {days})")
+        add("--dir", type=path, help="the directory of all files (default: this one)")
     return parser
 
 
@@ -70,7 +73,7 @@ def _make(arguments: argparse.Namespace) -> int:
     cert, key = (arguments.dir / f"{arguments.name}.{end}" for end in ("pem", "key"))
     if arguments.kind == "authority":
         # While a CA is replaced, nodes trust two of them, and find them by their names.
-        made = new_ca(f"raftkv authority {os.urandom(4).hex()}", arguments.days)
+        made = new_ca(f"raftkv authority {os.urandom(4).hex()}", arguments.days or arguments.default_days)
         use = f"nodes and clients need {ca}; keep {ca_key} away from them"
     else:
         try:
@@ -79,7 +82,9 @@ def _make(arguments: argparse.Namespace) -> int:
             raise Failed(f"{error.filename}: {error.strerror}; run `{_PROGRAM} authority`, or give --dir") from None
         except ValueError as error:
             raise Failed(f"{ca} and {ca_key}: {error}; make a new CA in another directory") from None
-        made = new_certificate(arguments.name, arguments.hosts, min(arguments.days, issuer.days_left()), issuer)
+        made = new_certificate(
+            arguments.name, arguments.hosts, min(arguments.days or arguments.default_days, issuer.days_left()), issuer
+        )
         use = f"a client's options: --cacert {ca} --cert {cert} --key {key}"
         if arguments.hosts:
             use = f"for {', '.join(arguments.hosts)}\n"

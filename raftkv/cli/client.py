@@ -11,13 +11,12 @@ import logging
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from subprocess import DEVNULL
 from typing import Final, TextIO
 
 from raftkv.cli import words
 from raftkv.cli.arguments import (
-    LIKE_AN_ADDRESS,
     Parser,
     WrongUsage,
     access_in,
@@ -26,42 +25,30 @@ from raftkv.cli.arguments import (
     seconds,
     version,
 )
-from raftkv.cli.commands.options import is_option, split_program
 from raftkv.cli.commands.programs import Terminated, disable_fork_handlers
 from raftkv.cli.commands.users import ask_password
-from raftkv.cli.shell.command_table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
+from raftkv.cli.shell.command_line import HELP, is_address, split_freely, split_literally
+from raftkv.cli.shell.command_table import (
+    advice,
+    can_begin,
+    find,
+    help_by_task,
+    help_on,
+    parse,
+    pasted,
+    unknown,
+)
 from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus
-from raftkv.client.url import is_url
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
-_HELP: Final = ["--help"], ["-h"]
-_OPTIONS_WITH_VALUES: Final = (
-    "--timeout",
-    "--profile",
-    "--cacert",
-    "--cert",
-    "--key",
-    "--user",
-    "--password",
-    "--password-file",
-)
 _START: Final = """\
-start a server:
-  serve                 one node on this machine, at {address}; --nodes 3: a cluster of three
-  playground            a cluster, and a web page in which you can break it
-  setup                 write the files of a secured cluster, for systemd, Compose or Kubernetes
-  init                  found the cluster that setup has described, once its nodes run
-  app add               give an application its user, quotas and profile in such a cluster
-  restore               make a member of a new cluster out of a backup, or a snapshot of etcd
-  recover               after the loss of a majority: make a new cluster in the directory of a stopped node
-  cert                  make certificates for TLS
-
 A first value: run `{program} serve`, and in another terminal `{program} SET colour blue` and `{program} GET colour`.
 Without a command, {program} opens a prompt, or reads commands from standard input. `{program} help COMMAND` tells more.
+Options may stand before or after the command.
 """
 
 
@@ -114,10 +101,10 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     parser = Parser(
         prog=program,
         usage="%(prog)s [address ...] [COMMAND | -c COMMAND ...] [--json] [--timeout SECONDS] ...",
-        description=_START.format(program=program, address=client_arguments.DEFAULT_ADDRESS) + help_by_task(),
+        description=_START.format(program=program) + help_by_task(),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument(
+    parser.add_argument_group("where the cluster is").add_argument(
         "addresses",
         nargs="*",
         metavar="address",
@@ -139,17 +126,14 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--version", action="version", version=version())
     add_access(parser)
-    options, command = _split_at_command(argv)
-    if command[1:] in _HELP and find(command[0]):
-        print(help_on(command[0]))
-        parser.exit()
+    options, command = _split(parser, argv)
     arguments, unexpected = parser.parse_known_args(options)
     if command:
-        arguments.commands = [" ".join([command[0], *map(words.quoted, command[1:])])]
+        arguments.commands = [_line(command)]
     elif not arguments.addresses:
         # argparse takes all words after -c for commands, even addresses at the end. No command looks like an address.
         given: list[str] = arguments.commands or []
-        arguments.addresses = [word for word in given[1:] if _is_address(word)]
+        arguments.addresses = [word for word in given[1:] if is_address(word)]
         arguments.commands = [word for word in given if word not in arguments.addresses]
     non_address = next((word for word in arguments.addresses if ":" not in word), None)
     if non_address is not None and not arguments.commands:
@@ -163,58 +147,27 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     return arguments
 
 
-def _is_address(word: str) -> bool:
-    return is_url(word) or LIKE_AN_ADDRESS.fullmatch(word) is not None
+def _split(parser: Parser, argv: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the client's own arguments, and the command. If no reading is valid, the literal one gives the error."""
+    for split in (split_literally, split_freely):
+        with suppress(WrongUsage, words.UsageError):
+            options, command = split(argv)
+            if command and find(command[0]) and (command[1:] in HELP or (command[1:] and "--help" in options)):
+                print(help_on(command[0]))
+                parser.exit()
+            if command and all(":" in word for word in parser.parse_args(options).addresses) and parse(_line(command)):
+                return options, command
+    return split_literally(argv)
+
+
+def _line(command: Sequence[str]) -> str:
+    return " ".join([command[0], *map(words.quoted, command[1:])])
 
 
 def _lacks_quotes(line: str, after: str) -> bool:
     """Whether the line is only the name of a command that needs more words, and `after` is no command."""
     command = find(line)
     return command is not None and command.words[0] > 0 and not can_begin(after)
-
-
-def _split_at_command(argv: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Split the arguments into the client's own options and addresses, and a command, as in `raftkv ADDRESS GET k`.
-
-    All words after a command's name belong to the command, with two exceptions:
-
-    * the client's own options, such as --timeout. They must come after all words that the command requires, and before
-      any `--`. The words after them are the client's too, up to the next option of the command;
-    * addresses, if the command takes no words.
-    """
-    start = next((i for i, word in enumerate(argv) if _begins_command(word, argv[i - 1] if i else "")), len(argv))
-    if start == len(argv) or argv[start].startswith("-"):
-        return [*argv], []
-    if [*argv[start + 1 :]] in _HELP:
-        return [*argv[:start]], [*argv[start:]]
-    command = find(argv[start])
-    needed = start + 1 + (command.words[0] if command else 0)
-    program: Sequence[str] = ()
-    if command and command.runs_program:
-        own, program = split_program(argv[start + 1 :], command.options, command.words[1])
-        argv = [*argv[: start + 1], *own]
-    rest: Sequence[str] = ()
-    if command and command.options and "--" in argv[start + 1 :]:
-        end = argv.index("--", start + 1)
-        argv, rest = argv[:end], argv[end:]
-    options, words = [*argv[:start]], [*argv[start:needed]]
-    takes_words = command is None or command.words[1] > 0
-    place = words
-    for word in argv[needed:]:
-        if word.startswith("--"):
-            place = words if command and is_option(word, command.options) else options
-        elif not takes_words and _is_address(word):  # as in `raftkv doctor ADDRESS`
-            options.append(word)
-            continue
-        place.append(word)
-    return options, [*words, "--", *program] if program else [*words, *rest]
-
-
-def _begins_command(word: str, before: str) -> bool:
-    """Whether a command begins with this word, or with the next one (-c)."""
-    if word.startswith("--"):
-        return "--command".startswith(word.partition("=")[0])
-    return word.startswith("-c") or (is_command(word) and before not in _OPTIONS_WITH_VALUES)
 
 
 def _password_of(user: str) -> str:

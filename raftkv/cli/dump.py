@@ -1,4 +1,4 @@
-"""Prints a data directory for a person: `python storage.py DIR`, or `python -m raftkv.admin dump DIR`.
+"""Prints a data directory for a person: `raftkv dump DIR`, or in a clone `python storage.py DIR`.
 
 Each operation is one line. Most writes of a single key are printed as commands of the client program, such as
 `SET key value`. Other requests of etcd's API are printed with the names of their fields. A byte that can't be printed

@@ -131,7 +131,7 @@ def test_help_after_a_command_describes_it(cluster):
         done = run(*words)
         assert (done.status, done.errors) == (0, b"")
         assert done.out.startswith(b"GET key ")
-    assert b"python -m raftkv.admin restore" in run("BACKUP", "--help").out
+    assert b"raftkv restore" in run("BACKUP", "--help").out
     for name, command in COMMANDS.items():
         assert run(cluster.addresses[0], name, "--help").out.startswith(command.usage.encode()), name
     run(cluster.addresses[0], "SET", "k", "--help")

@@ -141,7 +141,7 @@ def test_node_whose_address_is_gone_names_the_ways_to_move(tmp_path):
     assert done.returncode == 1
     assert "it is not an address of this machine" in done.stderr
     assert "through NAT or a container's port mapping, add --listen :1;" in done.stderr
-    assert done.stderr.endswith("python -m raftkv.admin set-addresses if all members have moved\n")
+    assert done.stderr.endswith("raftkv set-addresses if all members have moved\n")
 
 
 def test_closed_terminal_does_not_stop_a_node_under_nohup():
@@ -186,7 +186,7 @@ def test_other_addresses_than_those_of_the_directory_name_the_way_to_move(tmp_pa
     with pytest.raises(StorageError) as refusal:
         node_program._as_known({1: "c:1", 2: "d:1"}, read_identity("data/node-1"), Path("data/node-1"))
     assert "belongs to a cluster with other addresses (1=a:1 2=b:1): start this node with those" in str(refusal.value)
-    assert str(refusal.value).endswith("python -m raftkv.admin set-addresses data/node-1 1=c:1 2=d:1")
+    assert str(refusal.value).endswith("raftkv set-addresses data/node-1 1=c:1 2=d:1")
 
 
 @pytest.mark.parametrize(

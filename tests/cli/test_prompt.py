@@ -290,7 +290,8 @@ def offered(known, text):
 
 def test_commands_are_offered_first_and_to_help(known):
     assert offered(known, "se") == ["SET", "SETNX"]
-    assert offered(known, "help re") == ["RETRY", "REMOVE"]
+    assert offered(known, "help re") == ["RETRY"]
+    assert offered(known, "member ") == ["LIST", "ADD", "MOVE", "REMOVE"]
     assert len(offered(known, "")) == len(COMMANDS)
     assert offered(known, "nonsense ") == []
 
@@ -333,9 +334,9 @@ def test_oldest_keys_are_forgotten_first(known):
 
 
 def test_members_are_offered_by_id_and_to_add_by_address(known):
-    assert offered(known, "remove ") == ["1", "2", "13"]
+    assert offered(known, "member remove ") == offered(known, "remove ") == ["1", "2", "13"]
     assert offered(known, "TRANSFER 1") == ["1", "13"]
-    learn(known, "REMOVE 13", "OK")
+    learn(known, "MEMBER REMOVE 13", "OK")
     learn(known, "REMOVE 2", None)  # it failed
     learn(known, "ADD 4=h:4", "OK")
     assert offered(known, "remove ") == ["1", "2", "4"]

@@ -67,7 +67,7 @@ class Admin:
         captured = self._capsys.readouterr()
         assert captured.out == ""
         assert captured.err.count("\n") == 1
-        assert captured.err.startswith("python -m raftkv.admin: ")
+        assert captured.err.startswith("raftkv: ")
         return captured.err
 
 
@@ -153,7 +153,7 @@ def test_restore_makes_members_of_a_new_cluster_with_the_old_state(admin: Admin,
 def test_restored_cluster_may_begin_after_all_revisions_of_the_old_one(admin: Admin, backup: Path, driver: Driver):
     """So a watch that continues at an old revision fails, instead of waiting until the new cluster reaches it."""
     output = admin.done("restore", "backup", "1", *ADDRESSES, "--bump-revision", "5000")
-    [second, _] = [line.split()[3:] for line in output.splitlines() if line.startswith("  python -m raftkv.admin")]
+    [second, _] = [line.split()[1:] for line in output.splitlines() if line.startswith("  raftkv ")]
     admin.done(*second)
     machines = [opened(f"data/node-{member}", member, NEW_MEMBERS)[1] for member in (1, 2)]
     assert digest_of(machines[0]) == digest_of(machines[1])
@@ -213,10 +213,10 @@ def test_ctrl_c_ends_a_restore_without_a_traceback(backup: Path, tmp_path: Path,
 
 def test_printed_commands_restore_the_other_members(admin: Admin, backup: Path):
     output = admin.done("restore", "backup", "1", *ADDRESSES)
-    commands = [line.split() for line in output.splitlines() if line.startswith("  python -m raftkv.admin restore")]
-    assert [words[5] for words in commands] == ["2", "3"]
+    commands = [line.split() for line in output.splitlines() if line.startswith("  raftkv restore")]
+    assert [words[3] for words in commands] == ["2", "3"]
     for words in commands:
-        assert "raftkv-node " + words[5] in admin.done(*words[3:])
+        assert "raftkv-node " + words[3] in admin.done(*words[1:])
 
 
 @pytest.mark.parametrize(
@@ -233,7 +233,7 @@ def test_printed_commands_name_the_directories_of_the_other_members(
 ):
     """Without one, a member is restored into a directory that its node does not use, and starts empty."""
     output = admin.done("restore", "backup", "1", *ADDRESSES, "--data-dir", directory)
-    commands = [line for line in output.splitlines() if line.startswith("  python -m raftkv.admin restore")]
+    commands = [line for line in output.splitlines() if line.startswith("  raftkv restore")]
     assert [command.partition(" --data-dir ")[2] for command in commands] == others
 
 

@@ -1,4 +1,4 @@
-"""All members get new addresses at once: `python -m raftkv.admin set-addresses`."""
+"""All members get new addresses at once: `raftkv set-addresses`."""
 
 from dataclasses import replace
 
@@ -79,7 +79,7 @@ def test_commands_for_the_others_and_for_the_start_are_printed(directory, capsys
     assert main(["set-addresses", directory, *MOVED]) == 0
     lines = capsys.readouterr().out.splitlines()
     words = "1=10.9.0.1:1 2=10.9.0.2:1 3=10.9.0.3:1"
-    assert lines[2] == f"  python -m raftkv.admin set-addresses DIRECTORY {words} --cluster-id {CLUSTER.hex()}"
+    assert lines[2] == f"  raftkv set-addresses DIRECTORY {words} --cluster-id {CLUSTER.hex()}"
     assert lines[4] == f"  raftkv-node 2 {words} --data-dir {directory}"
 
 

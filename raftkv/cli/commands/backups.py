@@ -16,7 +16,6 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.arguments import ADMIN
 from raftkv.cli.responses import TransientLine, notify, shown_keys
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
@@ -26,7 +25,7 @@ from raftkv.client.threads import start
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
 
-RESTORE: Final = f"{ADMIN} restore makes a new cluster out of a backup"
+RESTORE: Final = "raftkv restore makes a new cluster out of a backup"
 DETAILS: Final = f"""\
 If the path is a directory, the file gets a name with the time. Once the new backup is checked and on disk,
 --keep N deletes all but the latest N backups of this cluster there, and --metrics FILE writes the time for Prometheus.

@@ -1,4 +1,4 @@
-"""The commands ADD, MOVE and REMOVE."""
+"""The actions of the command MEMBER."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ def add_member(client: Client, word: bytes) -> str:
         if error.code != "FAILED_PRECONDITION" or _find(client, id) is None:
             raise
         client.add_member(id, address)
-        note = f"{str(error).partition('; ')[0]}, so ADD has moved it to {address}"
+        note = f"{str(error).partition('; ')[0]}, so MEMBER ADD has moved it to {address}"
         with suppress(OSError):
-            print(f"({note}; if you meant a new member, MOVE it back, and ADD one with a free id)", file=sys.stderr)
+            print(f"({note}; for a new member, undo that with MEMBER MOVE, and use a free id)", file=sys.stderr)
     return "OK"
 
 
@@ -52,7 +52,7 @@ def _find(client: Client, id: int) -> ClusterMember | None:
 def _id_and_address(command: str, word: bytes) -> tuple[int, str]:
     id, separator, address = to_text(word).partition("=")
     if not separator:
-        raise UsageError(f"expected {command} id=address")
+        raise UsageError(f"expected MEMBER {command} id=address")
     return _member_id(id), address
 
 

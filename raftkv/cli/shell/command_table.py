@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import accumulate
-from typing import Any, Final
+from itertools import accumulate, takewhile
+from textwrap import indent
+from typing import Any, Final, NoReturn
 
 from raftkv.cli import words
 from raftkv.cli.arguments import LIKE_AN_ADDRESS, program_name
@@ -29,6 +30,7 @@ from raftkv.cli.commands.space import delete_prefix, preview_deletion, preview_q
 from raftkv.cli.commands.transactions import CONDITIONS, OPERATIONS, transact
 from raftkv.cli.commands.users import AUTH_ACTIONS, ROLE_ACTIONS, USER_ACTIONS, add_password, authentication, role, user
 from raftkv.cli.responses import Value
+from raftkv.cli.tools import TOOLS, TOOLS_BY_TASK
 from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.client import Client, NodeStatus
@@ -68,10 +70,12 @@ class Command:
     An empty text needs no confirmation."""
     takes_any_word: bool = False
     """A single word is the argument even if it begins with `--`, unless it is an option's full name."""
+    actions: Mapping[str, Command] = field(default_factory=dict)
+    """Second word -> the command that the two words name."""
 
     @property
     def name(self) -> str:
-        return self.usage.split()[0]
+        return " ".join(takewhile(lambda word: word.isalpha() and word.isupper(), self.usage.split()))
 
     @property
     def short_usage(self) -> str:
@@ -135,6 +139,42 @@ def _number(word: bytes, expected: str) -> int:
 
 
 _DELETE_SEVERAL: Final = "TXN DEL a AND DEL b deletes several keys, and DELPREFIX prefix all that begin with it"
+
+
+def _help_line(usage: str, does: str) -> str:
+    return f"{usage:21} {does}" if len(usage) <= 22 else f"{usage}\n{'':22}{does}"
+
+
+def _no_action(*_: object) -> NoReturn:
+    raise UsageError(f"expected {', or '.join(action.usage for action in _MEMBER_ACTIONS.values())}")
+
+
+_MEMBER_ACTIONS: Final = {
+    command.name.split()[1]: command
+    for command in (
+        Command("MEMBER LIST", "who belongs to the cluster", Client.members, (0, 0)),
+        Command(
+            "MEMBER ADD id=address",
+            "add a member, to be started with --join",
+            add_member,
+            (1, 1),
+            changes=True,
+            example="4=10.0.0.4:2380",
+            details="If a member has this id already, MEMBER ADD moves it, as MEMBER MOVE does, and says so.",
+            preview=preview_addition,
+        ),
+        Command(
+            "MEMBER MOVE id=address",
+            "change a member's address",
+            move_member,
+            (1, 1),
+            changes=True,
+            example="3=10.0.0.9:2380",
+        ),
+        Command("MEMBER REMOVE id", "remove a member", remove_member, (1, 1), changes=True, example="4"),
+    )
+}
+_FORMER_NAMES: Final = {"MEMBERS" if name == "LIST" else name: command for name, command in _MEMBER_ACTIONS.items()}
 
 COMMANDS: Final = {
     command.name: command
@@ -295,28 +335,16 @@ COMMANDS: Final = {
             details="size: such as 64MiB; none removes the quota\n--evict: delete the oldest keys to make room",
         ),
         Command(
+            "MEMBER action",
+            "list and change the members",
+            _no_action,
+            (0, 2),
+            actions=_MEMBER_ACTIONS,
+            details="\n".join(_help_line(action.usage, action.does) for action in _MEMBER_ACTIONS.values()),
+        ),
+        Command(
             "TRANSFER [id]", "make this member the leader; without an id: any follower", _transfer, (0, 1), changes=True
         ),
-        Command("MEMBERS", "who belongs to the cluster", Client.members, (0, 0)),
-        Command(
-            "ADD id=address",
-            "add a member, to be started with --join",
-            add_member,
-            (1, 1),
-            changes=True,
-            example="4=10.0.0.4:50051",
-            details="If a member has this id already, ADD moves it, as MOVE does, and says so.",
-            preview=preview_addition,
-        ),
-        Command(
-            "MOVE id=address",
-            "change a member's address",
-            move_member,
-            (1, 1),
-            changes=True,
-            example="3=10.0.0.9:50051",
-        ),
-        Command("REMOVE id", "remove a member", remove_member, (1, 1), changes=True, example="4"),
         Command(
             "USER action",
             "users, and their passwords",
@@ -367,7 +395,9 @@ COMMANDS: Final = {
             details="--missing: write only the keys that do not exist",
             takes_any_word=True,
         ),
-        Command("HELP [command]", "all commands, or one in detail", lambda _, name=b"": help_on(to_text(name)), (0, 1)),
+        Command(
+            "HELP [command]", "all commands, or one in detail", lambda _, *name: help_on(*map(to_text, name)), (0, 2)
+        ),
         Command("EXIT", "leave (so does Ctrl-D)", lambda _: None, (0, 0)),
     )
 }
@@ -377,23 +407,37 @@ Quotes may enclose a word that has blanks in it: SET "my key" 'my value'. In SET
 with a quote is the rest of the line as it stands. Ctrl-C clears the line, or gives up the command that is under way."""
 
 
-def help_on(name: str) -> str:
+def help_on(name: str = "", action: str = "") -> str:
     """Describe a command, or list all (""). Raises UsageError."""
-    command = find(name)
-    if name and command is None:
+    if not name:
+        lines = [line for command in COMMANDS.values() for line in _summary(command)]
+        former = [_help_line(word, f"the former name of {command.name}") for word, command in _FORMER_NAMES.items()]
+        return "\n".join([*lines, "", *former, "", _ABOUT_WORDS])
+    if name.lower() in TOOLS:
+        return _about_tool(name.lower())
+    if (command := find(name)) is None:
         raise UsageError(f"there is no command {shown(name)}: HELP lists them all")
-    chosen = COMMANDS.values() if command is None else [command]
-    lines = [_help_line(c.short_usage if command is None else c.usage, c.does) for c in chosen]
-    return "\n".join([*lines, "", _ABOUT_WORDS] if command is None else [*lines, command.details]).rstrip()
+    command = command.actions.get(action.upper(), command)
+    return f"{_help_line(command.usage, command.does)}\n{command.details}".rstrip()
+
+
+def _summary(command: Command) -> list[str]:
+    return [_help_line(each.short_usage, each.does) for each in command.actions.values() or [command]]
+
+
+def _about_tool(name: str) -> str:
+    return f"run `raftkv {name}` in your shell, with no address before it (`raftkv help {name}` tells more)"
 
 
 _TASKS: Final = {
     "SET": "read and write keys",
     "LEASE": "coordinate programs",
+    "QUEUES": "manage work queues",
     "STATUS": "see how the cluster is doing",
-    "TRANSFER": "change the members",
+    "USAGE": "see and limit what takes the space",
+    "MEMBER": "manage members",
     "USER": "manage users",
-    "BACKUP": "back up",
+    "BACKUP": "back up and copy data",
     "HELP": "at the prompt",
 }
 """The first command of each group in COMMANDS -> the group's heading."""
@@ -401,16 +445,12 @@ _TASKS: Final = {
 
 def help_by_task() -> str:
     """List all commands under headings."""
-    lines = []
+    groups = {task: [_help_line(tool.usage, tool.does) for tool in tools] for task, tools in TOOLS_BY_TASK.items()}
+    task = ""
     for name, command in COMMANDS.items():
-        if name in _TASKS:
-            lines += ["", f"{_TASKS[name]}:"]
-        lines += [f"  {line}" for line in _help_line(command.short_usage, command.does).splitlines()]
-    return "\n".join(lines)
-
-
-def _help_line(usage: str, does: str) -> str:
-    return f"{usage:21} {does}" if len(usage) < 30 else f"{usage}\n{'':22}{does}"
+        task = _TASKS.get(name, task)
+        groups.setdefault(task, []).extend(_summary(command))
+    return "\n".join(f"\n{task}:\n" + indent("\n".join(lines), "  ") for task, lines in groups.items())
 
 
 # ---- from a line to a request ----------------------------------------------------------------------------------------
@@ -426,7 +466,7 @@ _ELSEWHERE: Final = {
     **dict.fromkeys(("DELETE", "UNLINK", "RM", "UNSET"), "DEL"),
     **dict.fromkeys(("SCAN", "LIST", "LS"), "KEYS"),
     **dict.fromkeys(("PING", "INFO", "ENDPOINT", "HEALTH", "CLUSTER", "DBSIZE"), "STATUS"),
-    **dict.fromkeys(("MEMBER", "NODES"), "MEMBERS"),
+    "NODES": "MEMBERS",
     **dict.fromkeys(("SUBSCRIBE", "PSUBSCRIBE"), "WATCH"),
     **dict.fromkeys(("ACL", "USERS", "PASSWD"), "USER"),
     **dict.fromkeys(("MEMORY", "DU"), "USAGE"),
@@ -447,22 +487,18 @@ _WITHOUT_COMMAND: Final = {
     **dict.fromkeys(("FLUSHALL", "FLUSHDB"), _DELETE_ALL),
     "SELECT": "there is one database; begin the keys of each program with a prefix of its own",
     "SNAPSHOT": f"do you mean BACKUP path? {backups.RESTORE}",
-    "FORCE-NEW-CLUSTER": 'python -m raftkv.admin has it; first read "Loss of a majority" in the manual',
-    "RESTORE": backups.RESTORE,
-    "APP": "it comes before the options, as in raftkv app add NAME --quota SIZE --profile DIR/admin",
-    "INIT": "it comes before the options, as in raftkv init --profile DIR/admin",
 }
 """Command of another program without a similar one here -> what to do instead."""
 
 
 def find(name: str) -> Command | None:
     name = name.upper()
-    return COMMANDS.get(_OTHER_NAMES.get(name, name))
+    return COMMANDS.get(_OTHER_NAMES.get(name, name)) or _FORMER_NAMES.get(name)
 
 
 def is_command(word: str) -> bool:
     """Whether the word is the name of a command, here or in another program."""
-    return find(word) is not None or word.upper() in {**_ELSEWHERE, **_WITHOUT_COMMAND}
+    return find(word) is not None or word.lower() in TOOLS or word.upper() in {**_ELSEWHERE, **_WITHOUT_COMMAND}
 
 
 def _is_comment(line: str) -> bool:
@@ -487,6 +523,11 @@ def parse(line: str) -> ParsedCommand | None:
         if command is None:
             raise UsageError(unknown(name))
         given = _split_raw(rest) if command.last_is_raw else words.split(rest)
+        if command.actions:
+            action = command.actions.get(given[0].upper()) if given else None
+            if action is None:
+                _no_action()
+            command, given = action, given[1:]
         after, options = list[str](), dict[str, Any]()
         low, high = command.words
         if command.runs_program:
@@ -522,7 +563,7 @@ def advice(command: Command, given: Sequence[str]) -> str:
     if command.name == "DEL":
         has_option = any(word.startswith("--") for word in given)
         return ("" if has_option else ", and quotes around a key with blanks in it") + f"; {_DELETE_SEVERAL}"
-    if command.example:  # before the next hint: an address after ADD or REMOVE is the member's, not one to connect to
+    if command.example:  # before the next hint: an address after MEMBER ADD is the member's, not one to connect to
         return f", as in {command.name} {command.example}"
     for word in filter(LIKE_AN_ADDRESS.fullmatch, given):
         if not command.names_key or "." in word or word.startswith("localhost:"):  # a key such as user:1 is none
@@ -568,10 +609,14 @@ def unknown(name: str, may_be_address: bool = False) -> str:
     """Return the error text for an unknown command, with a hint: a similar command, what to do instead, or HELP."""
     from difflib import get_close_matches
 
+    if name.lower() in TOOLS:
+        return _about_tool(name.lower())
     upper = name.upper()
-    alike = _ELSEWHERE.get(upper) or next(iter(get_close_matches(upper, COMMANDS, n=1, cutoff=0.65)), None)
+    usages = {each: command.short_usage for each, command in (COMMANDS | _FORMER_NAMES).items()}
+    usages |= {each.upper(): f"raftkv {tool.usage}" for each, tool in TOOLS.items()}
+    alike = _ELSEWHERE.get(upper) or next(iter(get_close_matches(upper, usages, n=1, cutoff=0.65)), None)
     otherwise = "HELP lists the commands" + ("; an address has the form <host>:<port>" if may_be_address else "")
-    hint = _WITHOUT_COMMAND.get(upper, f"do you mean {COMMANDS[alike].short_usage}?" if alike else otherwise)
+    hint = _WITHOUT_COMMAND.get(upper, f"do you mean {usages[alike]}?" if alike else otherwise)
     return f"unknown command {shown(name)}: {hint}"
 
 

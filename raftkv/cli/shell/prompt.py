@@ -22,7 +22,7 @@ from prompt_toolkit.shortcuts import CompleteStyle
 
 from raftkv.cli.commands.users import has_password
 from raftkv.cli.responses import Value
-from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand
+from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, find
 from raftkv.cli.words import needs_quotes, to_text
 from raftkv.client.client import ClusterMember, NodeStatus
 from raftkv.client.keys.entries import Entry
@@ -39,7 +39,7 @@ class CompletionWords(Completer):
         self._keys: dict[str, None] = {}
         """The most recently seen key is the last."""
         self._members: dict[int, str] = {}
-        """Id -> address of each member, from the last response that listed them, and from each ADD and REMOVE since."""
+        """Id -> address of each member, from the last response that listed them, and from each change since."""
         self._addresses: dict[int, str] = {}
         """The same, including all former members, since they may be added again."""
 
@@ -52,7 +52,7 @@ class CompletionWords(Completer):
                 keys = (row.key if isinstance(row, Entry) else row for row in value[:MAX_KEYS])
                 self._remember_keys([key for key in keys if isinstance(key, bytes)])
             self.remember_members(row for row in value if isinstance(row, NodeStatus | ClusterMember))
-        elif value is not None and request.command.name in ("ADD", "MOVE", "REMOVE"):
+        elif value is not None and request.command.name in ("MEMBER ADD", "MEMBER MOVE", "MEMBER REMOVE"):
             id, _, address = to_text(request.words[0]).partition("=")
             self._members.pop(int(id), None)
             if address:
@@ -86,15 +86,18 @@ class CompletionWords(Completer):
         """The words that begin with `typed` and may follow `before`, which is in upper case."""
         if not before:
             return [name for name in COMMANDS if name.startswith(typed.upper())]
-        command = COMMANDS.get(before[0])
+        command = find(before[0])
         if command is None:
             return []
-        usage = command.short_usage.split()
+        given = before[1:]
+        if given and given[0] in command.actions:
+            command, given = command.actions[given[0]], given[1:]
+        usage = command.short_usage.removeprefix(command.name).split()
         if typed.startswith("--"):
             return [f"--{name}" for name in command.options if f"--{name}".startswith(typed)]
         if command.name == "TXN":
             return [word for word in _IN_TXN if typed and word.startswith(typed.upper())] + self._keys_from(typed)
-        match usage[len(before)].strip("[]") if len(usage) > len(before) else "":
+        match usage[len(given)].strip("[]") if len(usage) > len(given) else "":
             case "key" | "prefix" | "start" | "end":
                 return self._keys_from(typed)
             case "action":
@@ -145,7 +148,8 @@ def make_prompt(known: CompletionWords) -> PromptSession[str]:
 
 def _takes_more(word: str) -> bool:
     """Whether more words may follow this one."""
-    return word in _IN_TXN or word.startswith("--") or (word in COMMANDS and COMMANDS[word].words[1] > 0)
+    command = find(word) if word.isupper() else None
+    return word in _IN_TXN or word.startswith("--") or (command is not None and command.words[1] > 0)
 
 
 def _history() -> History:

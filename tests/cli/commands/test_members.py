@@ -24,7 +24,7 @@ def test_add_with_a_taken_id_says_so_and_clients_find_the_member_at_its_old_addr
     words = follower.address, "--timeout=60"
     done = run(*words, "ADD", f"{leader.id}={new}")
     assert done.out == b"OK\n"
-    assert f"is at {leader.address} already, so ADD has moved it" in str(done.errors)
+    assert f"is at {leader.address} already, so MEMBER ADD has moved it" in str(done.errors)
     nodes.wait_caught_up(60)
     with Client([follower.address], 60) as client:
         wait_until(lambda: all(row.role != "unreachable" for row in client.status()), "all members are found")

@@ -1,0 +1,75 @@
+"""The commands of `raftkv` that are programs of their own, and so do not exist at the prompt."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Final, NamedTuple
+
+from raftkv.cli import startup
+
+
+class Tool(NamedTuple):
+    usage: str
+    does: str
+    module: str
+    """Has the function `main`. It is imported only to run the tool."""
+    switches: tuple[str, ...] = ()
+    """The options without a value. After any other option, the tool's name is that option's value."""
+
+
+_ADMIN: Final = "raftkv.cli.admin"
+TOOLS_BY_TASK: Final = {
+    "start a server": (
+        Tool("serve", "one node on this machine; --nodes 3: a cluster of three", "raftkv.serve"),
+        Tool(
+            "playground",
+            "a cluster, and a web page in which you can break it",
+            "raftkv.playground.main",
+            ("--no-browser",),
+        ),
+    ),
+    "set up a secured cluster": (
+        Tool(
+            "setup",
+            "write its files, for systemd, Compose or Kubernetes",
+            "raftkv.cli.cluster.setup",
+            ("--renew", "--force"),
+        ),
+        Tool("init", "found the cluster that setup has described, once its nodes run", "raftkv.cli.cluster.init"),
+        Tool("app add", "give an application its user, quotas and profile", "raftkv.cli.cluster.apps"),
+        Tool("cert", "make certificates for TLS, if you do not use setup", "raftkv.cli.cert"),
+    ),
+    "work on the data directory of a stopped node": (
+        Tool("dump", "print a member's identity, metadata and log", _ADMIN, ("--full",)),
+        Tool(
+            "restore",
+            "make a member of a new cluster out of a backup, or a snapshot of etcd",
+            _ADMIN,
+            ("--together", "--replaces-original"),
+        ),
+        Tool(
+            "recover",
+            "after the loss of a majority: make a new cluster in the node's directory",
+            "raftkv.cli.recover",
+            ("--set-aside", "--even-if-superseded", "--replaces-original"),
+        ),
+        Tool(
+            "force-new-cluster",
+            "make a cluster of one in a new directory; LOSES what the member does not have",
+            _ADMIN,
+            ("--accept-that-acknowledged-writes-may-be-lost", "--replaces-original"),
+        ),
+        Tool("set-addresses", "tell a member where all members are, after all of them have moved", _ADMIN),
+    ),
+}
+TOOLS: Final = {tool.usage.split()[0]: tool for tools in TOOLS_BY_TASK.values() for tool in tools}
+
+
+def run_tool(name: str, arguments: Sequence[str]) -> int:
+    """Returns the exit status."""
+    if name != "cert":
+        startup.require_packages_of_node()
+    module = TOOLS[name].module
+    status: int = import_module(module).main([name, *arguments] if module == _ADMIN else arguments)
+    return status

@@ -1,0 +1,95 @@
+"""`raftkv` is one tool: it reaches all commands, and options stand before or after them."""
+
+import re
+import sys
+from datetime import timedelta
+
+import pytest
+from cryptography import x509
+
+from raftkv.__main__ import main
+from raftkv.cli.client import _parse_arguments
+from raftkv.cli.shell.command_line import with_tool_first
+from raftkv.cli.shell.command_table import UsageError, help_by_task, parse
+from raftkv.cli.tools import TOOLS
+from tests.support.long_tests import slow_test
+from tests.support.processes import ROOT, run
+
+
+def meaning(line):
+    assert with_tool_first(line.split()) == line.split()
+    arguments = _parse_arguments("raftkv", line.split())
+    return vars(arguments) | {"commands": [*map(parse, arguments.commands)]}
+
+
+@pytest.mark.parametrize(
+    ("line", "options", "command"),
+    [
+        ("GET --json k", "--json", "GET k"),
+        ("SET --timeout 3 k --json", "--timeout 3", "SET k --json"),
+        ("KEYS --profile p app", "--profile p", "KEYS app"),
+        ("--prefix RANGE app", "", "RANGE app --prefix"),
+        ("--limit 2 h:1 --prefix RANGE a --json", "h:1 --json", "RANGE a --prefix --limit 2"),
+        ("--id get ENQUEUE q v", "", "ENQUEUE q v --id get"),
+        ("--production doctor h:1", "h:1", "DOCTOR --production"),
+        ("USER --json LIST", "--json", "USER LIST"),
+        ("LOCK a --profile p -- ls --json", "--profile p", "LOCK a -- ls --json"),
+        ("--ttl 5 --timeout 3 LOCK a --timeout 0 ls --user x", "--timeout 3", "LOCK a --ttl 5 --timeout 0 ls --user x"),
+        ("member --json list h:1", "h:1 --json", "MEMBERS"),
+        ("member add 4=h:4 --json", "--json", "ADD 4=h:4"),
+        ("member add --json 4=h:4", "--json", "ADD 4=h:4"),
+        ("h:1 MEMBER MOVE 4=h:4", "h:1", "MOVE 4=h:4"),
+        ("member remove --timeout=3 2", "--timeout 3", "REMOVE 2"),
+        # Text that looks like an option or a command:
+        ("SET k --json", "", "SET k --json"),
+        ("SET --user ann", "", "SET --user ann"),
+        ("GET --json", "", "GET --json"),
+        ("MGET --json k", "", "MGET --json k"),
+        ("KEYS --json h:1", "h:1 --json", "KEYS"),
+        ("--js SET init dump", "--json", "SET init dump"),
+        ("--user app --profile setup GET serve", "--user=app --profile=setup", "GET serve"),
+        ("--us dump GET k", "--user=dump", "GET k"),
+    ],
+)
+def test_options_stand_anywhere_and_text_stays_text(line, options, command):
+    assert meaning(line) == meaning(f"{options} -c EXIT") | {"commands": [parse(command)]}
+
+
+def test_value_of_several_words_does_not_lose_one_that_looks_like_an_option():
+    with pytest.raises(UsageError, match="expected SET key value"):
+        meaning("SET flags --json on")
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("--profile app app add shop", "app --profile app add shop"),
+        ("h:1 --timeout=3 INIT", "init h:1 --timeout=3"),
+        ("--full dump init", "dump --full init"),
+        ("--for compose --name status setup d a", "setup --for compose --name status d a"),
+        ("--move old app setup d", "setup --move old app d"),
+        *[(line, line) for line in ("GTE init", "h:1 setup d", "-c help dump", "--profile init")],
+    ],
+)
+def test_options_may_precede_a_tool(line, expected):
+    assert with_tool_first(line.split()) == expected.split()
+
+
+@slow_test
+@pytest.mark.parametrize("name", TOOLS)
+def test_help_lists_each_tool_and_the_table_has_its_switches(name):
+    done = run([sys.executable, "-m", "raftkv", "help", name], ROOT)
+    assert done.stdout.startswith(f"usage: raftkv {name} ")
+    assert f"\n  {name} " in help_by_task()
+    assert {*re.findall(r"^  (--[\w-]+)(?:  |$)", done.stdout, re.MULTILINE)} == {*TOOLS[name].switches}
+
+
+def test_options_may_precede_the_action_of_cert(tmp_path):
+    assert main(["--dir", str(tmp_path), "cert", "--days", "10", "authority"]) == 0
+    made = x509.load_pem_x509_certificate((tmp_path / "ca.pem").read_bytes())
+    assert timedelta(10) <= made.not_valid_after_utc - made.not_valid_before_utc < timedelta(12)
+
+
+def test_dump_reports_errors_as_raftkv(tmp_path, capsys):
+    assert main(["--full", "dump", str(tmp_path)]) == 1
+    assert capsys.readouterr().err.startswith(f"raftkv: {tmp_path}")
