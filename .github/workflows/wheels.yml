@@ -21,7 +21,7 @@ jobs:
       - name: The tag names the package's version
         if: github.ref_type == 'tag'
         run: ls "dist/raftkv-${GITHUB_REF_NAME#v}.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: source
           path: dist/
@@ -36,7 +36,7 @@ jobs:
       matrix:
         os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: source
       - uses: actions/setup-python@v6
@@ -46,14 +46,14 @@ jobs:
       # Building from the source package also shows that it is complete.
       - run: python -m cibuildwheel --output-dir wheels raftkv-*.tar.gz
         env:
-          CIBW_BUILD: cp31[0-4]-*
+          CIBW_BUILD: cp31[0-5]-*
           CIBW_SKIP: "*-musllinux_*"
           CIBW_ENVIRONMENT: RAFTKV_COMPILE=yes
           CIBW_TEST_COMMAND: >-
             raftkv --version | grep compiled &&
             python -c "import raftkv; node = raftkv.RaftNode(1, ['127.0.0.1:2379'], 'data'); client = node.client();
             client.set('k', 'v'); assert client.get('k') == b'v'; node.close()"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: compiled-${{ matrix.os }}
           path: wheels/*.whl
