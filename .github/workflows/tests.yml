@@ -6,22 +6,23 @@ on:
   pull_request:
   workflow_call:
     inputs:
-      all:
-        description: also run the tests that are too long for each merge
-        type: boolean
+      part:
+        description: a part of `.ci/run --all`
+        type: string
+        required: true
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.part }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   all:
-    name: .ci/run
+    name: .ci/run ${{ inputs.part }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.all && 360 || 60 }}
+    timeout-minutes: 75 # an hour, and the installations
     # As root on Debian, .ci/run installs the programs that tests need. Some tests make network namespaces.
     container:
       image: buildpack-deps:bookworm
@@ -33,12 +34,13 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory '*' # the checkout belongs to another user
       - run: apt-get update && apt-get install -y --no-install-recommends npm
-      - uses: mamba-org/setup-micromamba@v2 # installs the Pythons, and what Debian does not package
-      - run: .ci/run ${{ inputs.all && '--all' || '' }}
+      - uses: mamba-org/setup-micromamba@v3 # installs the Pythons, and what Debian does not package
+      - run: .ci/run ${{ inputs.part }}
 
   # The README's commands on the other Pythons. Without root rights, the tests of file permissions run too.
   quick:
     name: Python ${{ matrix.python }}
+    if: ${{ !inputs.part || inputs.part == 'merge' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     strategy:

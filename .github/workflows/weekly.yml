@@ -1,4 +1,4 @@
-# Runs `.ci/run --all`, which has the tests that are too long for each merge.
+# Runs the parts of `.ci/run --all` side by side. They have the tests that are too long for each merge.
 name: weekly
 
 on:
@@ -11,6 +11,10 @@ permissions:
 
 jobs:
   tests:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [merge, long, faults, hosts, newest, oldest, compiled, simulator, mutants]
     uses: ./.github/workflows/tests.yml
     with:
-      all: true
+      part: ${{ matrix.part }}

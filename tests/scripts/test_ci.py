@@ -2,9 +2,11 @@
 
 import re
 import shutil
-from pathlib import Path
+from fnmatch import fnmatch
+from functools import cache
 
 import pytest
+import yaml
 
 from tests.scripts.conftest import assert_one_line
 from tests.support.copies import ROOT
@@ -14,6 +16,7 @@ from tests.support.processes import run
 
 pytestmark = [needs_linux, slow_test]
 
+WORKFLOWS = ROOT / ".github/workflows"
 TOOLS = "bash basename cat cksum cp dirname git id mkdir mktemp rm sed tar touch"
 RECORD = """
 line="$("$PYTHON" -c print) ${RAFTKV_LONG_TESTS:+long }${0##*/} $*"
@@ -109,22 +112,73 @@ def test_all_stages_run_and_the_last_line_names_those_that_failed(machine):
     assert (done.status, done.stdout.splitlines()[-1]) == (1, f"== FAILED: mypy; {readme} 3.15; {readme} 3.10")
 
 
-def selects(command, file):
+find = cache(re.findall)
+
+
+def selects(command, test):
+    """Whether pytest would run the test, which is named as `file::function`."""
+
     def is_below(pattern):
-        return [file.is_relative_to(path) for path in re.findall(pattern, command)]
+        return [f"{test}/".startswith((f"{path}/", f"{path}::")) for path in find(pattern, command)]
 
-    return any(is_below(r" (tests/\S+)") or [True]) and not any(is_below(r"--ignore=(\S+)"))
+    assert not find(r" -[km]|--ignore-glob", command)
+    is_default = not test.startswith("tests/hosts/")
+    is_left_out = any(is_below(r"--ignore=(\S+)")) or test.startswith(tuple(find(r"--deselect=(\S+)", command)))
+    return any(is_below(r" (tests/\S+)") or [is_default]) and not is_left_out
 
 
-@pytest.mark.parametrize(("words", "form"), [([], "3.13 (long )?test.sh"), (["--all"], "3.13 long test.sh")])
-def test_every_file_of_tests_runs_before_a_merge_and_in_its_long_form_before_a_release(machine, words, form):
-    assert machine.run(*words).status == 0
-    commands = [line for line in machine.commands() if re.match(form, line)]
-    files = [Path("tests/new/test_new.py"), *(path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py"))]
+def files_of_tests():
+    return [path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py")]
+
+
+def weekly_parts():
+    return yaml.safe_load((WORKFLOWS / "weekly.yml").read_text())["jobs"]["tests"]["strategy"]["matrix"]["part"]
+
+
+def test_every_file_of_tests_runs_before_a_merge(machine):
+    assert machine.run().status == 0
+    commands = [line for line in machine.commands() if re.match("3.13 (long )?test.sh", line)]
+    files = ["tests/new/test_new.py", *map(str, files_of_tests())]
     assert [file for file in files if not any(selects(command, file) for command in commands)] == []
+
+
+def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine):
+    assert {machine.run(part).status for part in weekly_parts()} == {0}
+    commands = [line for line in machine.commands() if line.startswith("3.13 long test.sh")]
+    tests = ["tests/new/test_new.py::test_new"]
+    for file in files_of_tests():
+        names = re.findall(r"def (test_\w+)", (ROOT / file).read_text())
+        tests += [f"{file}::{name}" for name in ["test_new", *names]]
+    assert [test for test in tests if sum(selects(command, test) for command in commands) != 1] == []
+
+
+def test_the_weekly_workflow_and_the_help_have_all_parts(machine):
+    def stages(*words):
+        return re.findall(r"== (.*): passed", machine.run(*words).stdout)
+
+    assert "mutants" in stages("--all") == stages(*weekly_parts())
+    assert re.findall(r"^    (\w+)  ", machine.run("--help").stdout, re.M) == weekly_parts()
+    assert re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M) == weekly_parts()
+
+
+@pytest.mark.parametrize("failing", ["-m slow", "long test.sh"])
+def test_either_half_fails_the_part_of_another_python(machine, failing):
+    done = machine.run("oldest", failing=failing)
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: slow tests and packages on Python 3.10")
+
+
+@pytest.mark.parametrize("word", ["mutant", "long faults", "--all"])
+def test_an_unknown_part_is_refused_before_any_runs(machine, word):
+    assert_one_line(machine.run("long", word), 2, f"unknown argument: {word}")
+
+
+def test_wheels_are_built_up_to_the_newest_python():
+    [newest] = re.findall(r"newest_version=3\.(\d+)", (ROOT / ".ci/pythons.sh").read_text())
+    [built] = re.findall(r"CIBW_BUILD: (.*)", (WORKFLOWS / "wheels.yml").read_text())
+    assert [minor for minor in range(10, int(newest) + 1) if not fnmatch(f"cp3{minor}-macosx_arm64", built)] == []
 
 
 def test_a_missing_program_fails_only_the_run_before_a_release(machine):
     script(machine.clone / "scripts/install_clients.sh", "echo these clients could not be installed: etcd")
-    runs = machine.run(), machine.run("--all")
-    assert [(done.status, "installed: etcd" in done.stdout) for done in runs] == [(0, True), (1, True)]
+    runs = machine.run(), machine.run("--all"), machine.run("hosts")
+    assert [(done.status, "installed: etcd" in done.stdout) for done in runs] == [(0, True), (1, True), (1, True)]
