@@ -53,7 +53,7 @@ from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol.cluster_ids import etcd_id_of
 from raftkv.protocol.versions import cluster_supports, version_of_operations
 from raftkv.raft.log import Diverged
-from raftkv.raft.member import Follower, Leader
+from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
 from raftkv.raft.types import Configuration, SnapshotMeta
 from raftkv.replica.commit_times import CommitTimes
@@ -140,8 +140,8 @@ class NodeRuntime:
         self._pause_at = math.inf
         """From when on the current round of the replica pauses for heartbeats."""
         self._build_replica(progress)
-        if is_new and isinstance(role := self._replica.raft.role, Follower):
-            role.election_deadline = self.now()
+        if is_new:
+            self._replica.raft.expect_no_leader(self.now())
         self._build_server()
         self._build_peers(is_placed, state, listens)
 
@@ -461,8 +461,8 @@ class NodeRuntime:
             self.server.admission.end_in(State.DIVERGED)
             raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
         self._replica.raft.carried_out(ended := self.now())
-        if (backlog := self._replica.raft.backlog).size:
-            backlog.applied_in(ended - now - (self._storage.sync_times.total_s - synced_s))
+        if self._replica.raft.backlog.size:
+            self._replica.raft.applied_in(ended - now - (self._storage.sync_times.total_s - synced_s))
         if ended - now > _SLOW_APPLY and self._replica.machine.applied_index != applied:
             self._delays.slow_applies += ended - now - (self._storage.sync_times.total_s - synced_s) > _SLOW_APPLY
         if now >= self._commit_times.due_at:

@@ -22,7 +22,6 @@ from raftkv.peers.registry import PeerRegistry
 from raftkv.protocol.addresses import AddressError, check_address
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE, share_origin
 from raftkv.raft.core import Raft
-from raftkv.raft.member import Follower
 from raftkv.raft.messages import AppendEntries
 from raftkv.raft.types import NO_INCARNATION, is_another_incarnation
 from raftkv.replica.inputs import Input, SnapshotReceived
@@ -214,14 +213,14 @@ class ClusterIdentity:
     def _tell_algorithm(self) -> None:
         raft, before = self._raft, self.action
         self.action = Action.SERVE if raft.log.last_index else self._empty.action(self._storage.identity, self._now)
-        raft.is_listening = self.action is Action.LISTEN
+        raft.listen_for_cluster(self.action is Action.LISTEN)
         raft.expect_cluster(self.action is Action.WAIT or bool(self._storage.identity.cluster_id))
         if self._needs_init:
             self._follow_init(before)
         is_first_election = self.action is Action.FOUND and before is Action.LISTEN and not raft.current_term
         # Founders finish listening at nearly the same moment. One that stood beside another would split the votes.
-        if is_first_election and not self._knows_candidate and isinstance(raft.role, Follower):
-            raft.role.election_deadline = self._now  # there is no leader to wait for
+        if is_first_election and not self._knows_candidate:
+            raft.expect_no_leader(self._now)
 
     def _follow_init(self, before: Action) -> None:
         stored, is_empty = self._storage.identity, self.action is not Action.SERVE
@@ -236,9 +235,7 @@ class ClusterIdentity:
     def _check_succession(self) -> None:
         raft = self._raft
         self._succession.decide(self._peers.membership, bool(raft.leader_id), self._now)
-        is_released, raft.abstains = raft.abstains and not self.is_asking, self.is_asking
-        if is_released and raft.configuration.voters == {raft.id} and isinstance(raft.role, Follower):
-            raft.role.election_deadline = self._now
+        raft.abstain(self.is_asking, self._now)
 
     def _take_contact(self, address: str) -> None:
         self._succession.take_contact(address, self._now)
@@ -284,7 +281,7 @@ class ClusterIdentity:
             self._has_adopted_id = bool(identity.cluster_id)
             if before.cluster_id:
                 log.warning("leaves cluster %s, of which it has no data", before.cluster_id.hex())
-                self._raft.joined = self._raft.removed_by = 0
+                self._raft.leave_cluster()
         if identity != before:
             self._peers.change_identity(identity)
         self._log_warning()

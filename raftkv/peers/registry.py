@@ -114,7 +114,7 @@ class PeerRegistry:
                 self.senders[peer] = self._connect(peer, self.membership)
             sender = self._old_senders.get(peer, self.senders[peer])
             sender.keep_connected(self._raft.current_term)
-            self._raft.round_trips[peer] = sender.link.round_trip or 0.0
+            self._raft.measured_round_trip(peer, sender.link.round_trip or 0.0)
             if peer in self._old_senders and not sender.is_connected:
                 self._try_new_address(peer)
             if peer in self.membership.former_addresses and sender.is_connected:

@@ -156,7 +156,7 @@ class Playground:
     def _start(self, disk: MemoryStorage) -> None:
         node = self._node_class(disk, self.elections, self._rng, self.now, self._send)
         self.nodes[node.id] = node
-        node.raft.on_event = partial(self._note_of_algorithm, node)
+        node.raft.report_to(partial(self._note_of_algorithm, node))
         self._note(node.id, "start", index=disk.last_index())
         self._run(node)
 

@@ -10,10 +10,8 @@ from random import Random
 from typing import Any, Final, cast
 
 from raftkv.playground.labels import MAX_LETTERS, label_of
-from raftkv.raft.elections import start_election
 from raftkv.raft.member import Follower, Leader
 from raftkv.raft.messages import InstallSnapshot, Message
-from raftkv.raft.tracker.timeout import AdaptiveTimeout
 from raftkv.raft.types import Config, Configuration, Entry
 from raftkv.replica.inputs import Input, Query, Served, SnapshotReceived
 from raftkv.replica.replica import Replica
@@ -85,7 +83,7 @@ class PlayNode:
     def run(self, now: float) -> None:
         """Process the inbox, and all that is due."""
         # The learner's faults look like a slow network. Timeouts that adapt to them would grow to minutes.
-        self.raft.timeout = AdaptiveTimeout(CONFIG.election_timeout)
+        self.raft.reset_election_timeout()
         inputs, self.inbox = self.inbox, []
         self.replica.step([item for item in inputs if not self._serve_under_lease(item, now)], now)
         self._set_timer(now)
@@ -101,8 +99,7 @@ class PlayNode:
         return True
 
     def put_off_heartbeat(self) -> None:
-        if isinstance(self.raft.role, Leader):
-            self.raft.role.heartbeat_due += CONFIG.heartbeat_interval
+        self.raft.skip_heartbeat()
 
     def expire(self) -> None:
         self._has_expired = True
@@ -112,15 +109,14 @@ class PlayNode:
         has_expired, self._has_expired = self._has_expired, False
         if isinstance(role, Leader):
             return
-        raft.now = now
         if has_expired:
-            role.election_deadline = now
+            raft.set_election_deadline(now, now)
         elif not elections.has_timers and (isinstance(role, Follower) or not elections.asks_first):
-            role.election_deadline = math.inf
+            raft.set_election_deadline(math.inf, now)
         elif role.election_deadline == math.inf:
-            role.election_deadline = raft.draw_election_deadline()
-        if now >= role.election_deadline and not elections.asks_first and raft.has_vote:
-            start_election(raft)
+            raft.set_election_deadline(None, now)
+        if now >= role.election_deadline and not elections.asks_first:
+            raft.campaign(now)
 
     # ---- messages and snapshots --------------------------------------------------------------------------------------
 

@@ -4,7 +4,8 @@
 one or more of its inputs: `step` (a message has arrived), `tick` (time has passed), `propose`, `read`,
 `change_configuration`, `transfer`, `unreachable`, `was_paused` or `seems_stopped`. Then it carries out what `ready`
 returns, until that is None, and reports with `carried_out` how long that took. During long work of its own, it calls
-`heartbeat_during_apply`.
+`heartbeat_during_apply`. Further inputs pass on what the driver has measured, or has learned about the cluster. The
+driver may read a member's state, but changes it only through the methods of `Raft`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
 priority.py, configuration_change.py, incarnations.py and founders.py. Numbers in comments are sections of the Raft
@@ -17,7 +18,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from raftkv.raft import configuration_change, elections, incarnations, priority, reads, replication, transfer
+from raftkv.raft import catch_up, configuration_change, elections, incarnations, priority, reads, replication, transfer
 from raftkv.raft.configuration import Change
 from raftkv.raft.invariants import check_state, check_transition
 from raftkv.raft.log import InvariantBroken
@@ -34,6 +35,7 @@ from raftkv.raft.messages import (
     TimeoutNowReply,
 )
 from raftkv.raft.tracker.own_delays import Delay
+from raftkv.raft.tracker.timeout import AdaptiveTimeout
 from raftkv.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta, payload_bytes
 
 _VOTERS_SYNC: Final = 1.5
@@ -202,23 +204,13 @@ class Raft(Member):
         self._begin_input(now)
         self.own_delays.add_pause(Delay(seconds, self.now, self.log.last_index))
 
-    def expect_cluster(self, exists: bool) -> None:
-        """Say whether a cluster may exist already. While it may, a member with an empty log neither stands for election
-        nor votes for an empty candidate. An election that it has begun ends."""
-        self.knows_cluster = exists
-        if exists and not self.log.last_index and not isinstance(self.role, Follower):
-            self.become_follower(self.current_term)
+    def measured_round_trip(self, peer: int, seconds: float) -> None:
+        """Call this with the round-trip time to the peer. The timeouts that depend on this peer allow for it."""
+        self.round_trips[peer] = seconds
 
-    def learn_of_removal(self, members: Collection[int], index: int) -> bool:
-        """Call this with the members as of an entry that a peer has committed. Returns whether they show that this
-        member has been removed. An entry from before this member's addition shows nothing."""
-        known = [c.joined.get(self.id, 0) for c in self.log.configurations.all if self.id in c.members]
-        if not members or self.id in members or (self.joined == 1 and not known):
-            return False
-        if index < max(self.joined, *known, self.log.committed_index + 1):
-            return False
-        self.removed_by = index
-        return True
+    def snapshot_saved(self, index: int) -> None:
+        """Call this when the storage has adopted this member's own snapshot of the entries up to `index`."""
+        self.log.configurations.compact(index)
 
     def can_wait(self, message: Message) -> bool:
         """Whether the driver may process the message later, together with the next input.
@@ -253,7 +245,81 @@ class Raft(Member):
             and progress.commit_sent < self.log.committed_index
         )
 
+    # ---- inputs: the member's place in its cluster -------------------------------------------------------------------
+
+    def recover(self, removed_by: int, caught_up_at: int) -> None:
+        """Call this at the start with what the driver has stored: `removed_by` after `learn_of_removal`, and the last
+        result of `catch_up.to_store`."""
+        self.removed_by = removed_by
+        catch_up.recover(self, caught_up_at)
+
+    def listen_for_cluster(self, is_listening: bool) -> None:
+        """Say whether this empty member still waits to hear of a cluster. Meanwhile it does not stand for election."""
+        self.is_listening = is_listening
+
+    def expect_cluster(self, exists: bool) -> None:
+        """Say whether a cluster may exist already. While it may, a member with an empty log neither stands for election
+        nor votes for an empty candidate. An election that it has begun ends."""
+        self.knows_cluster = exists
+        if exists and not self.log.last_index and not isinstance(self.role, Follower):
+            self.become_follower(self.current_term)
+
+    def expect_no_leader(self, now: float) -> None:
+        """Call this when there is probably no leader to wait for. A follower then times out at its next tick."""
+        if isinstance(self.role, Follower):
+            self.role.election_deadline = now
+
+    def abstain(self, abstains: bool, now: float) -> None:
+        """Say whether this member's cluster may have been replaced. Meanwhile it neither votes nor stands for election.
+        Afterwards, the only voter of a cluster stands at once."""
+        is_released, self.abstains = self.abstains and not abstains, abstains
+        if is_released and self.configuration.voters == {self.id}:
+            self.expect_no_leader(now)
+
+    def learn_of_removal(self, members: Collection[int], index: int) -> bool:
+        """Call this with the members as of an entry that a peer has committed. Returns whether they show that this
+        member has been removed. An entry from before this member's addition shows nothing."""
+        known = [c.joined.get(self.id, 0) for c in self.log.configurations.all if self.id in c.members]
+        if not members or self.id in members or (self.joined == 1 and not known):
+            return False
+        if index < max(self.joined, *known, self.log.committed_index + 1):
+            return False
+        self.removed_by = index
+        return True
+
+    def leave_cluster(self) -> None:
+        """Call this when an empty member gives up its cluster. The indexes of its addition and removal mean nothing in
+        the log of another one."""
+        self.joined = self.removed_by = 0
+
+    # ---- inputs: timers that a person controls, as in the playground -------------------------------------------------
+
+    def set_election_deadline(self, deadline: float | None, now: float) -> None:
+        """Set when the election timer runs out; None: after a new random timeout. A leader has no such timer."""
+        self._begin_input(now)
+        if not isinstance(self.role, Leader):
+            self.role.election_deadline = self.draw_election_deadline() if deadline is None else deadline
+
+    def reset_election_timeout(self) -> None:
+        """Forget the failed elections and late messages that have lengthened the election timeout."""
+        self.timeout = AdaptiveTimeout(self.config.election_timeout)
+
+    def skip_heartbeat(self) -> None:
+        """If this member leads, it sends its next heartbeats one interval later."""
+        if isinstance(self.role, Leader):
+            self.role.heartbeat_due += self.config.heartbeat_interval
+
+    def campaign(self, now: float) -> None:
+        """Begin an election without pre-votes (5.2), unless this member leads or has no vote."""
+        self._begin_input(now)
+        if self.has_vote and not isinstance(self.role, Leader):
+            elections.start_election(self)
+
     # ---- output ------------------------------------------------------------------------------------------------------
+
+    def report_to(self, on_event: Callable[[str, int, dict[str, Any]], None]) -> None:
+        """From now on, pass each event to this function (`Member.on_event`)."""
+        self.on_event = on_event
 
     def has_ready(self) -> bool:
         """Whether `ready` has more to return before the next input. Call this after `advance`."""
@@ -359,6 +425,10 @@ class Raft(Member):
             role.leader_heard_at += seconds
         elif isinstance(role, Candidate):
             role.election_deadline += _VOTERS_SYNC * seconds
+
+    def applied_in(self, seconds: float) -> None:
+        """Call this after each Ready that leaves a `backlog`, with the time that it took without its syncs."""
+        self.backlog.applied_in(seconds)
 
     # ---- while the driver is busy ------------------------------------------------------------------------------------
 

@@ -217,8 +217,8 @@ class Observed:
 class Member:
     """The state that a member has in every role, and the steps that several parts of the algorithm share.
 
-    Only the modules of this folder change it, except for `on_event`, `now`, `round_trips`, `backlog` and the election
-    deadline. The driver (`raftkv.replica`, or a test) uses `Raft` (core.py), which adds the inputs and outputs.
+    Only the modules of this folder change it (tests/raft/test_ownership.py). The driver (`raftkv.replica`, or a test)
+    uses `Raft` (core.py), which adds the inputs and outputs.
     """
 
     def __init__(

@@ -143,8 +143,7 @@ class Replica:
             identity.incarnation,
             knows_cluster=bool(identity.cluster_id),
         )
-        self.raft.removed_by = identity.removed_by
-        catch_up.recover(self.raft, identity.caught_up_at)
+        self.raft.recover(identity.removed_by, identity.caught_up_at)
         self._is_catching_up = self.raft.caught_up_at == NOT_CAUGHT_UP
         self.deadline = self.raft.deadline
         """A function that returns when to call `run_round` next, if there is no input before."""

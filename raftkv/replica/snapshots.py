@@ -292,7 +292,7 @@ class Snapshots:
             return
         meta = result.save.meta
         self._storage.adopt_snapshot(meta, result.writer, self._keep_from(meta, result.writer.size))
-        self._raft.log.configurations.compact(meta.last.index)
+        self._raft.snapshot_saved(meta.last.index)
         self._end_save()
         self.saved_count += 1
         self._growth -= self._growth_in_save

@@ -65,7 +65,7 @@ class Recorder:
         self._replica = replica
         self._watched_until = 0.0
         self._last_number = 0
-        replica.raft.on_event = self.note
+        replica.raft.report_to(self.note)
         self.note("start", 0, {"index": replica.raft.log.last_index})
 
     def note(self, kind: str, peer: int, details: dict[str, Any]) -> None:

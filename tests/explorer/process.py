@@ -68,7 +68,7 @@ class Process:
         )
         self.raft = self.replica.raft
         if is_new:
-            self.raft.role.election_deadline = site.now
+            self.raft.expect_no_leader(site.now)
         self.peers = PeerRegistry(storage, self.raft, _NoSender, _ignore, is_placed=False)
         self._learn_cluster()
         self.cluster = ClusterIdentity(storage, self.raft, self.peers, state, LISTEN_S, 2 * INTERVAL_S)

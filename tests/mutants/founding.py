@@ -110,7 +110,7 @@ FOUNDING = [
     ),
     _mutant(
         "a restart forgets a removal that a peer has reported",
-        *("replica/replica.py", "Replica.__init__", "self.raft.removed_by = identity.removed_by", "pass"),
+        *("replica/replica.py", "Replica.__init__", "identity.removed_by", "0"),
     ),
     _mutant(
         "a member that knows of its removal stands for election",

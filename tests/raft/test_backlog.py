@@ -33,7 +33,7 @@ def one_ready(lone, seconds=0.1):
     ready = lone.raft.ready()
     lone.storage.persist(ready.hard_state, ready.entries, ready.commit_index)
     lone.raft.advance(ready)
-    lone.raft.backlog.applied_in(seconds)
+    lone.raft.applied_in(seconds)
     return ready.messages
 
 

@@ -250,7 +250,7 @@ def test_distant_learner_gets_its_vote_under_sustained_writes():
     cluster = Cluster(3, network=lambda message: (0.5 if 4 in (message.sender, message.recipient) else 0.001,))
     leader = cluster.run_until_serving()
     cluster.join(4)
-    leader.raft.round_trips[4] = 1.0
+    leader.raft.measured_round_trip(4, 1.0)
     cluster.change(leader.id, Add(4, "far away"))
     for _ in range(200):
         cluster.write(leader.id, "SET k v")

@@ -144,7 +144,7 @@ class Recording:
         """Note a change of the process, and listen to a new one."""
         replica = member.replica
         if replica is not None and replica not in seen.version:
-            replica.raft.on_event = partial(self._report, member)
+            replica.raft.report_to(partial(self._report, member))
             replica.send = partial(self._send, member, replica.send)
             if seen.state is not State.DOWN:
                 self._note(member.id, "crash", 0, {})  # and it has started again within the same step

@@ -38,7 +38,7 @@ class Backlog:
         self._estimate()
 
     def applied_in(self, seconds: float) -> None:
-        """The driver calls this after each Ready that leaves a `size`, with the time that it took without its syncs."""
+        """The last Ready, which has left a `size`, took so long without its syncs."""
         seconds = max(seconds, 0.0)
         self._measured_bytes = _DECAY * self._measured_bytes + self._applying
         self._measured_seconds = _DECAY * self._measured_seconds + seconds
