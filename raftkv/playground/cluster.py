@@ -21,7 +21,7 @@ from raftkv.playground.node import ElectionSettings, PlayNode
 from raftkv.playground.requests import PlaygroundRequest
 from raftkv.playground.safety import SafetyChecks
 from raftkv.raft.configuration import Add, Remove
-from raftkv.raft.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply, Message
+from raftkv.raft.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply, Message, RequestVoteReply
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import (
     ConfigurationChange,
@@ -99,6 +99,12 @@ class Playground:
     def _note_of_algorithm(self, node: PlayNode, kind: str, peer: int, details: dict[str, Any]) -> None:
         if kind != "serving" or node.raft.is_serving:  # without the rule of 5.4.2, any first commit is reported so
             self._note(node.id, kind, peer, **details)
+
+    def _note_second_vote(self, vote: RequestVoteReply) -> None:
+        """The algorithm reports only the vote that it stores. Without the rule of one vote, it grants others too."""
+        raft = self[vote.sender].raft
+        if vote.term == raft.current_term and vote.recipient != raft.voted_for:
+            self._note(vote.sender, "vote", vote.recipient)
 
     # ---- time --------------------------------------------------------------------------------------------------------
 
@@ -214,6 +220,8 @@ class Playground:
     # ---- the network -------------------------------------------------------------------------------------------------
 
     def _send(self, message: Message, snapshot: bytes) -> None:
+        if isinstance(message, RequestVoteReply) and message.granted and not message.pre_vote:
+            self._note_second_vote(message)
         self.network.send(message, snapshot, self.now_ms)
 
     def cut(self, nodes: Collection[int]) -> None:

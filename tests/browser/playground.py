@@ -49,7 +49,7 @@ def static_server(directory):
 def take_course(page):
     """From the first screen on, press nothing but Enter. Yields the state of the lesson at each stop."""
     page.run(FAST)
-    page.run("document.querySelector('#lessons .main').focus()")
+    page.run("document.activeElement.blur()")
     page.press("Enter")
     while state := page.run(STATE_AT_REST):
         assert state != "astray", page.run("document.body.innerText")

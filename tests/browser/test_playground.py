@@ -83,6 +83,29 @@ def test_first_screen_says_what_raft_is_for_and_has_three_controls(page):
     assert page.run(CONTROLS) == ["Begin lesson 1", "Experiment freely", f"All {len(LESSONS)} lessons"]
 
 
+def test_enter_works_on_a_page_that_has_just_loaded(page, address):
+    teacher = Learner()
+    teacher.do("begin", lesson=7)
+    for end, step in ("", "Step 1"), (f"#run={teacher.link()}", "Step 2"):
+        page.open("about:blank")
+        page.open(address + end)
+        page.wait_for("document.body.dataset.mode", 300)
+        page.run(FAST)
+        page.press("Enter")
+        assert (page.run(STATE_AT_REST), texts(page, "#lessons h3")) == ("ready", [step])
+
+
+@pytest.mark.parametrize(
+    ("clicked", "step"), [("#lessons .question", "Step 2"), ("#lessons h2", "Step 2"), ("#replay input", "Step 1")]
+)
+def test_enter_takes_the_step_unless_another_control_has_the_focus(page, clicked, step):
+    page.run("raft.act({do: 'begin', lesson: 7})")
+    page.run(FAST)
+    page.run(f"document.activeElement.blur(); document.querySelector({clicked!r}).focus()")
+    page.press("Enter")
+    assert (page.run(STATE_AT_REST), texts(page, "#lessons h3")) == ("ready", [step])
+
+
 def test_keyboard_leads_through_all_lessons_with_and_without_their_rules(page):
     endings, expected = [], []
     for state in take_course(page):

@@ -94,6 +94,13 @@
     ];
   };
 
+  // No control has the focus after the page has loaded, or after a click on its text.
+  addEventListener("keydown", (press) => {
+    if (press.key !== "Enter" || !press.target.matches("body, #lessons h2")) return;
+    press.preventDefault(); // or the same press could reach the next step's button, which gets the focus
+    place.querySelector("button.main")?.click();
+  });
+
   const news = element("p", { class: "hidden", "aria-live": "polite" });
   document.querySelector("header").append(news);
   let shown = null;

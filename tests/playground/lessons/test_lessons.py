@@ -73,6 +73,18 @@ def test_split_vote_gives_two_votes_each(learner):
     assert column(take(learner, "A split vote", 3), "votes")[1:] == [[2, 3], [], [4, 5], []]
 
 
+@pytest.mark.parametrize("title", [lesson.title for lesson in LESSONS.values() if lesson.switch])
+@pytest.mark.parametrize("has_rule", [True, False])
+def test_events_show_each_vote_for_a_leader_once(learner, title, has_rule):
+    take(learner, title, 0)
+    learner.do("switch", rule=LESSONS[IDS[title]].switch, on=has_rule)
+    events = learner.take_steps()["events"]
+    shown = [(each["member"], each["peer"], each["term"]) for each in events if each["kind"] == "vote"]
+    won = [(each["details"]["votes"], each["member"], each["term"]) for each in events if each["kind"] == "leader"]
+    counted = [(voter, leader, term) for voters, leader, term in won for voter in voters if voter != leader]
+    assert {shown.count(vote) for vote in counted} == {1}
+
+
 def test_leader_that_is_cut_off_acknowledges_nothing(learner):
     view = take(learner, "A leader cut off")
     assert requests(view) == [("dog", "done"), ("cat", "failed")]
