@@ -21,13 +21,15 @@ from raftkv.protocol.operations import (
 )
 from raftkv.protocol.versions import OLDEST_VERSION, STATE_VERSION, cluster_supports
 from raftkv.raft.types import EntryKind
-from raftkv.server.access.permissions import ReadKeys, WriteKeys, permissions_of_operation
+from raftkv.server.access.permissions import ReadKeys, WriteKeys
 from raftkv.state.entries import UNCHECKED, proposal_of
 from raftkv.state.operations import EFFECTS
 from raftkv.state.snapshot_format import check, decode
 from raftkv.state.term_settings import encode_version
 from raftkv.storage.interface import OtherVersion
-from tests.state.coordination.test_rows import IN_SESSIONS, each, prepared
+from tests.state.coordination.test_rows import IN_SESSIONS, each
+from tests.state.guards.checks import needs
+from tests.state.guards.samples import apply, prepared
 from tests.state.test_increments import Content
 from tests.support.processes import ROOT
 from tests.support.state_driver import Driver, set_
@@ -74,16 +76,6 @@ def result_with(code, key, value):
     return result.status, result.value, str(result.response)
 
 
-def apply(machine, operation, session=0):
-    proposal = proposal_of(encode_operations([operation._replace(sequence=1)], session, 1), UNCHECKED)
-    return machine.enter(proposal.kind, proposal.payload)
-
-
-def needs(operation, right, key):
-    ranges = [each for each in permissions_of_operation(operation) if isinstance(each, right)]
-    return any(key == each.key or each.key <= key < each.end for each in ranges)
-
-
 @each_code
 def test_code_has_a_row(code):
     assert code in OPERATIONS, "add a row to OPERATIONS in protocol/operations.py"
@@ -103,8 +95,8 @@ def test_effect_changes_keys_and_only_those_that_the_caller_may_write(code):
     before = dict(machine.copy_records().items())
     apply(machine, operation)
     changed = {key for key, _ in before.items() ^ machine.copy_records().items()}
-    assert changed
-    assert all(needs(operation, WriteKeys, key) for key in changed)
+    assert changed, "put a sample that changes a key first"
+    assert all(needs(operation, WriteKeys, key) for key in changed), "list all its keys in `ranges`"
 
 
 @each_in_sessions
@@ -143,7 +135,8 @@ def test_empty_value_is_a_value(code):
     overwrite(machine, machine.all_keys(), b"")
     empty = {name: b"" for name in ("value", "new", "expected") if name in arguments._fields}
     [result] = apply(machine, Operation(*encode_arguments(arguments._replace(**empty))))
-    assert result.status is (Status.FAILED if "amount" in arguments._fields else Status.DONE)
+    expected = Status.FAILED if "amount" in arguments._fields else Status.DONE
+    assert result.status is expected, "an empty value is not a missing one: compare with None"
     assert result.response or OPERATIONS[code].returns is not Returns.VALUE, "clients take an empty result for lost"
     if empty and "key" in arguments._fields:
         assert machine.get(arguments.key) == b""

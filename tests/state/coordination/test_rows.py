@@ -25,6 +25,8 @@ from raftkv.state.entries import UNCHECKED, proposal_of
 from raftkv.state.operations import EFFECTS, RECALLS
 from raftkv.state.term_settings import encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.state.guards.samples import prepared, samples_of
+from tests.state.guards.variants import Trial
 from tests.support.long_tests import slow_test
 from tests.support.machines import digest_of, record_of
 from tests.support.request_machine import SETTINGS
@@ -32,51 +34,10 @@ from tests.support.workers import NAME, Workplace, operation
 
 WITH_NUMBERS = [*map(Code, GUARDED)]
 IN_SESSIONS = [Code(code) for code, row in OPERATIONS.items() if row.layout.kinds]
-HOLDER, NEWCOMER = 7, 8
 
 
 def each(codes):
     return pytest.mark.parametrize("code", codes, ids=lambda code: code.name)
-
-
-def prepared(code, **settings):
-    """A state machine, and an operation with this code that succeeds on it. A new row needs a sample here."""
-    machine = Workplace(STATE_VERSION, **settings)
-    machine.write(b"n", b"7.0" if code is Code.COUNT_IN_WINDOW else b"7")
-    machine.put_jobs(b"first", b"second")
-    taken = machine.take(HOLDER)[1]
-    locked = machine.do(Code.LOCK, lease=HOLDER).value
-    shared = machine.do(Code.LOCK_SHARED, b" 2", lease=HOLDER).value
-    transaction = rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"new"))])
-    samples = [
-        Operation(Code.SET, b"n", b"1"),
-        Operation(Code.DELETE, b"n"),
-        Operation(Code.SET_IF_ABSENT, b"new", b"1"),
-        Operation(Code.COMPARE_AND_SET, b"n", b"1", b"7"),
-        Operation(Code.INCREMENT, b"n", b"1"),
-        put_operation(rpc.PutRequest(key=b"new")),
-        request_operation(RequestKind.TXN, transaction),
-        operation(Code.SET_WITH_TTL, b"1", name=b"new", ttl=5),
-        operation(Code.PUT_WITH_TTL, b"1", name=b"new", ttl=5),
-        operation(Code.SET_IF_ABSENT_WITH_TTL, b"1", name=b"new", ttl=5),
-        operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n", ttl=5),
-        operation(Code.EXPIRE, name=b"n", ttl=5),
-        operation(Code.INCREMENT_EXISTING, b"10", name=b"n"),
-        operation(Code.COUNT_IN_WINDOW, b"1", name=b"n", ttl=5, now_ms=1000),
-        operation(Code.SET_QUOTA, name=b"n", max_bytes=1, evicts=1),
-        operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5),
-        operation(Code.UNLOCK, lease=HOLDER, revision=locked),
-        operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5),
-        operation(Code.UNLOCK_SHARED, lease=HOLDER, revision=shared),
-        operation(Code.MARK, b"1", b"done", lease=HOLDER, revision=locked),
-        operation(Code.PUT_JOB, b"1", b"third"),
-        operation(Code.TAKE_JOB, lease=NEWCOMER, ttl=5),
-        operation(Code.PUT_JOB_WITH_OPTIONS, b"1", b"third", delay=1, priority=3, expires=5),
-        operation(Code.TAKE_ANY_JOB, name=b"empty/.jobs/" + NAME, lease=NEWCOMER, ttl=5, turn=1),
-        operation(Code.ACK_JOB, tail=b"first", lease=HOLDER, revision=taken),
-        operation(Code.RETURN_JOB, tail=b"first", lease=HOLDER, revision=taken, delay=5, counts=1),
-    ]
-    return machine, next(sample for sample in samples if sample.code == code)
 
 
 def test_each_row_has_an_effect_and_each_value_can_be_found_again():
@@ -121,12 +82,18 @@ def raise_alarm(machine, kind):
 @each(WITH_NUMBERS)
 @pytest.mark.parametrize("has_alarm", [False, True])
 def test_full_store_takes_only_what_workers_need(code, has_alarm):
-    machine, sample = prepared(code, max_state_bytes=prepared(code)[0].state_bytes)
+    machine, sample = prepared(code)
+    machine.max_state_bytes = machine.state_bytes
     if has_alarm:
         raise_alarm(machine, rpc.NOSPACE)
-    refusal = Result(Status.FAILED, errors.NO_SPACE.number) if has_alarm else Result(Status.NO_SPACE)
     [result] = machine.run(sample)
-    assert result.status is Status.DONE if OPERATIONS[code].has_reserve else result == refusal
+    error = Result(Status.FAILED, errors.NO_SPACE.number)
+    if OPERATIONS[code].has_reserve:
+        assert result.status is Status.DONE
+    elif has_alarm:
+        assert result == error
+    elif result.status is not Status.DONE or Trial(samples_of(code)[0]).growth > 0:
+        assert result in (Result(Status.NO_SPACE), error), "call `store.fits` or `store.require_space`"
 
 
 @each(WITH_NUMBERS)
@@ -172,6 +139,8 @@ def draw_operation(draw, machine):
         numbers["revision"] = draw.choice(held).create_revision + 1
     name = NAME if "name" in OPERATIONS[code].layout.kinds else key
     value, tail = draw.choice([b"1", b" 2", b"read 1", b"write 1"]), draw.choice([b"a", b"b", b"c", b""])
+    if OPERATIONS[code].layout.names("other"):
+        name, value = (draw.choice(draw.choice([_KEYS, sorted(machine.all_keys()) or _KEYS])) for _ in range(2))
     if code is Code.INCREMENT_EXISTING and kind < 0.8:
         value, tail = b"1", b""
     if kind > 0.8 and code in (Code.ACK_JOB, Code.RETURN_JOB, Code.UNLOCK, Code.UNLOCK_SHARED, Code.MARK):

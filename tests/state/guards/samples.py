@@ -1,0 +1,131 @@
+"""The samples of each row in the table of operations. variants.py derives more from them."""
+
+from typing import NamedTuple
+
+from raftkv.protocol.operations import OPERATIONS, Code, Operation, arguments_of, encode_arguments, encode_operations
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.protocol.versions import STATE_VERSION
+from raftkv.state.entries import UNCHECKED, proposal_of
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.workers import NAME, Workplace, operation
+
+HOLDER, NEWCOMER = 7, 8
+_TAKEN, _LOCKED, _SHARED = 5, 6, 7
+"""The revisions at which HOLDER gets its job and its locks."""
+
+
+def stored(key, value):
+    return Operation(Code.SET, key, value)
+
+
+_SHARED_SETUP = (
+    stored(b"n", b"7"),
+    operation(Code.PUT_JOB, b"value of first", b"first"),
+    operation(Code.PUT_JOB, b"value of second", b"second"),
+    operation(Code.TAKE_JOB, lease=HOLDER, ttl=10),
+    operation(Code.LOCK, lease=HOLDER),
+    operation(Code.LOCK_SHARED, b" 2", lease=HOLDER),
+)
+
+
+class Sample(NamedTuple):
+    operation: Operation
+    setup: tuple[Operation, ...] = ()
+    """Applied first, to a store with the key `n`, two jobs and two locks."""
+    elapsed_ms: int = 0
+    """Between the setup and the operation."""
+    notes: tuple[str, ...] = ()
+    """How a variant differs from its sample."""
+
+    @property
+    def row(self):
+        return OPERATIONS[self.operation.code]
+
+    @property
+    def arguments(self):
+        return arguments_of(self.operation)
+
+    @property
+    def named_keys(self):
+        return [getattr(self.arguments, name) for name in self.row.layout.names("key", "other")]
+
+    def machine(self):
+        machine = Workplace(STATE_VERSION)
+        machine.run(*_SHARED_SETUP, *self.setup)
+        machine.time_ms += self.elapsed_ms
+        return machine
+
+    def after(self, note, *setup):
+        return self._replace(setup=(*self.setup, *setup), notes=(*self.notes, note))
+
+    def with_argument(self, name, value):
+        return self._replace(operation=Operation(*encode_arguments(self.arguments._replace(**{name: value}))))
+
+    def __str__(self):
+        return ", ".join([str(self.arguments)[:150], *self.notes])
+
+
+_TRANSACTION = rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"new"))])
+_WAITER = operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER, ttl=5, waits=1)
+_HOLDER_GONE = Operation(Code.DELETE, NAME + b"/holders/%x" % HOLDER)
+
+SAMPLES = [
+    Sample(Operation(Code.SET, b"n", b"1")),
+    Sample(Operation(Code.DELETE, b"n")),
+    Sample(Operation(Code.SET_IF_ABSENT, b"new", b"1")),
+    Sample(Operation(Code.COMPARE_AND_SET, b"n", b"1", b"7")),
+    Sample(Operation(Code.INCREMENT, b"n", b"1")),
+    Sample(put_operation(rpc.PutRequest(key=b"new"))),
+    Sample(request_operation(RequestKind.TXN, _TRANSACTION)),
+    Sample(operation(Code.SET_WITH_TTL, b"1", name=b"new", ttl=5)),
+    Sample(operation(Code.PUT_WITH_TTL, b"1", name=b"new", ttl=5)),
+    Sample(operation(Code.SET_IF_ABSENT_WITH_TTL, b"1", name=b"new", ttl=5)),
+    Sample(operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n", ttl=5)),
+    Sample(operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n")),
+    Sample(operation(Code.EXPIRE, name=b"n", ttl=5)),
+    Sample(operation(Code.INCREMENT_EXISTING, b"10", name=b"n")),
+    Sample(operation(Code.INCREMENT_EXISTING, b"10", b"[%d]", name=b"n"), (stored(b"n", b"[7]"),)),
+    Sample(operation(Code.COUNT_IN_WINDOW, b"1", name=b"n", ttl=5, now_ms=1000), (stored(b"n", b"7.0"),)),
+    Sample(operation(Code.SET_QUOTA, name=b"n", max_bytes=1, evicts=1)),
+    Sample(operation(Code.SET_QUOTA, name=b"n", max_bytes=-1)),
+    Sample(operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5)),
+    Sample(operation(Code.LOCK, lease=NEWCOMER, ttl=5)),
+    Sample(operation(Code.LOCK, lease=HOLDER)),
+    Sample(operation(Code.UNLOCK, lease=HOLDER, revision=_LOCKED)),
+    Sample(operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5)),
+    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER, ttl=5)),
+    Sample(operation(Code.LOCK_SHARED, b" 2", lease=HOLDER)),
+    Sample(operation(Code.LOCK_SHARED, b"no claim", lease=HOLDER)),
+    Sample(_WAITER),
+    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER), (_WAITER,)),
+    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER), (_WAITER, _HOLDER_GONE)),
+    Sample(operation(Code.UNLOCK_SHARED, lease=HOLDER, revision=_SHARED)),
+    Sample(operation(Code.MARK, b"1", b"done", lease=HOLDER, revision=_LOCKED)),
+    Sample(operation(Code.MARK, b"1", b"done", lease=NEWCOMER, revision=_LOCKED)),
+    Sample(operation(Code.PUT_JOB, b"1", b"third")),
+    Sample(operation(Code.TAKE_JOB, lease=NEWCOMER, ttl=5)),
+    Sample(operation(Code.PUT_JOB_WITH_OPTIONS, b"1", b"third", delay=1, priority=3, expires=5)),
+    Sample(operation(Code.TAKE_ANY_JOB, name=b"empty/.jobs/" + NAME, lease=NEWCOMER, ttl=5, turn=1)),
+    Sample(operation(Code.ACK_JOB, tail=b"first", lease=HOLDER, revision=_TAKEN)),
+    Sample(operation(Code.RETURN_JOB, tail=b"first", lease=HOLDER, revision=_TAKEN, delay=5, counts=1)),
+    Sample(operation(Code.RETURN_JOB, tail=b"first", lease=HOLDER, revision=_TAKEN, sets_aside=1)),
+    Sample(operation(Code.RETURN_JOB, lease=HOLDER)),
+]
+"""A row's first sample has to succeed and to change a key. Further ones reach the other branches of its effect."""
+
+
+def samples_of(code):
+    found = [sample for sample in SAMPLES if sample.operation.code == code]
+    assert found, "add a sample to SAMPLES in tests/state/guards/samples.py"
+    return found
+
+
+def prepared(code):
+    """A state machine, and an operation with this code that succeeds on it."""
+    sample = samples_of(code)[0]
+    return sample.machine(), sample.operation
+
+
+def apply(machine, operation, session=0):
+    proposal = proposal_of(encode_operations([operation._replace(sequence=1)], session, 1), UNCHECKED)
+    return machine.enter(proposal.kind, proposal.payload)
