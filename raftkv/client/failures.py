@@ -74,6 +74,7 @@ class MemberFailure(NamedTuple):
 _UNKNOWN_CA: Final = (
     "give the CA certificate that signed the server's certificate (ca, --cacert), or the latest copy of your profile"
 )
+_CHECK_THE_PATH: Final = "check that this address, and any tunnel or proxy there, leads to a running node with TLS"
 _ADVICE: Final = {
     "local issuer certificate": _UNKNOWN_CA,
     "self-signed certificate": _UNKNOWN_CA,
@@ -85,8 +86,9 @@ _ADVICE: Final = {
     "handshake failure": "it may ask for a client's certificate (cert and key, --cert and --key)",
     "unknown ca": "give a client's certificate that was signed by a CA in the server's TLS_CA",
     "needs TLS": "give the CA certificate that signed the server's certificate (ca, --cacert)",
-    _HANDSHAKE_ENDED: "check that this address, and any tunnel or proxy there, leads to a running node with TLS",
-    "speak TLS correctly": "perhaps it does not speak TLS at all: then leave out ca, cert, key and https://",
+    _HANDSHAKE_ENDED: _CHECK_THE_PATH,
+    "responds in plain text": "check the port; if it does not speak TLS at all, leave out ca, cert, key and https://",
+    "speak TLS correctly": _CHECK_THE_PATH,
     "permission denied: user": "none of the user's roles allows this",
     "who is no user": "root can add this user (USER ADD), or give a name and a password (user and password, --user)",
     "permission denied": "the cluster has no such user, or none of the user's roles allows this",

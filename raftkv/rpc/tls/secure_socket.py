@@ -23,6 +23,8 @@ _AT_ONCE: Final = 1 << 16
 _MAX_ACK_BYTES: Final = 1 << 18
 """The limit on encrypted bytes that wait to be sent. Only a peer that requests new keys again and again and does not
 read the responses could exceed it."""
+_RECORD_TYPES: Final = range(20, 25)
+"""The first byte of a TLS record (RFC 8446, 5.1)."""
 _ENDS: Final = (ssl.SSLZeroReturnError, ssl.SSLEOFError)
 
 
@@ -69,6 +71,7 @@ class SecureSocket:
         than it had taken, so that the caller waits for the socket and calls `send` again, beginning with the last
         byte."""
         self._is_established = False
+        self._server_has_responded = False
         self._is_shut = False
         """This side has announced that it sends no more."""
 
@@ -218,6 +221,12 @@ class SecureSocket:
                 data = self._socket.recv(_AT_ONCE)
                 if not data:
                     raise ConnectionResetError("the server has closed the connection during the TLS handshake")
+                if not self._server_has_responded and data[0] not in _RECORD_TYPES:
+                    # OpenSSL's reason for this differs between its versions, and also stands for damaged records.
+                    error = ssl.SSLError(ssl.SSL_ERROR_SSL, "it responds in plain text")
+                    error.reason = "IT_RESPONDS_IN_PLAIN_TEXT"
+                    raise error
+                self._server_has_responded = True
                 self._incoming.write(data)
 
     # ---- sending -----------------------------------------------------------------------------------------------------

@@ -109,8 +109,13 @@ def test_errors_name_the_cause_and_what_to_do(authority, tmp_path):
         assert "does not speak TLS at all" in failure([plain.address], ca=authority.ca)
 
 
-def test_tunnel_that_has_lost_its_node_is_no_reason_to_drop_tls(authority):
-    with socketserver.TCPServer(("127.0.0.1", 0), lambda connection, *_: connection.recv(1 << 16)) as tunnel:
+@pytest.mark.parametrize("response", [b"", b"\x16\x03\x03\x00\x04\x02\0\0\0"], ids=["lost node", "damaged record"])
+def test_broken_tunnel_is_no_reason_to_drop_tls(authority, response):
+    def respond(connection, *_):
+        connection.recv(1 << 16)
+        connection.sendall(response)
+
+    with socketserver.TCPServer(("127.0.0.1", 0), respond) as tunnel:
         threading.Thread(target=tunnel.serve_forever, daemon=True).start()
         try:
             text = failure([f"127.0.0.1:{tunnel.server_address[1]}"], ca=authority.ca)
