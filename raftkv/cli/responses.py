@@ -23,7 +23,7 @@ from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage, UsagePart
 from raftkv.client.watches.feed import Event
 from raftkv.doctor.report import Report, lease_wait_text
-from raftkv.protocol.founding import AWAITS_INIT
+from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.protocol.units import show_bytes
 from raftkv.view.moment import Moment
 
@@ -129,9 +129,10 @@ class TextPrinter:
         table = []
         for row in rows:
             figures = (row.term, row.leader_id, row.commit_index, row.applied_index, row.last_log_index, row.keys)
-            style = {"leader": "bold green", "unreachable": "red"}.get(row.role)
+            role = "waiting" if row.error == AWAITS_USERS else row.role
+            style = {"leader": "bold green", "unreachable": "red"}.get(role)
             shown = ["-"] * len(figures) if row.role == "unreachable" else map(str, figures)
-            table.append(([str(row.id or "?"), row.address, row.role, *shown, row.version or "-"], style))
+            table.append(([str(row.id or "?"), row.address, role, *shown, row.version or "-"], style))
         headings = ("id", "address", "role", "term", "leader", "commit", "applied", "last log", "keys", "version")
         self._table(headings, table)
         for row in rows:
@@ -141,6 +142,8 @@ class TextPrinter:
                 self._write(
                     f"member {row.id} can't be reached from here, but member {row.seen_by} reaches it\n".encode()
                 )
+            if row.error == AWAITS_USERS:
+                self._write(f"the node at {row.address} runs, but {AWAITS_USERS}\n".encode())
             if row.awaits_init:
                 self._write(f"member {row.id} {AWAITS_INIT}\n".encode())
             if row.lease_wait_ms:

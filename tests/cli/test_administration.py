@@ -9,7 +9,8 @@ import grpc
 import pytest
 
 from raftkv.cli.responses import TextPrinter
-from raftkv.client.administration import ClusterMember
+from raftkv.client.administration import ClusterMember, NodeStatus
+from raftkv.protocol.founding import AWAITS_USERS
 from tests.cli.test_client import json_replies, run
 from tests.support.addresses import IPV6_HOSTS
 from tests.support.fake_cluster import FakeCluster
@@ -41,6 +42,14 @@ def test_table_shows_ipv6_addresses_unchanged(capsys):
     addresses = [f"{host}:1" for host in IPV6_HOSTS]
     TextPrinter(sys.stdout).value([ClusterMember(1, address, False, False) for address in addresses])
     assert [line.split()[1] for line in capsys.readouterr().out.splitlines()[1:]] == addresses
+
+
+def test_status_does_not_call_a_node_unreachable_that_waits_for_init(capsys):
+    errors = AWAITS_USERS, "connection refused"
+    TextPrinter(sys.stdout).value([NodeStatus(0, "h:1", "unreachable", error=error) for error in errors])
+    _, *rows, reason = capsys.readouterr().out.splitlines()
+    assert [row.split()[2] for row in rows] == ["waiting", "unreachable"]
+    assert "raftkv init" in reason
 
 
 def test_add_and_remove_commands_change_the_members(cluster: FakeCluster):
