@@ -152,7 +152,8 @@ def leave_out(removed: Sequence[Node], started: Sequence[Node]) -> None:
     stop([node for node in removed if node in started])
     for node in removed:
         what = f"scripts/node.sh kill {node.id} stops it" if node.is_running else "it does not run, its data stay"
-        say(f"node {node.id} is no member of the cluster any more: {what} (ADD {node.id}={node.address} takes it back)")
+        undo = f"MEMBER ADD {node.id}={node.address} takes it back"
+        say(f"node {node.id} is no member of the cluster any more: {what} ({undo})")
 
 
 def wait_for_leader(cluster: Cluster, seconds: float) -> dict[int, ClusterMember]:

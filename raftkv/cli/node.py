@@ -256,9 +256,9 @@ def _as_known(members: dict[int, str], known: Identity | None, directory: Path) 
         return dict(known.members)
     then, now = (" ".join(f"{m}={address}" for m, address in sorted(some.items())) for some in (known.members, members))
     raise StorageError(
-        f"{directory}: belongs to a cluster with other addresses ({then}): start this node with those, also after ADD "
-        "or REMOVE, or name another directory for a new cluster; only if the members have moved from there to the "
-        "addresses given now, stop them all, and run this for each, with its own directory: "
+        f"{directory}: belongs to a cluster with other addresses ({then}): start this node with those, also after "
+        "MEMBER ADD or MEMBER REMOVE, or name another directory for a new cluster; only if the members have moved "
+        "from there to the addresses given now, stop them all, and run this for each, with its own directory: "
         f"{SET_ADDRESSES} {shlex.quote(str(directory))} {now}"
     )
 
@@ -269,8 +269,8 @@ def _if_elsewhere(address: str, member: int, known: Identity | None) -> str:
     advice = f"; if others reach this node there through NAT or a container's port mapping, add --listen :{port}"
     if known is not None:
         advice += (
-            f"; if this machine has a new address, run MOVE {member}=<address> in the client and start this node with "
-            f"--join, or run {SET_ADDRESSES} if all members have moved"
+            f"; if this machine has a new address, run MEMBER MOVE {member}=<address> in the client and start this "
+            f"node with --join, or run {SET_ADDRESSES} if all members have moved"
         )
     return advice
 

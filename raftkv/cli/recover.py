@@ -301,7 +301,7 @@ def _plan_setting_aside(node: _Node, old: _Contents, peers: Peers) -> _Plan:
         report,
         "set aside",
         lambda folder: None,
-        [f"when the recovered member serves, run ADD {node.id}={address} in the client, and start this node"],
+        [f"when the recovered member serves, run MEMBER ADD {node.id}={address} in the client, and start this node"],
     )
 
 
@@ -342,7 +342,7 @@ def _plan_recovery(
             f"made the new cluster {cluster_id.hex()} of {made}",
             *notes_on(lineage),
             f"run `{PROGRAM} --set-aside` for each other member that has data, and start the nodes",
-            "then ADD the other members in the client, as their logs say, and restart your programs",
+            "then add the other members with MEMBER ADD, as their logs say, and restart your programs",
         ],
     )
 

@@ -610,7 +610,7 @@ class Client(BaseClient):
         progress: Progress = lambda done, size: None,
         saving: Progress = lambda done, size: None,
     ) -> BackupInfo:
-        """Write the state of the cluster to a new file at `path`. `python -m raftkv.admin restore` creates a new
+        """Write the state of the cluster to a new file at `path`. `raftkv restore` creates a new
         cluster from it. The file has every write that was acknowledged before the call. If `path` is a directory, the
         file gets a name with the time, which `BackupInfo.path` has.
 

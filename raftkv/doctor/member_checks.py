@@ -60,7 +60,7 @@ def check_states(view: ExaminedCluster) -> Iterator[Finding]:
             "state_disputed",
             "the members' states differ and no majority agrees, so a read depends on the member that serves it",
             "Start the members that are down, so that a majority can decide. If all run, stop them, choose the data to "
-            "keep (python -m raftkv.admin dump DIR), and make a new cluster from it (raftkv recover).",
+            "keep (raftkv dump DIR), and make a new cluster from it (raftkv recover).",
             disputing,
         )
 

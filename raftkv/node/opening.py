@@ -35,7 +35,9 @@ _ALONE: Final = (
     "precedes the damage of a log"
 )
 _SET_ASIDE: Final = "starts no new cluster while its directory has a folder replaced-* with data that were set aside"
-_BY_HAND: Final = "switch it on, or REMOVE and ADD the member, and start it with --join and a new directory"
+_BY_HAND: Final = (
+    "switch it on, or run MEMBER REMOVE and MEMBER ADD, and start the member with --join and a new directory"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +128,7 @@ def build_node(
     if start.known is None and place.joined and place.founders is not None:
         storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
     if is_set_aside and place.action is Action.FOUND:
-        storage.notes.append(f"{_SET_ASIDE}: it waits for ADD {start.id}={place.address} in the recovered one")
+        storage.notes.append(f"{_SET_ASIDE}: it waits for MEMBER ADD {start.id}={place.address} in the recovered one")
     return node, listener, [*filter(None, [place.warning]), *storage.notes]
 
 

@@ -24,7 +24,7 @@ class DivergedDirectory(StorageError):
         super().__init__(
             f"{directory}: {reason}",
             f"it may hold the only copy of a write, so first save it (cp -a {path} {copy}). To look for such writes, "
-            f'run `python -m raftkv.admin dump {path}`, and see "A member differs from the majority" in the manual. '
+            f'run `raftkv dump {path}`, and see "A member differs from the majority" in the manual. '
             "To have the leader repair this member, then move the directory away, and start the node as usual",
         )
 

@@ -24,8 +24,8 @@ class SupersededDirectory(StorageError):
         super().__init__(
             f"{directory}: {reason}",
             "keep this directory, since it may have writes that the other cluster lacks. To join the other cluster, "
-            "move the directory aside (or use `raftkv recover --set-aside`), ADD this member unless MEMBERS lists it, "
-            "and start it with --join (or --initial-cluster-state=existing). "
+            "move the directory aside (or use `raftkv recover --set-aside`), add this member (MEMBER ADD) unless "
+            "MEMBER LIST shows it, and start it with --join (or --initial-cluster-state=existing). "
             "To use this directory's cluster instead, stop the other one for good, "
             f"and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
         )

@@ -86,7 +86,7 @@ def test_empty_directory_is_refused_for_a_member_with_a_vote_without_repair():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.joined = {3: 1}
-        with pytest.raises(CannotJoin, match=r"node 3 has a vote.*\(REMOVE 3, ADD 3=<address>\)$"):
+        with pytest.raises(CannotJoin, match=r"node 3 has a vote.*\(MEMBER REMOVE 3, MEMBER ADD 3=<address>\)$"):
             find_place(3, None, cluster.addresses, repairs=False)
         assert find_place(3, None, cluster.addresses)
         assert find_place(3, known(3), cluster.addresses)
@@ -94,7 +94,7 @@ def test_empty_directory_is_refused_for_a_member_with_a_vote_without_repair():
 
 def test_empty_directory_is_refused_for_a_founding_member_without_repair():
     with FakeCluster() as cluster:
-        says = r"node 3 has a vote.*\(REMOVE 3, ADD 3=<address>\)$"
+        says = r"node 3 has a vote.*\(MEMBER REMOVE 3, MEMBER ADD 3=<address>\)$"
         with pytest.raises(CannotJoin, match=says):
             find_place(3, None, cluster.addresses, repairs=False)
         assert find_place(3, None, cluster.addresses)
@@ -104,7 +104,9 @@ def test_empty_directory_is_refused_for_a_learner_that_has_lost_one_without_repa
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.learners, cluster.joined, cluster.wiped = {3}, {3: 1}, {3}
-        with pytest.raises(CannotJoin, match=r"node 3 has lost its directory already.*\(REMOVE 3, ADD 3=<address>\)$"):
+        with pytest.raises(
+            CannotJoin, match=r"node 3 has lost its directory already.*\(MEMBER REMOVE 3, MEMBER ADD 3=<address>\)$"
+        ):
             find_place(3, None, cluster.addresses, repairs=False)
         assert find_place(3, None, cluster.addresses)
 
@@ -126,7 +128,8 @@ def test_earlier_directory_of_a_member_can_not_join_without_repair():
         assert find_place(3, known(3), cluster.addresses)
         cluster.incarnations = {3: b"another one's..."}
         with pytest.raises(
-            CannotJoin, match=r"vote of node 3 belongs to another data directory.*\(REMOVE 3, ADD 3=<address>"
+            CannotJoin,
+            match=r"vote of node 3 belongs to another data directory.*\(MEMBER REMOVE 3, MEMBER ADD 3=<address>",
         ):
             find_place(3, known(3), cluster.addresses, repairs=False)
         assert find_place(3, known(3), cluster.addresses)
@@ -158,7 +161,7 @@ def test_node_that_has_joined_before_starts_without_a_leader():
 def test_node_that_was_not_added_can_not_join():
     with (
         FakeCluster() as cluster,
-        pytest.raises(CannotJoin, match=r"node 9 is not one of its members .*ADD 9=<address>"),
+        pytest.raises(CannotJoin, match=r"node 9 is not one of its members .*MEMBER ADD 9=<address>"),
     ):
         find_place(9, None, cluster.addresses)
 

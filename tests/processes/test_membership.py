@@ -227,11 +227,11 @@ def test_the_client_program_adds_and_removes_members(make_cluster: MakeCluster) 
     node.joins = True
     cluster.nodes.append(node)
 
-    assert program(cluster, f"ADD 2={node.address}") == "OK\n"
+    assert program(cluster, f"MEMBER ADD 2={node.address}") == "OK\n"
     node.start()
     wait_until(lambda: "2  " + node.address + "  voter" in program(cluster, "MEMBERS"), "it is a voter")
-    assert program(cluster, "REMOVE 7") == "ERROR FAILED_PRECONDITION: there is no member 7; nothing was done\n"
-    assert program(cluster, "REMOVE 1", "MEMBERS").splitlines()[0] == "OK"
+    assert program(cluster, "MEMBER REMOVE 7") == "ERROR FAILED_PRECONDITION: there is no member 7; nothing was done\n"
+    assert program(cluster, "MEMBER REMOVE 1", "MEMBER LIST").splitlines()[0] == "OK"
     assert [line.split()[0] for line in program(cluster, "MEMBERS").splitlines()[1:]] == ["2"]
 
 
@@ -253,7 +253,7 @@ def test_a_node_that_was_not_added_can_not_join(make_cluster: MakeCluster) -> No
     line = refused(node)
     assert line == (
         f"raft_node.py: cannot join the cluster: node 2 is not one of its members (1={cluster[1].address}); add it "
-        "first, with the client's command ADD 2=<address>\n"
+        "first, with the client's command MEMBER ADD 2=<address>\n"
     )
 
 

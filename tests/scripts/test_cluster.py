@@ -71,7 +71,7 @@ def test_a_removed_node_is_not_started_and_joins_once_it_is_added_again(cluster:
         not_started = cluster.script("start_cluster.sh", "3")
         assert not_started.status == 0, not_started.stderr
         assert (
-            f"node 1 is no member of the cluster any more: it does not run, its data stay (ADD 1={address} takes"
+            f"node 1 is no member of the cluster any more: it does not run, its data stay (MEMBER ADD 1={address} takes"
             in not_started.stderr
         )
         assert not cluster.node_directory(1).with_suffix(".pid").exists()

@@ -151,7 +151,7 @@ explain_exit() {
 
 awaits_addition() {
     host=$(setting CLIENT_ADVERTISE "$target") port=$(setting LISTEN "$target")
-    echo "is no member yet; it joins after the client's command ADD $id=${host%:*}:${port##*:}"
+    echo "is no member yet; it joins after the client's command MEMBER ADD $id=${host%:*}:${port##*:}"
 }
 
 # Changes while a node loads its snapshot, replays its log, or catches up. It stays the same for one that has caught

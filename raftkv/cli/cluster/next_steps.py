@@ -87,13 +87,13 @@ class Report:
 
     def _added(self, machine: Machine) -> Iterator[str]:
         yield f"{machine.name} will be member {machine.id}. Add it, start it, and wait until it is a voter:"
-        yield f"  raftkv {self._profile} ADD {quote(f'{machine.id}={machine.peer_address}')}"
+        yield f"  raftkv {self._profile} MEMBER ADD {quote(f'{machine.id}={machine.peer_address}')}"
         yield from self._install([machine])
-        yield f"  raftkv {self._profile} MEMBERS"
+        yield f"  raftkv {self._profile} MEMBER LIST"
         yield from self._copy_profiles()
 
     def _removed(self, machine: Machine) -> Iterator[str]:
-        cluster, remove = self._cluster, f"  raftkv {self._profile} REMOVE {machine.id}"
+        cluster, remove = self._cluster, f"  raftkv {self._profile} MEMBER REMOVE {machine.id}"
         if machine in unrevoked_machines(cluster):
             yield f"{machine.name} was member {machine.id}. Remove it, and repeat this command, which revokes them:"
             yield remove
@@ -136,7 +136,7 @@ class Report:
         yield from self._copy_profiles()
         yield "Either move one machine at a time, while the cluster serves:"
         for each in moving:
-            yield f"  raftkv {self._profile} MOVE {quote(f'{each.id}={each.peer_address}')}"
+            yield f"  raftkv {self._profile} MEMBER MOVE {quote(f'{each.id}={each.peer_address}')}"
             yield self._on(each, each.hosts[-1], "stop")
             yield f"  # give the machine its new address, {_host(each.client_address)}"
             yield from self._install([each])

@@ -122,7 +122,7 @@ def missing_for(
     for member in members:
         name = names.get(member.id, member.name)
         if member.id and member.id not in names:
-            yield f"{name} is not in the folder, so it gets no new files (REMOVE it)"
+            yield f"{name} is not in the folder, so it gets no new files (remove it with MEMBER REMOVE)"
         elif problem := member.error or _missing_at(member, step, cas):
             yield f"{name} {problem}"
     if step in ("servers", "drop"):

@@ -97,7 +97,7 @@ def add_node_arguments(parser: Parser) -> None:
         "--join",
         nargs="+",
         metavar="address",
-        help="join a running cluster, given host:port of some of its members; first run ADD id=address in the client",
+        help="join a running cluster, given host:port of some of its members; first run MEMBER ADD id=address",
     )
     parser.add_argument(
         "--listen",

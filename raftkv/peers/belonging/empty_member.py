@@ -173,7 +173,9 @@ class EmptyMember:
     def _warn_of(self, membership: Membership, peer: int, status: wire.StatusReply) -> None:
         own = membership.address_of(membership.me)
         if status.cluster_id and entry_at(own, status) is None:
-            add = "ADD with a free id" if entry_of(membership.me, status) else f"ADD {membership.me}={own}"
+            add = (
+                "MEMBER ADD with a free id" if entry_of(membership.me, status) else f"MEMBER ADD {membership.me}={own}"
+            )
             self.warning = (
                 f"does not start a new cluster: the node at {membership.address_of(peer)} has the data of cluster "
                 f"{status.cluster_id.hex()[:8]}, which has no member at {own}. To join that cluster, add this member "

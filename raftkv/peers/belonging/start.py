@@ -138,7 +138,7 @@ def _join(stored: Identity | None, is_empty: bool, command: CommandLine, peers: 
     An earlier node may have had the same id; old entries still name it. To tell the two apart, a new directory records
     the index of the entry that added this node. Only a leader that has just served a read may supply this index, since
     a partitioned one may know only the earlier node. The entry must be committed: otherwise a new leader may discard
-    it, and a repeated ADD with a lower index would seem to add the earlier node."""
+    it, and a repeated MEMBER ADD with a lower index would seem to add the earlier node."""
     member = command.member
     own = stored.address or stored.members.get(member, "") if stored else ""
     try:
@@ -207,7 +207,7 @@ def awaited_learner(address: str, status: wire.StatusReply) -> wire.Member | Non
 
 def _refuse_other_directory(stored: Identity | None, entry: wire.Member) -> None:
     member = entry.id
-    or_replace = f"or remove the node and add it again (REMOVE {member}, ADD {member}=<address>)"
+    or_replace = f"or remove the node and add it again (MEMBER REMOVE {member}, MEMBER ADD {member}=<address>)"
     if stored is None and (entry.is_wiped or not entry.is_learner):
         why = (
             "has lost its directory already" if entry.is_wiped else "has a vote, so it should have a directory already"
@@ -253,5 +253,5 @@ def decide_repair(
     if not is_its_own:
         raise CannotJoin("it is not repaired, since it belongs to another cluster or member: check --data-dir")
     if entry is None or not has_member(status, member, address):
-        raise CannotJoin(f"it is not repaired, since the cluster has no node {member} at {address} (see MEMBERS)")
+        raise CannotJoin(f"it is not repaired, since the cluster has no node {member} at {address} (see MEMBER LIST)")
     return replace(_new_place(entry, status), address=address)

@@ -51,7 +51,7 @@ class NotAMember(CannotJoin):
         self.status = status
         members = ", ".join(f"{each.id}={each.address}" for each in status.members)
         self.problem = f"cannot join the cluster: node {member} is not one of its members ({members})"
-        command = f"ADD {member}={address or '<address>'}"
+        command = f"MEMBER ADD {member}={address or '<address>'}"
         super().__init__(f"{self.problem}; add it first, with the client's command {command}")
 
 

@@ -97,7 +97,7 @@ def test_no_other_restart_is_refused(cluster, run):
 
 @pytest.mark.parametrize(
     ("cluster", "problem", "missing"),
-    [("", AWAITS_INIT, "init"), (" Lf", "", "ADD 1=kv:2380"), ("c--", "", "majority")],
+    [("", AWAITS_INIT, "init"), (" Lf", "", "MEMBER ADD 1=kv:2380"), ("c--", "", "majority")],
 )
 def test_live_node_is_enough_if_something_else_is_missing(cluster, problem, missing, run):
     status, said = run("restart", cluster, changes=f"health() {{ echo {problem}; false; }}")
@@ -129,8 +129,8 @@ def test_start_waits_as_long_as_the_node_replays_its_log(log, run, tmp_path, mon
 @pytest.mark.parametrize(
     ("member", "state", "missing"),
     [
-        pytest.param(9, {}, "ADD 1=kv:2380", id="not added"),
-        pytest.param(3, {"learners": {3}, "joined": {3: 99}}, "majority", id="its ADD is not committed"),
+        pytest.param(9, {}, "MEMBER ADD 1=kv:2380", id="not added"),
+        pytest.param(3, {"learners": {3}, "joined": {3: 99}}, "majority", id="its MEMBER ADD is not committed"),
         pytest.param(3, None, "majority", id="no leader"),
     ],
 )

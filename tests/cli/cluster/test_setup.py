@@ -210,13 +210,13 @@ def test_replaced_machine_leaves_the_profiles_but_not_the_list_of_founders():
     set_up_with_app()
     founder, key = (DIR / "kv-0/node.env").read_text(), (DIR / "kv-1/peer.key").read_text()
     for _ in range(2):
-        assert " ADD 4=new:2380\n" in set_up(DIR, "--add", "new")
-        assert " REMOVE 2\n" in set_up(DIR, "--remove", "kv-1")
+        assert " MEMBER ADD 4=new:2380\n" in set_up(DIR, "--add", "new")
+        assert " MEMBER REMOVE 2\n" in set_up(DIR, "--remove", "kv-1")
     for profile in "admin", "apps/shop", "kv-0/backup":
         assert (DIR / profile / "addresses").read_text().split() == ["kv-0:2379", "kv-2:2379", "new:2379"]
     assert (DIR / "kv-0/node.env").read_text() == founder
     assert parse_arguments("", [], variables_in(DIR / "new/node.env")).join == ["kv-0:2380", "kv-2:2380"]
-    assert " ADD 5=kv-1:2380\n" in set_up(DIR, "--add", "kv-1")
+    assert " MEMBER ADD 5=kv-1:2380\n" in set_up(DIR, "--add", "kv-1")
     assert variables_in(DIR / "kv-1/node.env")["RAFTKV_ID"] == "5"
     assert (DIR / "kv-1/peer.key").read_text() != key
     assert read_description(ADMIN).cluster_id == "ab" * 16
