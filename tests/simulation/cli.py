@@ -22,6 +22,7 @@ from functools import partial
 from itertools import count, islice
 from pathlib import Path
 
+from tests.simulation import founding, plan
 from tests.simulation.liveness import LivenessSimulation
 from tests.simulation.recording import Recording
 from tests.simulation.simulation import Report, simulate
@@ -52,6 +53,8 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="simulate.py",
         description="Deterministic simulation of whole clusters; docs/maintaining/testing.md says more.",
+        epilog=_special_seeds(),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--seed", type=int, metavar="N", help="run this one and print its trace")
@@ -80,6 +83,24 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         except OSError as error:
             parser.error(f"can't write {options.view}: {error.strerror}")
     return options
+
+
+def _special_seeds() -> str:
+    rows = [
+        (plan.ETCD_CLIENTS_EVERY, plan.ETCD_CLIENTS_EVERY, "clients of etcd's API"),
+        (plan.PROGRAMS_EVERY - 4, plan.PROGRAMS_EVERY, "locks, elections, queues and times to live"),
+        (plan.USERS_FROM, plan.USERS_EVERY, "the same, with users"),
+        (plan.SLOW_APPLY_FROM, plan.SLOW_APPLY_EVERY, "members that apply slowly (most of these seeds)"),
+        (plan.BAD_DIRECTORIES_FROM, 1, "faults of data directories (up to half of them)"),
+        (plan.STOP_HINTS_FROM, plan.STOP_HINTS_EVERY, "hints that the leader has stopped"),
+        (founding.FOUNDING_FROM, founding.FOUNDING_EVERY, "the loss of a majority of the directories"),
+        (plan.LASTING_FROM, plan.LASTING_EVERY, "links or disks that stay slow"),
+        (plan.SICKNESS_FROM, plan.SICKNESS_EVERY, "delays that grow and end (most of them)"),
+        (plan.GROUPS_FROM, plan.GROUPS_EVERY, "writes that share a log entry"),
+        (plan.LONG_WORK_FROM, plan.LONG_WORK_EVERY, "long work that pauses for heartbeats"),
+    ]
+    lines = (f"  --first {first:<3} --every {every:<2}  {what}" for first, every, what in rows)
+    return "\n".join(["what only some seeds have:", *lines])
 
 
 def _positive(text: str) -> int:
