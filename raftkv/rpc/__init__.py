@@ -21,6 +21,20 @@
 
 In grpcio, a message passes through three threads on each side, which takes more time than the node's own work. Here the
 thread that reads a message usually also processes it, and the thread that has a response sends it.
+
+The server accepts compressed messages (gzip, deflate), but compresses no responses, and has neither push nor
+priorities. It enforces deadlines.
+
+* Silence: a caller that waits for a response pings after 2 s, and gives the connection up after 12 s. Further pings
+  wait five minutes, as gRPC's servers demand; meanwhile TCP's keepalive notices a machine that has gone. The server
+  pings a client with open calls after 10 s, and ends them after another 10 s. The connection stays open, for a client
+  that was only suspended. On Linux, a client stream without pending requests or waits stays too, because an idle
+  `Client` reads no pings. TCP's keepalive ends it about 30 s after the client's machine has failed.
+* Limits: a call may have 16 KiB of headers, and 1 MiB of requests in transit; a member's stream 16 MiB. Calls that wait
+  for their turn may have 64 MiB together.
+* Shutdown: a node first asks its clients to start no more calls (GOAWAY), accepts those already on their way, and then
+  names the last one, so that clients can repeat later ones elsewhere. It stops its replica only after it has responded
+  to the accepted calls.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The difference decides about acknowledged writes: an interrupted write was never acknowledged, and is cut off. A disk
 writes whole sectors, and a segment has zeros after its last batch. So an interrupted write leaves a sector whose part
 of the batch is still zeros. If there is none, the batch is damaged.
+
+By chance, an interrupted write can look like a flipped bit. That happens about once in 500,000 for a batch of 1 KiB,
+and once in 500 for one of 1 MiB. The member is then repaired like a damaged one.
 """
 
 from __future__ import annotations

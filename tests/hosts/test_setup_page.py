@@ -102,7 +102,7 @@ def test_worker_outlives_a_renewal_and_a_replaced_machine(cluster):
             cluster.admin.run(line)
             if "--add" in line:
                 cluster.allow_for_a_busy_machine(new)
-            elif line.endswith("MEMBERS"):
+            elif line.endswith("MEMBER LIST"):
                 cluster.wait_for_voters(1, 2, 3, 4)
         cluster.install(cluster[1], cluster[3], new)
         report = old.run("raftkv-machine uninstall")

@@ -3,6 +3,9 @@
 All of them then connect and log in at once. Half finish their jobs during the outage, and go on to take any job that
 returns. The others hold theirs until a lease without renewals would have ended. No worker dies, so each job has to run
 exactly once.
+
+The workers log in with the application's certificate, and with the password of a user that has its role. In a run of
+less than a minute, five workers share a client, and one restart covers both logins.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """A run of the nemesis with `--service`: the manual's service (service.py) and the waiters in place of the usual
-clients, and outages of the whole cluster that are longer than all their timeouts and leases."""
+clients, and outages of the whole cluster that are longer than all their timeouts and leases.
+
+No process may die or grow, no scheduled run be repeated, no job be lost, and the rate limit must hold.
+"""
 
 from __future__ import annotations
 

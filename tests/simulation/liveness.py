@@ -3,6 +3,10 @@
 At a random moment after the first write, a smallest majority with intact disks becomes the *core*. Its faults end. Each
 other member stays down, paused or half connected. A leader then has to emerge, to stay, and to serve all clients,
 unless an `Excuse` applies. That leader may be a half connected member that still has a quorum.
+
+Some runs have a rolling upgrade first, after which the leader must accept the new version's operations. In half of the
+runs the members have priorities (priorities.py), and odd seeds add a cluster in which a member has a backlog
+(backlogs.py). This mode has no clients of etcd's API, locks or queues.
 """
 
 from __future__ import annotations

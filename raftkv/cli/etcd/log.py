@@ -1,4 +1,8 @@
-"""Writes the log as etcd does: its outputs, its JSON, and the lines for which launchers wait."""
+"""Writes the log as etcd does: its outputs, its JSON, and the lines for which launchers wait.
+
+Never write etcd's `"error":"cluster ID mismatch"`. Bitnami's script reacts to that line by deleting the member's data,
+which may be the only copy.
+"""
 
 from __future__ import annotations
 
