@@ -212,22 +212,67 @@ def test_a_missing_file_in_a_document_is_noticed() -> None:
 # ---- the tests -------------------------------------------------------------------------------------------------------
 
 
-def sleeps(tree: ast.AST, in_loop: bool = False) -> Iterator[int]:
-    """The lines that sleep outside a `while` loop. Inside one, a sleep is a pause between two checks."""
+_NOW = r"time\.(?:monotonic|time|perf_counter)\(\)"
+PAUSE = re.compile(r"(?:\w+\.)?(?:sleep\((?!0\))|Event\(\)\.wait\((?!\))|Timer\(|select\(\[\], \[\], \[\])")
+WAIT_FOR_THE_CLOCK = re.compile(rf"wait_until\(lambda ?: {_NOW}")  # Python 3.10 unparses it with the space
+STOPWATCH = re.compile(rf"{_NOW} - \w+ <|>=? {_NOW} - \w+$|\bseconds_\w+\(.*\) <")
+NEED_REAL_TIME = {
+    "tests/cli/etcd/test_security.py": ["a token expires in another process"],
+    "tests/client/watches/test_hub.py": ["a member sends slowly"],
+    "tests/contrib/celery/test_expiry.py": ["an outage outlasts the timeouts of another process"],
+    "tests/contrib/celery/test_workers.py": ["a call times out in another process"],
+    "tests/nemesis/proxy.py": ["a link delays its data"],
+    "tests/node/test_delays.py": ["a running node measures a slow entry"],
+    "tests/node/test_joining.py": ["a call uses up the time that it is given"],
+    "tests/node/test_node.py": ["a timer in grpcio's C code runs out"],
+    "tests/processes/test_catching_up.py": ["the time in which real nodes catch up"],
+    "tests/processes/test_deadlines.py": ["a key expires in other processes"],
+    "tests/processes/test_failover.py": ["the time in which real nodes fail over"],
+}
+"""The reason for each line that may depend on real time."""
+
+
+def clock_uses(tree: ast.AST, in_loop: bool = False) -> Iterator[int]:
+    """The lines that sleep or limit the elapsed time. Inside a `while` loop, a sleep is a pause between two checks."""
     for node in ast.iter_child_nodes(tree):
-        if isinstance(node, ast.Call) and ast.unparse(node.func) in ("time.sleep", "sleep") and not in_loop:
+        if isinstance(node, ast.Call):
+            text = ast.unparse(node)
+            if WAIT_FOR_THE_CLOCK.match(text) or (PAUSE.match(text) and not in_loop):
+                yield node.lineno
+                continue
+        elif isinstance(node, ast.Assert) and STOPWATCH.search(ast.unparse(node.test)):
             yield node.lineno
         enters_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda)
-        yield from sleeps(node, isinstance(node, ast.While) or (in_loop and not enters_function))
+        yield from clock_uses(node, isinstance(node, ast.While) or (in_loop and not enters_function))
 
 
-def test_no_test_sleeps_for_a_fixed_time() -> None:
-    texts = {name: path.read_text(encoding="utf-8") for name, path in files(r"tests/.*\.py").items()}
-    found = {name: list(sleeps(ast.parse(text))) for name, text in texts.items() if "sleep(" in text}
-    assert {name: lines for name, lines in found.items() if lines} == {}
+def test_no_test_sleeps_or_limits_the_elapsed_time() -> None:
+    """The simulated programs sleep in virtual time."""
+    suspect = re.compile(rf"\bsleep\(|Event\(\)\.wait|Timer\(|select\(|{_NOW}")
+    paths = files(r"tests/(?!simulation/programs/).*\.py")
+    texts = {name: path.read_text(encoding="utf-8") for name, path in paths.items()}
+    found = {name: [*clock_uses(ast.parse(text))] for name, text in texts.items() if suspect.search(text)}
+    assert {name: lines for name, lines in found.items() if len(lines) != len(NEED_REAL_TIME.get(name, ()))} == {}
 
 
-def test_a_sleep_is_noticed() -> None:
-    assert list(sleeps(ast.parse("import time\ntime.sleep(1)"))) == [2]
-    assert list(sleeps(ast.parse("for i in x:\n    sleep(1)"))) == [2]
-    assert list(sleeps(ast.parse("while not ready():\n    time.sleep(0.01)"))) == []
+@pytest.mark.parametrize(
+    "source",
+    [
+        *("time.sleep(1)", "for i in x: sleep(1)", "await asyncio.sleep(0.01)", "select.select([], [], [], 1)"),
+        *("threading.Event().wait(1)", "f = lambda: Event().wait(timeout=n)", "threading.Timer(1, f).start()"),
+        *("wait_until(lambda: time.monotonic() > end, 'later')", "assert 1 <= time.monotonic() - began < 5"),
+    ],
+)
+def test_a_use_of_the_clock_is_noticed(source: str) -> None:
+    assert [*clock_uses(ast.parse(source))] == [1]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        *("while not ready(): time.sleep(0.01)", "await asyncio.sleep(0)", "await asyncio.Event().wait()"),
+        *("assert done.wait(60)", "assert time.monotonic() - began >= 1"),
+    ],
+)
+def test_a_wait_that_a_busy_machine_cannot_spoil_is_accepted(source: str) -> None:
+    assert [*clock_uses(ast.parse(source))] == []

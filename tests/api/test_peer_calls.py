@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from queue import SimpleQueue
@@ -191,20 +190,19 @@ def test_heartbeat_is_processed_by_another_thread(node: FakeNode) -> None:
 
 
 def test_stopping_server_ends_both_streams_of_a_peer(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.api.listener._LAST_RESPONSES_S", 60.0)
+    """A server that waited for a stream would outlast the test."""
+    monkeypatch.setattr("raftkv.api.listener._LAST_RESPONSES_S", 3600.0)
     entries, heartbeats = PeerStream(node), PeerStream(node)
     entries.send(1, entries=(Entry(1, 1, EntryKind.TEXT, b"SET k v"),))
     heartbeats.send(2)
     assert (entries.next().round, heartbeats.next().round) == (1, 2)
     wait_until(lambda: len(node.peers.streams) == 2, "both streams are open")
-    ended: list[float] = []
+    ended: list[None] = []
     for context in node.peers.streams.values():
-        context.add_callback(lambda: ended.append(time.monotonic()))
+        context.add_callback(lambda: ended.append(None))
     node.server.drain(0.0)
-    began = time.monotonic()
     node.server.stop()
     wait_until(lambda: len(ended) == 2, "both streams have ended")
-    assert max(ended) - began < 30, "the server must not wait for a stream"
 
 
 def test_peer_may_have_one_stream_for_entries_and_one_for_heartbeats(node: FakeNode) -> None:

@@ -18,14 +18,12 @@ import re
 import shutil
 import signal
 import subprocess
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from raftkv.rpc import server
 from tests.support.bare_rpc import Serving, serving
 from tests.support.certificates import Authority, server_tls
 from tests.support.long_tests import LONG, slow_test, slow_variants
@@ -132,11 +130,11 @@ def test_a_deadline_ends_a_call(client: Client) -> None:
     assert client.ask("deadline 200") == "DEADLINEEXCEEDED"
 
 
-def test_client_continues_after_it_was_paused(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "SILENCE_S", 0.05)
+def test_client_continues_after_it_was_paused(client: Client, rpc: Serving) -> None:
     assert client.ask("call 1") == "OK"
     client.process.send_signal(signal.SIGSTOP)
-    threading.Event().wait(0.5)  # ten times as long as it may be silent with a call
+    os.waitpid(client.process.pid, os.WUNTRACED)
+    rpc.skip_long_silence()
     client.process.send_signal(signal.SIGCONT)
     assert client.ask("call 1") == "OK"
 

@@ -1,10 +1,8 @@
 """The services of etcd's API at the members of a running cluster."""
 
-import os
-import threading
+import time
 import urllib.request
 from contextlib import ExitStack
-from pathlib import Path
 
 import grpc
 import pytest
@@ -16,7 +14,7 @@ from tests.support.etcd_calls import Calls, Watching
 from tests.support.http_errors import raises_status
 from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_linux
-from tests.support.processes import Cluster, free_port, wait_until
+from tests.support.processes import Cluster, cpu_seconds, free_port, wait_until
 
 PUT, DELETE = 0, 1
 
@@ -83,15 +81,12 @@ def _is_compacted(calls, revision):
 
 @needs_linux
 def test_idle_watch_uses_little_processor_time(cluster, follower):
-    def cpu_seconds():
-        fields = Path(f"/proc/{cluster.followers()[0].pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
+    """The added 0.1 s keep the first readings, which are too coarse, from passing."""
+    pid = cluster.followers()[0].pid
     with Watching(follower) as watching:
         watching.create(key=b"idle")
-        before = cpu_seconds()
-        threading.Event().wait(1)
-        assert cpu_seconds() - before < 0.1
+        before, began = cpu_seconds(pid), time.monotonic()
+        wait_until(lambda: cpu_seconds(pid) - before + 0.1 < (time.monotonic() - began) / 10, "it uses under 10%", 20)
 
 
 @slow_test

@@ -72,8 +72,14 @@ def test_leader_without_followers_gives_up(new_members) -> None:
 
 @pytest.mark.parametrize(
     ("was_refused", "takes", "is_lengthened"),
-    [(True, 0.0, False), (True, 0.0, True), (False, 0.5, False), (False, math.inf, False)],
-    ids=["refused", "refused, with a lengthened timeout", "nobody takes over", "no response"],
+    [(True, 0.0, False), (True, 0.0, True), (False, 0.5, False), (False, math.inf, False), (False, math.inf, True)],
+    ids=[
+        "refused",
+        "refused, with a lengthened timeout",
+        "nobody takes over",
+        "no response",
+        "no response, with a lengthened timeout",
+    ],
 )
 def test_hand_over_ends_after_two_election_timeouts(was_refused, takes, is_lengthened, clock, monkeypatch) -> None:
     def wait(seconds: float) -> TransferOutcome | None:
@@ -86,7 +92,10 @@ def test_hand_over_ends_after_two_election_timeouts(was_refused, takes, is_lengt
     monkeypatch.setattr(start_and_stop, "Slot", {TransferOutcome: lambda: Mock(wait=wait)})
     config = Mock(election_timeout=raft.config.election_timeout)
     assert not start_and_stop.hand_over(raft, config, Mock(), lambda request: None)
-    assert clock.now == pytest.approx(2 * config.election_timeout, abs=0.06)
+    assert (raft.election_timeout > config.election_timeout) == is_lengthened
+    promised = 2 * (config.election_timeout if was_refused else raft.election_timeout)
+    last_pause = 0.0 if takes == math.inf else 0.05
+    assert 0 <= round(clock.now - promised, 9) <= last_pause
 
 
 def test_stopped_node_responds_with_not_leader(steady: Members) -> None:

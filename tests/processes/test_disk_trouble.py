@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -27,22 +26,19 @@ def test_another_member_leads_when_the_leaders_disk_is_too_slow(
     make_cluster: MakeCluster, tmp_path: Path, seconds: float
 ) -> None:
     """Each sync takes longer than an election timeout (0.5 s), or never ends. The followers notice it, or the leader
-    itself, and then the cluster is as fast as before. On an idle machine two election timeouts are enough
-    (tests/raft/test_replication.py)."""
+    itself, and then the cluster is as fast as before. The wait for another leader ends before a sync of 30 s does.
+    tests/raft/test_replication.py shows that two election timeouts are enough."""
     cluster: Cluster = make_cluster(size=3)
     cluster.start()
     leader = cluster.leader()
     with Writers(cluster.addresses) as noticed:
         with strace.Strace(leader.pid, tmp_path / "trace", strace.delay(seconds)):
-            began = time.monotonic()
-            wait_until(lambda: cluster.find_leader() not in (None, leader), "another node leads", 10)
-            moved = time.monotonic() - began
+            wait_until(lambda: cluster.find_leader() not in (None, leader), "another node leads", 25)
             written = len(noticed.acknowledged_at)
-            wait_until(lambda: len(noticed.acknowledged_at) > written + 20, "writes go through again", 10)
+            wait_until(lambda: len(noticed.acknowledged_at) > written + 20, "writes go through again")
         leader.kill()  # strace would wait for the call that hangs
         leader.start()
     assert not noticed.failed
-    assert moved < 5.0
     cluster.wait_caught_up()
     assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 

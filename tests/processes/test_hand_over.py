@@ -14,37 +14,28 @@ from raftkv.doctor.diagnosis import diagnose
 from tests.nemesis.measure_priority import seconds_until_it_leads
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import long_test, slow_test
-from tests.support.processes import ROOT, Cluster, Finished, Node, run, unexpected_in, wait_until
+from tests.support.processes import ROOT, Cluster, Finished, run, unexpected_in, wait_until
 from tests.support.rolling import Writers, restart_each
 from tests.support.settings import STEADY
-
-GAP_SECONDS = 0.4
-"""Shorter than an election without a transfer. docs/operating/performance.md has the figure for an idle machine."""
 
 
 @long_test
 def test_a_rolling_restart_under_load_fails_no_call_and_causes_no_election(make_cluster: MakeCluster) -> None:
-    """All five nodes are restarted one by one while four threads write. On a busy machine a process may pause for
-    longer than the limit, so there are up to three tries."""
-    cluster: Cluster = make_cluster(size=5)
+    """All five nodes are restarted one by one while four threads write. Each new term begins with a transfer."""
+    cluster: Cluster = make_cluster(size=5, settings=STEADY)
     cluster.start()
-    cluster.leader()
     ended: list[Finished] = []
 
-    def stopped(_: Node, finished: Finished) -> None:
-        ended.append(finished)
+    def term() -> int:
+        return wait_until(cluster.leader().status, "the leader responds").term
 
-    gaps: list[float] = []
-    while not gaps or (min(gaps) > GAP_SECONDS and len(gaps) < 3):
-        with Writers(cluster.addresses) as noticed:
-            began = time.monotonic()
-            restart_each(cluster, stopped)
-            gaps.append(noticed.longest_gap(began, time.monotonic())[0])
-        assert not noticed.failed
+    first_term = term()
+    with Writers(cluster.addresses) as noticed:
+        restart_each(cluster, lambda _, finished: ended.append(finished))
 
-    assert min(gaps) <= GAP_SECONDS
+    assert not noticed.failed
     assert {finished.status for finished in ended} == {0}
-    assert any("has handed over to node" in finished.stderr for finished in ended)
+    assert term() - first_term == sum("has handed over to node" in finished.stderr for finished in ended) > 0
     assert not any(unexpected_in(finished.stderr) for finished in ended)
 
 
@@ -77,16 +68,15 @@ def test_a_stopped_leader_still_names_its_successor_for_a_moment(make_cluster: M
 
 @slow_test
 def test_a_leader_without_followers_can_be_stopped(make_cluster: MakeCluster) -> None:
+    """The followers never return. tests/node/test_hand_over.py shows how long the leader waits for them."""
     cluster: Cluster = make_cluster(size=3)
     cluster.start()
     leader, *followers = cluster.leader_first()
     cluster.kill(followers)
 
-    began = time.monotonic()
     leader.terminate()
 
-    assert leader.wait().status == 0
-    assert time.monotonic() - began < 5.0
+    assert leader.wait(60).status == 0
 
 
 def test_a_stopped_follower_transfers_nothing(make_cluster: MakeCluster) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-import time
+import sys
 from collections import deque
 from concurrent.futures import Future
 from contextlib import suppress
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import LONG, long_test, slow_test
-from tests.support.processes import Cluster, size_of, wait_until
+from tests.support.processes import Cluster, cpu_seconds, size_of, wait_until
 
 SMALL = {"SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 10_000, "SEGMENT_BYTES": 8192}
 
@@ -47,11 +47,11 @@ def test_a_million_overwrites_leave_a_small_directory_and_a_quick_start(
     overwrite(cluster, 1_000_000)
     assert bytes_in(cluster[1].data_dir) < 64_000_000
     cluster[1].kill()
-    began = time.monotonic()
     cluster[1].start()
     with cluster.client() as client:
         assert client.get("key-99") == f"{999_999:0100}".encode()
-        assert time.monotonic() - began < 5.0
+        if sys.platform == "linux":
+            assert cpu_seconds(cluster[1].pid) < 5.0
         assert len(client.keys()) == 100
         [status] = client.status()
     assert status.snapshot_index > 0

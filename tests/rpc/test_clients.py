@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import socket
-import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
 
 import grpc
 import pytest
 
-from raftkv.rpc import StatusCode, frames, messages, server
+from raftkv.rpc import StatusCode, frames, messages
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
 from tests.support.bare_rpc import Bare, Noted, Serving, message, serving
@@ -54,25 +54,23 @@ def test_five_thousand_calls_at_once_all_succeed() -> None:
         assert [call.result() for call in calls] == [b"%d" % i for i in range(5000)]
 
 
-def test_a_client_that_was_frozen_goes_on_with_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    with serving() as rpc, rpc.connect() as client:
+def test_a_client_that_was_frozen_goes_on_with_its_connection(rpc: Serving) -> None:
+    with rpc.connect() as client:
         assert call(client, 1)[1]["grpc-status"] == "0"
-        monkeypatch.setattr(server, "SILENCE_S", 0.05)
-        threading.Event().wait(0.5)  # ten times as long as it may be silent with a call
-        monkeypatch.undo()
+        rpc.skip_long_silence()
         assert call(client, 3)[1]["grpc-status"] == "0"
 
 
-def test_a_client_of_http_1_may_wait_long_for_its_response(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_of_http_1_may_wait_long_for_its_response() -> None:
+    waiting = SimpleQueue[ServerConnection]()
+
     class Waiting:
         def __init__(self, connection: ServerConnection) -> None:
             self._connection = connection
 
         def received(self, data: bytes) -> None:
             self._connection.set_responding(True)
-            monkeypatch.setattr(server, "SILENCE_S", 0.05)
-            response = threading.Timer(0.5, lambda: self._connection.write(b"HTTP/1.1 200 OK\r\n\r\n"))
-            response.start()  # after ten times as long as a connection may be silent
+            waiting.put(self._connection)
 
         def closed(self) -> None: ...
 
@@ -80,6 +78,9 @@ def test_a_client_of_http_1_may_wait_long_for_its_response(monkeypatch: pytest.M
         rpc.server.speak_http1 = Waiting
         with socket.create_connection(("127.0.0.1", rpc.port)) as plain:
             plain.sendall(b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n")
+            connection = waiting.get(timeout=60)
+            rpc.skip_long_silence()
+            connection.write(b"HTTP/1.1 200 OK\r\n\r\n")
             assert plain.recv(1000).startswith(b"HTTP/1.1 200 OK")
 
 
@@ -121,8 +122,9 @@ def test_a_deadline_that_has_passed_ends_the_call(rpc: Serving) -> None:
         began = time.monotonic()
         client.begin(1, "/Test/Noted", ("grpc-timeout", "200m"))
         noted = rpc.next_call()
+        assert noted.call.deadline <= time.monotonic() + 0.2
         assert client.read_response(1)[1]["grpc-status"] == str(grpc.StatusCode.DEADLINE_EXCEEDED.value[0])
-        assert 0.2 <= time.monotonic() - began < 5
+        assert time.monotonic() - began >= 0.2
         noted.over.get(timeout=10)
 
 

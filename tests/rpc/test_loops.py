@@ -16,7 +16,7 @@ from raftkv.rpc import frames, messages
 from raftkv.rpc.call import Call
 from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.frames import END_STREAM, frame
-from raftkv.rpc.loop import _LONGEST_READING_S, Loop
+from raftkv.rpc.loop import Loop
 from tests.support.bare_rpc import HUGE, Bare, Serving, message, serving
 from tests.support.processes import wait_until
 
@@ -152,7 +152,7 @@ def test_first_loop_responds_while_another_loop_is_blocked() -> None:
 
 
 class Slow:
-    """Always has something to read, and takes longer for it than a round reads."""
+    """Always has something to read."""
 
     def __init__(self, read: list[Slow]) -> None:
         self.socket, self._other = socket.socketpair()
@@ -163,7 +163,6 @@ class Slow:
         return self.socket.fileno()
 
     def can_read(self, now: float) -> None:
-        threading.Event().wait(2 * _LONGEST_READING_S)
         self._read.append(self)
 
     def can_write(self) -> None: ...
@@ -173,8 +172,10 @@ class Slow:
         self._other.close()
 
 
-def test_busy_connections_are_read_in_turns_with_work_in_between() -> None:
+def test_busy_connections_are_read_in_turns_with_work_in_between(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each read takes longer than a round may read."""
     read: list[Slow] = []
+    monkeypatch.setattr("raftkv.rpc.loop._LONGEST_READING_S", 0.0)
     counts: list[int] = []
     bugs: list[BaseException] = []
     loop = Loop("test", lambda: counts.append(len(read)), bugs.append)

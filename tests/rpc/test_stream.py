@@ -316,7 +316,14 @@ def test_server_without_pending_calls_is_not_pinged(monkeypatch: pytest.MonkeyPa
     """Servers and proxies end connections that ask too often. One ping is sent for a response that is late."""
     monkeypatch.setattr(Stream, "_listen_s", 0.05)
     monkeypatch.setattr(Stream, "_max_silent_intervals", 1000)
-    is_quiet, heard = threading.Event(), SimpleQueue[list[int]]()
+    count_silence, silent, heard = Stream._count_silence, list[str](), SimpleQueue[list[int]]()
+    monkeypatch.setattr(
+        Stream, "_count_silence", lambda self, n: silent.append(self._address) or count_silence(self, n)
+    )
+
+    def stay_silent() -> None:
+        silent.clear()
+        wait_until(lambda: silent.count(address) > 10, "the client has listened in vain ten times")
 
     def talk(server: Bare) -> None:
         server.hear_until(frames.HEADERS, 1)
@@ -324,12 +331,12 @@ def test_server_without_pending_calls_is_not_pinged(monkeypatch: pytest.MonkeyPa
         server.hear_until(frames.DATA, 1)
         server.say(message(1, b"answer"))
         server.hear_now()  # a ping, if this response was late
-        is_quiet.wait(0.5)
+        stay_silent()
         server.say(message(1, b"unasked"))
         assert frames.PING not in [one.kind for one in server.hear_all_until(frames.DATA, 1)]
         ping = server.hear_until(frames.PING)
         server.say(frame(frames.PING, frames.ACK, 0, ping.payload))
-        is_quiet.wait(0.5)
+        stay_silent()
         server.say(END)
         heard.put([one.kind for one in server.hear_the_end()])
 

@@ -18,7 +18,7 @@ from raftkv.rpc import frames, messages
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import RpcMethod, ServerConnection
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
-from raftkv.rpc.server import RpcServer
+from raftkv.rpc.server import SILENCE_S, RpcServer
 from raftkv.rpc.tls.server import ServerTls
 from tests.support.processes import wait_until
 
@@ -222,6 +222,14 @@ class Serving:
 
     def next_call(self) -> Noted:
         return self.calls.get(timeout=10)
+
+    def skip_long_silence(self) -> None:
+        """Check the connections as if their clients were silent for ten times as long as one with a call may be."""
+        connections = [*self.server._connections]
+        assert connections
+        for periods in range(1, 11):
+            for connection in connections:
+                connection.check_liveness(connection.heard_at + periods * SILENCE_S, SILENCE_S)
 
     def wait_for_the_end_of_connections(self) -> None:
         wait_until(lambda: not self.server._connections, "all connections are over")

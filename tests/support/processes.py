@@ -35,6 +35,12 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 Found = TypeVar("Found")
 
 
+def cpu_seconds(pid: int) -> float:
+    """The processor time that a process has used, which a busy machine does not lengthen. Needs Linux."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
 def wait_until(condition: Callable[[], Found | None], what: str, seconds: float = 60.0) -> Found:
     """Return the first truthy result of `condition`. AssertionError if there is none within `seconds`."""
     began = time.monotonic()

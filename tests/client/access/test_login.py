@@ -17,6 +17,7 @@ from raftkv.client.access.access import make_access
 from raftkv.client.failures import is_token_refused
 from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster
@@ -124,10 +125,28 @@ def test_status_says_that_members_have_not_checked_the_password(cluster, users):
         client.set("key", "value")
 
 
-def test_status_waits_for_members_that_check_the_password_slowly(cluster, users):
-    users.before_login = lambda: threading.Event().wait(1.5)  # as on an overloaded machine
-    with Client(cluster.addresses, timeout=60, user="alice", password=SECRET) as client:
-        assert sorted(row.role for row in client.status()) == ["follower", "follower", "leader"]
+def test_status_waits_for_members_that_check_the_password_slowly(cluster, users, monkeypatch):
+    """The check takes a minute on the client's clock."""
+    is_checking, may_respond, skipped_s = threading.Event(), threading.Event(), 0
+
+    def wait(worker, mailbox, until):
+        nonlocal skipped_s
+        if skipped_s == 60:
+            may_respond.set()
+        elif is_checking.is_set():
+            skipped_s += 1
+            return None
+        return really_wait(worker, mailbox, until - skipped_s)
+
+    users.before_login = lambda: (is_checking.set(), may_respond.wait(60))
+    for module in "cluster", "access.login":
+        monkeypatch.setattr(f"raftkv.client.{module}.monotonic", lambda: monotonic() + skipped_s)
+    with Client(cluster.addresses, timeout=120, user="alice", password=SECRET) as client:
+        really_wait = type(client._cluster.worker).wait
+        monkeypatch.setattr(type(client._cluster.worker), "wait", wait)
+        roles = sorted(row.role for row in client.status())
+        may_respond.set()
+    assert (roles, skipped_s) == (["follower", "follower", "leader"], 60)
 
 
 def test_client_without_a_user_learns_that_it_needs_one(cluster):

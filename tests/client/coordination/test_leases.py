@@ -228,14 +228,15 @@ async def test_late_response_to_a_renewal_does_not_end_the_next_lease(clock, sto
         return await response
 
     store.keep_alive = keep_alive
-    lease = await AsyncLease(LeaseRenewer(store), 10).grant()
+    lease = await AsyncLease(renewer := LeaseRenewer(store), 10).grant()
     clock.now += 4
     while not store.renewed:
         await asyncio.sleep(0.001)
     await lease.revoke()
     await lease.grant()
     response.set_result(0)
-    await asyncio.sleep(0.01)
+    while renewer._senders:
+        await asyncio.sleep(0)
     assert lease.is_alive
 
 

@@ -32,7 +32,7 @@ def run_until(client, name, interval, count, runs, work=lambda: None):
     stop, own = threading.Event(), []
 
     def record_run():
-        runs.append(time.monotonic())
+        runs.append(schedule.now())
         own.append(None)
         if len(own) == count:
             stop.set()
@@ -72,12 +72,13 @@ def test_stall_during_a_claim_does_not_keep_a_successor_waiting(client, name, mo
 
 
 @slow_test
-def test_missed_runs_do_not_pile_up_and_exceptions_are_logged(client, name, caplog):
-    runs = []
+def test_missed_runs_do_not_pile_up_and_exceptions_are_logged(client, name, caplog, monkeypatch):
+    runs, now, stalls = [], schedule.now, []
+    monkeypatch.setattr(schedule, "now", lambda: now() + sum(stalls))
 
     def work():
         if len(runs) == 1:
-            threading.Event().wait(1.0)  # five intervals
+            stalls.append(3600)
             raise ZeroDivisionError
 
     run_until(client, name, 0.2, 4, runs, work)

@@ -175,10 +175,9 @@ def test_call_with_an_early_deadline_ends_in_time_and_the_others_still_find_a_le
         for member in cluster.members.values():
             member.kill()
         read = client.get_async("a")
-        start = time.monotonic()
         with pytest.raises(NotApplied):
-            caller(client)("range", rpc.RangeRequest(key=b"a"), start + 0.5)
-        assert time.monotonic() - start < 10.0
+            caller(client)("range", rpc.RangeRequest(key=b"a"), time.monotonic() + 0.5)
+        assert not read.done()
         for member in cluster.members.values():
             member.start()
         assert read.result(20.0) == b"1"

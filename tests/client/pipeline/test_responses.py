@@ -76,12 +76,15 @@ def test_write_is_applied_once_after_a_lost_response_and_a_new_leader(cluster: F
 def test_write_is_applied_once_whatever_becomes_of_the_first_attempt(
     cluster: FakeCluster, client: Client, step: Step
 ) -> None:
+    def first_attempt(member: FakeMember, request: ClientRequest, stream: FakeStream) -> ClientReply | None:
+        reply = step(member, request, stream)
+        if step in (hang, hang_undone):
+            cluster.elect(2)
+        return reply
+
     client.set("key", "0")
-    cluster.next_calls(step)
-    switch = threading.Timer(0.2, cluster.elect, [2])
-    switch.start()
+    cluster.next_calls(first_attempt)
     client.set("key", "1")
-    switch.join()
     assert version(cluster) == 2
 
 

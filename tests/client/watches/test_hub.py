@@ -275,7 +275,8 @@ def test_watch_that_begins_while_the_client_closes_is_cancelled():
         for tell in store.cluster.worker.at_end:
             tell()
         hub.add(watcher)
-        await asyncio.sleep(0.01)
+        while not watcher.told:
+            await asyncio.sleep(0)
         return watcher.told
 
-    assert [error.code for error in asyncio.run(main())] == ["CANCELLED"]
+    assert [error.code for error in asyncio.run(asyncio.wait_for(main(), 60))] == ["CANCELLED"]

@@ -1,7 +1,7 @@
 """The examples in the documentation of etcd3gw, which speaks JSON: `etcd3gw_client.py ADDRESS...`."""
 
 import sys
-import threading
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import etcd3gw
 from etcd3gw.utils import _encode
@@ -41,9 +41,11 @@ for number in range(3):
     client.put(f"gw/watched/{number}", str(number))
 assert [next(events)["kv"]["value"] for _ in range(3)] == [b"0", b"1", b"2"]
 cancel()
-timer = threading.Timer(0.2, lambda: client.put("gw/once", "1"))
-timer.start()
-assert other.watch_once("gw/once", timeout=20)["kv"]["value"] == b"1"
+with ThreadPoolExecutor() as threads:
+    once = threads.submit(other.watch_once, "gw/once", timeout=20)
+    while not wait([once], 0.05).done:  # nothing tells when the watch has begun
+        client.put("gw/once", "1")
+assert once.result()["kv"]["value"] == b"1"
 
 # Leases and locks
 lease = client.lease(ttl=60)

@@ -20,6 +20,15 @@ def test_incomplete_messages_of_one_address_leave_capacity_for_others() -> None:
 
 
 @plain_only
+def test_a_call_expires_within_a_tenth_of_a_second_after_its_deadline() -> None:
+    deadlines, now = Deadlines(), time.monotonic()
+    call = Mock(deadline=now + 0.2, is_over=False)
+    deadlines.add(call, call.deadline, now)
+    assert not deadlines.expired(now + 0.199)
+    assert deadlines.expired(now + 0.301) == [call]
+
+
+@plain_only
 def test_a_deadline_that_passes_before_it_is_noted_counts_all_the_same() -> None:
     """The thread that begins the call may be suspended for long."""
     deadlines, now = Deadlines(), time.monotonic()

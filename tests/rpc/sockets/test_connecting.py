@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from contextlib import ExitStack
 
 import pytest
@@ -76,7 +75,7 @@ def test_address_that_refuses_is_followed_by_the_next(resolver, servers):
 
 
 @needs_loopback_addresses
-def test_silent_address_does_not_use_up_the_time(resolver, servers):
+def test_silent_address_does_not_use_up_the_time(resolver, servers, monkeypatch):
     """A full queue of connections ignores new ones, like a machine that is gone."""
     with socket.create_server(("127.0.0.4", servers), backlog=0), ExitStack() as opened:
         for _ in range(2):
@@ -86,9 +85,19 @@ def test_silent_address_does_not_use_up_the_time(resolver, servers):
         with pytest.raises(TimeoutError):
             connect(("127.0.0.4", servers), 0.1)
         resolver.addresses = ["127.0.0.4", "127.0.0.3"]
-        began = time.monotonic()
+        now, really_wait = 0.0, connecting.wait_for
+
+        def wait_for(attempts, seconds, to_write):
+            nonlocal now
+            if len(attempts) > 1:
+                return really_wait(attempts, seconds, to_write=to_write)
+            now += seconds
+            return []
+
+        monkeypatch.setattr(connecting, "wait_for", wait_for)
+        monkeypatch.setattr(connecting, "monotonic", lambda: now)
         assert reached(servers, 20.0) == "127.0.0.3"
-        assert time.monotonic() - began < 10
+        assert now == 0.25
 
 
 @needs_loopback_addresses
