@@ -410,7 +410,7 @@ class AsyncQueue(Generic[V]):
     def _prepare_put(
         self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
     ) -> tuple[str, tuple[int, bytes, bytes, bytes]]:
-        if expires is None and type(delay) is type(priority) is int and not (delay or priority):
+        if expires is None and type(delay) is int and type(priority) is int and not (delay or priority):
             jobs, id = self._jobs, _checked_id(id)
             jobs.seems_empty = False
             return id, (_PUT, jobs.name, jobs.codec.encode(value), _NO_DELAY + id.encode())
