@@ -32,6 +32,7 @@ from raftkv.peers.conversion import (
 from raftkv.peers.copy_check import Claim, CopyCheck
 from raftkv.peers.hash_exchange import hash_request_from_wire
 from raftkv.peers.membership import MisdirectedRequest, sender_of
+from raftkv.peers.old_peers import OldPeers
 from raftkv.peers.probe import identify, seems_stopped
 from raftkv.peers.snapshot_protocol import offer_from_wire
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
@@ -46,7 +47,6 @@ from raftkv.rpc.methods import BlockingStream
 from raftkv.server.directory import Directory
 from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.server.limits import ONLY_MEMBERS, invalid
-from raftkv.server.old_peers import OldPeers
 from raftkv.wire import raft_pb2 as wire
 
 Decoded = TypeVar("Decoded")
@@ -84,7 +84,7 @@ class PeerCalls:
         self.sent_bytes: defaultdict[int, int] = defaultdict(int)
         """Id of a leader -> the bytes of its admitted entries, heartbeats and snapshots, and of the replies."""
         self._copies = CopyCheck(self._identify, timeout, time.monotonic)
-        self._old_peers = OldPeers(host)
+        self._old_peers = OldPeers(timeout, time.monotonic)
         self.is_stopping = False
         """Whether this node is about to stop, so that it must not take over the leadership."""
 
@@ -232,7 +232,7 @@ class PeerCalls:
         number, membership = next(self._numbers), self._host.membership
         try:
             membership.admit(request)
-            self._old_peers.check(request.identity)
+            self._old_peers.check(membership, request.identity)
             decoded = decode(request, membership.me, number)
             self._host.note_admitted(request)
             return number, decoded

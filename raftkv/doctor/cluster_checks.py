@@ -12,6 +12,8 @@ from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, lease_wait_
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.protocol.versions import TOO_OLD, is_too_old
+from raftkv.version import __version__
 
 _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
@@ -227,7 +229,9 @@ def check_versions(view: ExaminedCluster) -> Iterator[Finding]:
     versions = {member.id: member.reply.version for member in view.responding}
     if len(set(versions.values())) > 1:
         listed = ", ".join(f"member {id} has {version}" for id, version in versions.items())
-        yield Finding(WARNING, "versions", f"the versions differ: {listed}", "Finish the upgrade.")
+        refused = [id for id, version in versions.items() if is_too_old(version) and __version__ in versions.values()]
+        advice = f"Member {refused[0]} {TOO_OLD}." if refused else "Finish the upgrade."
+        yield Finding(WARNING, "versions", f"the versions differ: {listed}", advice)
 
 
 def check_settings(view: ExaminedCluster) -> Iterator[Finding]:

@@ -49,14 +49,9 @@ class MemberAddresses:
             with suppress(RuntimeError):  # the system can't start another thread
                 threading.Thread(target=self._ask, name="addresses", daemon=True).start()
 
-    def describe(self) -> tuple[str, bytes]:
+    def describe(self) -> bytes:
         status = status_for_peers(self._membership(), self._status())
-        if not (status.cluster_id and status.committed_members):
-            return "", b""
-        index, members = status.committed_members_index, " ".join(map(str, status.committed_members))
-        # Members of version 1.1.0 parse this text.
-        text = f", as of entry {index} cluster {status.cluster_id.hex()} has the members {members}"
-        return text, status.SerializeToString()
+        return status.SerializeToString() if status.cluster_id and status.committed_members else b""
 
     def _ask(self) -> None:
         membership = self._membership()

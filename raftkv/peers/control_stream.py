@@ -123,6 +123,6 @@ class ControlStream:
             self._is_open = self.is_connected = False
             self._pinged_at, self._pending = None, 0
         # A member that waits for its first leader sends only pings, and its log has to say why none gets through.
-        # A repeated denial does not count: version 0.1.0 denies only pings, and each failure pauses the votes too.
+        # A repeated denial does not count, because each failure pauses the votes too.
         if has_worked or is_denied:
             self._broken(status, has_lost_requests or is_denied)

@@ -15,6 +15,7 @@ from typing import Final
 from raftkv.peers.conversion import MalformedMessage, WireRequest
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.cluster_ids import origin_of
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import LOST_INCARNATION, Configuration, is_another_incarnation
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN
@@ -23,8 +24,7 @@ from raftkv.wire import raft_pb2 as wire
 
 PROTOCOL: Final = 5
 """The version of the messages between members. It is increased only if a member would otherwise misunderstand a
-message; new operations leave it alone. A member refuses requests that name a later version than its own, so members
-older than OLDEST_PEER_RELEASE refuse all requests. That release itself names a lower version in most requests."""
+message; new operations leave it alone. A member refuses requests that name a later version than its own."""
 
 MEMBER_HEADER: Final = "raftkv-member"
 """The name of the header with which a member proves that it is a member, while authentication is enabled."""
@@ -123,6 +123,7 @@ class Membership:
             members_digest=self.digest,
             incarnation=self.incarnation,
             protocol=self.protocol,
+            state_version=STATE_VERSION,
             recipient_joined=self.joined.get(recipient, 0) if recipient in self.learners else 0,
             joined=self.directory_joined,
             token=self.token,
@@ -258,7 +259,7 @@ def hash_token(token: str) -> bytes:
 
 
 def tokens_differ(one: bytes, other: bytes) -> bool:
-    """A member without a token fits any: `raftkv-node` and release 0.1.0 have none."""
+    """A member without a token fits any: `raftkv-node` and directories of release 0.1.0 have none."""
     return bool(one and other) and one != other
 
 

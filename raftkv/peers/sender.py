@@ -33,8 +33,9 @@ from raftkv.peers.conversion import (
 )
 from raftkv.peers.link import LinkEstimate, SilenceTimeout
 from raftkv.peers.membership import Membership
+from raftkv.peers.old_peers import OLD_REPLY, is_old_vote, shows_old_peer
 from raftkv.peers.wall_clock import PeerClock
-from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
+from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD
 from raftkv.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -63,8 +64,6 @@ class SendingLimits:
 _FIRST_BACKOFF: Final = 0.05
 """Seconds; doubled by each further failure."""
 
-_REFUSES_PROTOCOL: Final = "is of an earlier version (protocol"
-"""Members older than OLDEST_PEER_RELEASE give this reason only as text."""
 _LACKS_OPERATIONS: Final = f"its version lacks operations that the cluster may use: upgrade it to raftkv {__version__}"
 _UNREACHABLE: Final = "can't be reached"
 
@@ -315,8 +314,11 @@ class PeerSender:
             if request.entries:
                 self._report_unreachable(self._peer)  # else the leader would wait for a reply to the dropped request
             return
+        if request.entries and 0 < self.state_version < OLDEST_PEER_VERSION:
+            self._report_unreachable(self._peer)  # heartbeats go on, and show when the peer has been upgraded
+            return
         if request.entries and 0 < self.state_version < STATE_VERSION and self.state_version < self._needed_version():
-            # A member of 0.1.0 would skip an operation that it does not know, and its state would differ.
+            # The peer would stop at the first entry that it cannot apply.
             if 0 < self._version_term < request.term:  # it may have been upgraded since; the next heartbeat shows that
                 self._report_unreachable(self._peer)
                 return
@@ -424,6 +426,9 @@ class PeerSender:
         else:
             self.round_trips.add(now - sent_at)
         self.state_version, self._version_term = reply.state_version, reply.term
+        if 0 < self.state_version < OLDEST_PEER_VERSION:
+            self._interrupted(appends.path, OLD_REPLY, appends.path.interruptions)
+            return
         self.wall_clock.add(reply.wall_clock_ms, reply.term, sent_at, now)
         self._take_reply(reply, appends.path)
 
@@ -438,9 +443,12 @@ class PeerSender:
 
     def _take_reply(self, message: WireReply, path: _Path | None = None) -> None:
         reply, path = reply_from_wire(message, self._peer, self._me), path or self._heartbeats
-        if isinstance(message, wire.RequestVoteReply) and message.vote_granted and not message.pre_vote:
+        if isinstance(message, wire.RequestVoteReply):
+            if is_old_vote(message):
+                self._interrupted(path, OLD_REPLY, path.interruptions)
+                return
             term, asked_at = self._asked_for_vote
-            if message.term == term:
+            if message.vote_granted and not message.pre_vote and message.term == term:
                 self.wall_clock.add(message.wall_clock_ms, term, asked_at, self._clock())
         if not self.has_responded or path.failure:
             self.has_responded = True
@@ -462,7 +470,7 @@ class PeerSender:
         before the last failure that was counted."""
         is_refused = status.code in REFUSALS
         failure = f"refuses this node: {status.details}" if is_refused else _UNREACHABLE
-        if _REFUSES_PROTOCOL in status.details:
+        if shows_old_peer(status):
             failure, is_refused = TOO_OLD, False
         elif status.code is StatusCode.PERMISSION_DENIED:
             failure += f": {status.details}"  # the TLS settings or certificates of the two nodes do not match

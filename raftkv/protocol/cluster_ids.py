@@ -6,8 +6,8 @@ four of them, its *origin*, and has a *generation*, which is higher than that of
     checksum (3) | random (1) | origin (4) | generation (4) | is a copy (1) | mark (3)
 
 The generation is the time of the restore in seconds plus 24 random bits, so that two restores of one backup get
-different ids. It orders nothing; only members of version 1.1.0 compare it. The mark is a hash of the bytes before it,
-and tells a generation from random bytes. The checksum is for cli/restore.py.
+different ids. It does not order the clusters. The mark is a hash of the bytes before it, and tells a generation from
+random bytes. The checksum is for cli/restore.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The versions of the state machine, and the gate that decides whether a cluster may use the features of one.
 
-    6   raftkv 0.1.0 (9add7d6282dd). Every member has at least this version: older ones are refused
+    6   raftkv 0.1.0 (9add7d6282dd). A cluster whose log records no version may use this one
     7   raftkv 1.0.0: learners that are promoted only on request; the schemes of the members' peer URLs
     8   raftkv 1.1.0: operations for times to live, locks and queues
     9   raftkv 1.2.0: deadlines, quotas, priorities and expiry of jobs, and entries that several sessions share
@@ -15,14 +15,17 @@ A new cluster records the version of the founders that respond (node/settings.py
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
 from raftkv.protocol.operations import OPERATIONS
 from raftkv.version import __version__
 
-OLDEST_PEER_RELEASE: Final = "0.1.0 (9add7d6282dd)"
-"""Three releases call themselves 0.1.0, so the commit is part of this one's name (docs/operating/upgrading.md)."""
+OLDEST_PEER_RELEASE: Final = "1.2.0"
+"""Members of earlier releases are refused (peers/old_peers.py). Their data directories and their clients still work."""
+OLDEST_PEER_VERSION: Final = 9
+"""The version of that release. An upgraded cluster may still have recorded a lower one, if a member has been absent."""
 OLDEST_VERSION: Final = 6
 LEARNERS_VERSION: Final = 7
 QUEUES_VERSION: Final = 8
@@ -35,9 +38,15 @@ STATE_VERSION: Final = max(CORRECTIONS_VERSION, *(row.version for row in OPERATI
 
 TOO_OLD: Final = (
     f"is older than raftkv {OLDEST_PEER_RELEASE}, the oldest release that {__version__} works with: "
-    "upgrade the cluster through that release, or with all members stopped"
+    "upgrade it too, or upgrade the cluster through that release"
 )
 """Follows the name of a node that is refused."""
+
+
+def is_too_old(release: str) -> bool:
+    """Whether a release, such as "1.1.0", is older than OLDEST_PEER_RELEASE. False if it is empty."""
+    theirs, oldest = ([*map(int, re.findall(r"\d{1,9}", each)[:2])] for each in (release, OLDEST_PEER_RELEASE))
+    return bool(theirs) and theirs < oldest
 
 
 def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bool | None:

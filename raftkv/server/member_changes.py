@@ -136,7 +136,7 @@ class MemberChanges:
         """etcd's error for the leader's refusal; None if the cause is that an earlier attempt has succeeded."""
         if isinstance(change, Remove):
             # Only the leader's reason shows whether the member is gone: this node may not have received the entry that
-            # removed it. A leader of 0.1.0 sends nothing but this text.
+            # removed it.
             if not reason.startswith(f"there is no member {change.member}"):
                 return failures.TOO_FEW_STARTED
             return None if may_be_done else failures.MEMBER_NOT_FOUND
@@ -200,12 +200,11 @@ class MemberChanges:
 
 
 def _needs_version(change: MemberChange) -> bool:
-    """A leader of 0.1.0 would promote a held learner, and such a member would forget the schemes."""
+    """Whether the change needs LEARNERS_VERSION, which an upgraded cluster with an absent member may still lack."""
     return isinstance(change, SetSchemes) or (isinstance(change, Add) and change.is_held)
 
 
 def _request_for(change: MemberChange) -> wire.ChangeMembershipRequest:
-    """A leader of 0.1.0 refuses the kinds that it does not know."""
     match change:
         case Add(id, address, is_held=True):
             return wire.ChangeMembershipRequest(add_learner=wire.Member(id=id, address=address))

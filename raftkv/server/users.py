@@ -11,15 +11,13 @@ from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
-from raftkv.protocol import errors
 from raftkv.protocol.requests import AUTH_CHANGES, MESSAGES, request_operation
 from raftkv.protocol.status_login import TOKEN_PREFIX
-from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.passwords import Passwords, decode_hash
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
-from raftkv.server.failures import AUTH_NOT_ENABLED, NO_PASSWORD, NOT_CAPABLE, PASSWORD_MISSING, WRONG_PASSWORD
+from raftkv.server.failures import AUTH_NOT_ENABLED, NO_PASSWORD, PASSWORD_MISSING, WRONG_PASSWORD
 from raftkv.server.kv import KV, HasHeader
 from raftkv.server.methods import Method, Respond
 from raftkv.server.steps import Steps, stepwise
@@ -82,11 +80,7 @@ class UserService:
         # lowest revision, which the state machine refuses then. The current one would not do: enabling authentication
         # does not change it.
         revision = caller.revision or NO_AUTH.revision
-        try:
-            return (yield partial(self._kv.write, request_operation(kind, public, secret), revision))
-        except RpcError as error:
-            # A leader of 0.1.0 proposes the request unchecked until every member has responded to it.
-            return NOT_CAPABLE if error.kind is errors.MALFORMED else error
+        return (yield partial(self._kv.write, request_operation(kind, public, secret), revision))
 
     def _split_off_secret(self, request: Message) -> Steps[tuple[Message, bytes]]:
         """Return the request without its password, and the secret for `request_operation`."""

@@ -7,7 +7,7 @@ import pytest
 from raftkv import Client, NotApplied
 from raftkv.peers.registry import PeerRegistry
 from raftkv.protocol.operations import OPERATIONS, Code
-from raftkv.protocol.versions import OLDEST_VERSION, STATE_VERSION
+from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION
 from tests.support.compiled import plain_only
 from tests.support.processes import wait_until
 
@@ -21,7 +21,7 @@ def increment_is_new(monkeypatch):
 
 
 def test_only_the_new_operation_is_refused_until_the_members_are_upgraded(steady, monkeypatch):
-    monkeypatch.setattr("raftkv.peers.conversion.STATE_VERSION", OLDEST_VERSION)
+    monkeypatch.setattr("raftkv.peers.conversion.STATE_VERSION", OLDEST_PEER_VERSION)
     steady.start()
     leader = steady.elect(1)
     with Client([leader.membership.address_of(1)], timeout=30) as client:

@@ -4,10 +4,12 @@ import threading
 
 import pytest
 
+from raftkv.cli.client import main
 from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Node, free_addresses, unexpected_in, wait_until
+from tests.support.programs import run_main
 from tests.support.releases import BEFORE_DEADLINES, BEFORE_SETUP, LAST_RELEASE, OLDER_RELEASES, program_of
 from tests.support.rolling import has_caught_up
 
@@ -49,7 +51,7 @@ class Load:
         self._thread.join()
 
 
-@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_SETUP, BEFORE_DEADLINES])
+@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_SETUP])
 def test_released_cluster_is_upgraded_node_by_node_under_load(release, tmp_path):
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster:
         now, cluster.program = cluster.program, [str(program_of(release, tmp_path / "released"))]
@@ -100,6 +102,8 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
         with Calls(cluster[2].address) as calls:
             assert calls.KV.Range(key=b"k").kvs[0].value == b"v"
 
+        cluster[3].start()
+        wait_until(lambda: cluster[1].status(60).state_version == STATE_VERSION, "the version has risen", 60)
         cluster[1].stop()
         cluster.program = older
         cluster[1].start(wait=False)
@@ -125,6 +129,33 @@ def test_upgraded_node_refuses_an_older_leader_and_says_how_to_upgrade(older, tm
         cluster.program = older
         node.start()
         cluster.wait_caught_up()
+
+
+def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_finished(tmp_path):
+    with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, cluster.client(timeout=60) as client:
+        now, cluster.program = cluster.program, [str(program_of(BEFORE_DEADLINES, tmp_path / "released"))]
+        cluster.start()
+        assert client.incr("n") == 1
+        cluster.wait_caught_up(60)
+        (first, last), second, cluster.program = cluster.followers(), cluster.leader(), now
+        first.stop()
+        first.start()
+        wait_until(lambda: TOO_OLD in first.log and TOO_OLD in second.log, "both sides log the refusal", 60)
+        assert client.incr("n") == 2
+        assert TOO_OLD in " ".join(run_main(main, *cluster.addresses, "-c", "DOCTOR").out.decode().split())
+
+        second.kill()
+        wait_until(lambda: f"at {last.address} {TOO_OLD}" in first.log, "the old member's vote is ignored", 60)
+        second.start()
+        wait_until(lambda: first.status(60).serving or second.status(60).serving, "the new majority serves", 60)
+        assert client.incr("n") == 3
+
+        last.stop()
+        last.start()
+        cluster.wait_caught_up(60)
+        wait_until(lambda: last.status(60).state_version == STATE_VERSION, "the version has risen", 60)
+        assert client.incr("n") == 4
+        assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 
 
 def test_older_node_cannot_join_and_the_leader_says_how_to_upgrade(older, tmp_path):

@@ -1,6 +1,5 @@
 """Uses what the library of every release has. Arguments: a prefix for keys, a user, a password, and addresses."""
 
-import os
 import sys
 
 import raftkv
@@ -19,9 +18,8 @@ def use(client, key):
         client.update(key, lambda old: old + b"!")
         assert next(watch).value == b"2!"
     assert client.transaction([Absent(f"{key}:new")], [Put(f"{key}:new", "v")])
-    if not os.environ.get("LEADER_LACKS_LOCKS"):
-        with client.lock(f"{key}:lock", ttl=60) as lock:
-            lock.set(key, "under the lock")
+    with client.lock(f"{key}:lock", ttl=60) as lock:
+        lock.set(key, "under the lock")
     assert client.delete(key)
     assert len(client.members()) == len(client.status()) == 3
 

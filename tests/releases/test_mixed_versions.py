@@ -13,9 +13,6 @@ from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
 from tests.support.releases import (
-    BEFORE_DEADLINES,
-    BEFORE_SETUP,
-    LAST_RELEASE,
     OLDER_RELEASES,
     PEER_RELEASES,
     program_of,
@@ -41,9 +38,8 @@ def release(commit, tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def cluster(commit, release, tmp_path_factory):
+def cluster(release, tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), 3, SETTINGS, is_forked=True) as cluster:
-        cluster.release = commit
         command = cluster[OLD].command()
         cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
         cluster.has_settings = False  # a cluster with an old node may record no version
@@ -68,8 +64,6 @@ def client(cluster, leader):
 def use_library(source, cluster, key, user="", password=""):
     program = [sys.executable, str(Path(__file__).with_name("client_program.py"))]
     environment = {**os.environ, "PYTHONPATH": str(source)}
-    if source == ROOT and cluster.release not in (BEFORE_DEADLINES, BEFORE_SETUP, LAST_RELEASE):
-        environment["LEADER_LACKS_LOCKS"] = "1"  # this library's locks need a leader of 1.1.0 or later
     finished = run([*program, key, user, password, *cluster.addresses], cluster.directory, 120, env=environment)
     assert (finished.stderr, finished.stdout) == ("", f"{source / 'raftkv/__init__.py'}\n")
 
@@ -80,8 +74,9 @@ def test_library_works_with_a_leader_of_the_other_version(cluster, client, relea
 
 
 @pytest.mark.parametrize("leader", [NEW])
-def test_library_of_an_older_release_works(cluster, client, leader, tmp_path):
-    use_library(program_of(OLDER_RELEASES[-1], tmp_path).parent, cluster, "older-library")
+@pytest.mark.parametrize("older", OLDER_RELEASES[1:])
+def test_library_of_an_older_release_works(cluster, client, leader, older, tmp_path):
+    use_library(program_of(older, tmp_path).parent, cluster, f"library-{older}")
 
 
 @pytest.mark.parametrize("leader", [NEW])

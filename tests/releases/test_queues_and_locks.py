@@ -36,10 +36,12 @@ def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
             assert queue.take(30).value == "tomorrow"
 
 
-@pytest.mark.parametrize("commit", [LAST_RELEASE, BEFORE_SETUP, BEFORE_DEADLINES])
-def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(commit, tmp_path):
+@pytest.mark.parametrize(
+    ("commit", "older_workers"), [(LAST_RELEASE, RELEASE), (BEFORE_SETUP, RELEASE), (BEFORE_SETUP, BEFORE_DEADLINES)]
+)
+def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(commit, older_workers, tmp_path):
     released = program_of(commit, tmp_path / "released")
-    older = program_of(RELEASE, tmp_path / "older")
+    older = program_of(older_workers, tmp_path / "older")
     sources = {"old-1": older.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, Workers(cluster, cluster.client(60)) as workers:
         now, cluster.program = cluster.program, [str(released)]

@@ -13,11 +13,12 @@ BEFORE_DEADLINES = "bc5b2ae89efc"
 """1.1.0, which lacks deadlines, quotas and priorities."""
 BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
-PEER_RELEASES = ["9add7d6282dd", BEFORE_QUEUES, BEFORE_DEADLINES, BEFORE_SETUP, LAST_RELEASE]
+PEER_RELEASES = [BEFORE_SETUP, LAST_RELEASE]
 """The releases whose nodes work with those of this version."""
 FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""
-OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
+OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42", "9add7d6282dd", BEFORE_QUEUES, BEFORE_DEADLINES]
+"""The releases whose nodes are refused. Their clients and their data still work."""
 
 
 def program_of(commit, directory):

@@ -43,8 +43,8 @@ class Members(Protocol):
     def refresh(self) -> None:
         """A certificate fits none of the addresses. Perhaps it is that of a new member."""
 
-    def describe(self) -> tuple[str, bytes]:
-        """The end of the reason for such a refusal, and its attachment. The caller may be a former member."""
+    def describe(self) -> bytes:
+        """The attachment of such a refusal, from which a former member learns of its removal."""
 
 
 class MemberTls:
@@ -181,8 +181,7 @@ class MemberTls:
         if self._allows_plain:
             connected.is_member = False  # it may do what it could do without TLS
             return Refusal()
-        text, attachment = ("", b"") if members is None else members.describe()
-        return Refusal(_UNKNOWN_HOST + text, attachment)
+        return Refusal(_UNKNOWN_HOST, b"" if members is None else members.describe())
 
 
 def _is_for_one_of(members: Members, certificate: Certificate) -> bool:

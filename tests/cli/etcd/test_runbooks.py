@@ -177,24 +177,20 @@ def test_add_a_learner_and_promote_it(site):
 
 
 @pytest.mark.parametrize("site", ["raftkv"], indirect=True)
-def test_rolling_upgrade_moves_the_files_and_refuses_learners_until_its_end(site):
+def test_upgrade_with_all_members_stopped_moves_the_files_and_allows_learners(site):
     old = program_of("9add7d6282dd", site.machine.directory / "release").with_name("raftkv-etcd")
     old.write_text(f"#!{sys.executable}\nfrom raftkv.cli.etcd.main import main\nraise SystemExit(main())\n")
     old.chmod(0o700)
     site.etcd = old
     (a, b, c), d = site.cluster("abc"), Member(site, "d")
     site.etcd = site.machine.etcd
-    a.stop()
-    assert (a.directory / "identity").exists()
-    assert a.start([a, b, c]).get("key") == ["value"]
-    assert [path.name for path in a.directory.iterdir()] == ["member"]
-    for leader in b, a:
-        id = a.id_of(leader)
-        wait_until(lambda id=id: any(each.attempt("move-leader", id)[0] for each in (a, b, c)), "it leads")
-        a.refuses("not capable", "member", "add", "d", f"--peer-urls={d.peer}", "--learner")
-    for each in b, c:
+    for each in a, b, c:
         each.stop()
-        assert each.start([a, b, c]).get("key") == ["value"]
+    assert (a.directory / "identity").exists()
+    for each in a, b, c:
+        each.start([a, b, c])
+    assert [each.get("key") for each in (a, b, c)] == [["value"]] * 3
+    assert [path.name for path in a.directory.iterdir()] == ["member"]
     b.add(d, "--learner")
     assert d.join([a, b, c, d]).get("key", "--consistency=s") == ["value"]
     assert c.entry_of(d)["isLearner"]

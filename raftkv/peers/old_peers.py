@@ -1,0 +1,66 @@
+"""Recognizes peers that are older than OLDEST_PEER_RELEASE, so that this member forms no quorum with them.
+
+This member refuses their requests, and ignores their replies. To Raft that is a network partition, so no acknowledged
+write is at risk. Nothing is stored: the refusal ends when either side is restarted with a suitable release.
+
+Requests of releases up to 1.3.0 do not name a version, so this member asks the sender for its status. It accepts the
+requests until then, which is safe: an older leader proposes only entries that this member can apply. A caller that
+sends no identity, such as a program with its own stubs, is never refused.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from raftkv.peers.membership import Membership, MisdirectedRequest
+from raftkv.peers.status_poll import INTERVAL_S, StatusPoll
+from raftkv.protocol.versions import OLDEST_PEER_VERSION, TOO_OLD, is_too_old
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
+from raftkv.wire import raft_pb2 as wire
+
+OLD_REPLY: Final = RpcError(StatusCode.FAILED_PRECONDITION, TOO_OLD)
+"""The status with which a request fails if its reply comes from a peer that is too old."""
+
+
+def is_old_vote(reply: wire.RequestVoteReply) -> bool:
+    """A vote names no version. But every member names its incarnation in it, and since 1.2.0 also its wall clock."""
+    return bool(reply.incarnation) and not reply.wall_clock_ms
+
+
+def shows_old_peer(status: RpcError) -> bool:
+    """Whether a request has failed because the peer is too old. The first two releases say so only in words."""
+    return status is OLD_REPLY or "is of an earlier version (protocol" in status.details
+
+
+class OldPeers:
+    """Refuses the requests of peers that are too old. Safe from any thread."""
+
+    def __init__(self, timeout: float, clock: Callable[[], float]) -> None:
+        self.refused: set[int] = set()
+        self._clock = clock
+        self._lock = threading.Lock()  # guards the rest
+        self._poll = StatusPoll(timeout, self._on_status)
+        self._ask_at: dict[int, float] = {}
+
+    def check(self, membership: Membership, identity: wire.Identity) -> None:
+        """Raise MisdirectedRequest if the sender is known to be too old. Never waits for the network."""
+        peer = identity.sender
+        if identity.state_version >= OLDEST_PEER_VERSION or peer not in membership.addresses:
+            self.refused.discard(peer)
+            return
+        with self._lock:
+            now = self._clock()
+            if now >= self._ask_at.get(peer, now):
+                self._ask_at[peer] = now + INTERVAL_S
+                self._poll.ask(membership, {peer: membership.addresses[peer]})
+        if peer in self.refused:
+            raise MisdirectedRequest(f"node {peer} {TOO_OLD}")
+
+    def _on_status(self, peer: int, status: wire.StatusReply | None) -> None:
+        if status is not None and status.id == peer and is_too_old(status.version):
+            self.refused.add(peer)
+        else:  # also without a response, since the peer may have been upgraded
+            self.refused.discard(peer)
