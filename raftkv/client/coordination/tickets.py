@@ -1,10 +1,11 @@
-"""One attempt to get a lock or a job, and the hold that follows: a key with a lease of its own.
+"""The base class for acquiring, holding and releasing a lock or a job.
 
-A subclass says which operations take the key, and give it up (locks.py, queues.py). This module has what they share:
-waiting, timeouts, the proof that the key is still held, and the cleanup.
+A client holds a lock or a job by owning a key that is attached to a lease. A `Ticket` represents one acquisition, from
+the first request to the release. Subclasses supply the operations that create and delete the key (locks.py, queues.py).
+This module implements waiting, timeouts, fencing and cleanup.
 
-A ticket is used once, and belongs to the thread or task that acquires it, and later to the one that releases it. Others
-only wake it, or mark its lease as lost. Every path out of a ticket ends in `close`, which never waits and is
+Only the thread or task that acquires a ticket may use it, and later the one that releases it. Other threads may only
+wake it, or mark its lease as lost. Success, failure and interruption all end in `close`, which never blocks and is
 idempotent (interrupts.py, rule 3).
 """
 
@@ -29,16 +30,17 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import WaitRequest, WaitResponse
 
 MAX_WAITERS: Final = 500
-"""The most tickets of a client that wait in the cluster for one name. Further ones wait in the client, at no cost."""
+"""How many tickets of one client may wait at the leader for the same name. Further ones queue inside the client."""
 _RESPONSE_S: Final = 1.0
-"""An attempt with a shorter timeout waits this long to learn whether the lock is free: the cluster may only be slow."""
-_SENT_S: Final = 5.0
-"""How long after its timeout an attempt waits while it `is_sent`."""
+"""The minimum wait for the cluster's response, even with a shorter timeout, so that a slow cluster causes no error."""
+_IN_FLIGHT_GRACE_S: Final = 5.0
+"""How long an attempt may exceed its timeout while its request is in flight (`Ticket.is_sent`)."""
 _WITHDRAWAL_S: Final = 0.05
-"""How long an attempt that has timed out waits for the deletion of its key. That goes on in the background."""
+"""How long an attempt that has timed out waits for the deletion of its key. The deletion then continues in the
+background."""
 POLL_S: Final = 0.1
-"""How often a waiter looks at its `stop`, which may be any kind of event."""
-_AGAIN_S: Final = 1.0
+"""The interval at which a waiter polls its `stop` event. The kinds of event have no common way to wait."""
+_RETRY_S: Final = 1.0
 """The pause before a failed check of the key is repeated."""
 
 
@@ -54,20 +56,22 @@ def checked_stop(stop: Stop | None) -> Stop | None:
     return stop
 
 
-class _GivenUp(Exception):
-    """The attempt's time is over, or it was stopped."""
+class _AttemptAborted(Exception):
+    """The attempt has timed out, or its `stop` event is set."""
 
 
 class WaitQueue:
-    """Tickets of one client, of which the first `width` may go on. Each use of the list is atomic."""
+    """A FIFO queue of one client's tickets. The first `width` of them (the *front*) may send requests, and the others
+    wait. It needs no lock, because each operation on the list is atomic."""
 
     def __init__(self, width: int) -> None:
         self.tickets: list[Ticket] = []
         self.width = width
         self.has_overflowed = False
+        """Whether a ticket has ever had to wait here. Until then, `remove` has none to wake."""
 
     def join(self, ticket: Ticket) -> bool:
-        """Returns whether the ticket is certainly at the front."""
+        """Append the ticket. Returns True if it is at the front; after False, the caller has to check `front`."""
         self.tickets.append(ticket)
         return len(self.tickets) <= self.width
 
@@ -75,7 +79,7 @@ class WaitQueue:
         return self.tickets[: self.width]
 
     def held(self) -> Ticket | None:
-        """The first ticket, from when it is acquired until its release, even if its lease is lost before."""
+        """Return the first ticket if it has been acquired and not yet released, even if its lease is lost."""
         first = self.tickets[:1]
         return first[0] if first and first[0].depth else None
 
@@ -93,22 +97,26 @@ class WaitQueue:
 
 
 class Ticket:
+    """One acquisition of a lock or a job. A ticket is never reused."""
+
     key = b""
     revision = 0
-    """The revision at which the key was created. It is higher for each new holder."""
+    """The fencing token: the revision at which the key was created. It is higher for each new holder."""
     owner: object = None
     depth = 0
-    """How often the owner has acquired the ticket; 0 before that, and once it has begun to release it."""
+    """The recursion count, as in a reentrant lock. It is 0 before the acquisition, and once the release has begun."""
     report_loss: Callable[[], None] | None = None
     waits_in: WaitQueue | None = None
     _has_key = False
-    """Whether the lease may have a key."""
+    """Whether a key may be attached to the lease. It is also true while the outcome of a request is unknown."""
     _undo: Undo | None = None
     _is_behind = False
-    """The cluster has said that the lock is held by another client, or that there is no job."""
+    """Whether the cluster has responded that the lock is held by another client, or that there is no job."""
     _call: StoreCall | None = None
     _waiters: WaitQueue | None = None
+    """The queue that enforces MAX_WAITERS."""
     _own_queue: WaitQueue | None = None
+    """The queue that was passed to `acquire`."""
     _stop: Stop | None = None
     _began, _timeout = 0.0, math.inf
 
@@ -123,24 +131,27 @@ class Ticket:
     # ---- acquiring ---------------------------------------------------------------------------------------------------
 
     async def _take(self, waits: bool) -> bool:
-        """Get the key, and set `key` and `revision`. Returns False if the lease ends first, or, without `waits`, if
-        that would take a wait."""
+        """Acquire the key, and set `key` and `revision`. Returns False if the lease expires first, or if `waits` is
+        false and the lock or job is not available at once."""
         raise NotImplementedError
 
     def is_sent(self) -> bool:
-        """Whether the attempt waits for a response that is worth exceeding its timeout. Otherwise it has to end."""
+        """Whether a request is in flight whose response the attempt should await even after its timeout or `stop`."""
         return False
 
     async def acquire(self, queue: WaitQueue, timeout: float, stop: Stop | None) -> bool:
-        """Wait until this ticket is the first of the `queue`, and has the key. The timeout 0 means to ask once."""
+        """Wait until this ticket is at the front of `queue`, and then acquire the key. The timeout 0 means to try once.
+
+        Returns False if the lock or job stays unavailable, or `stop` is set. Raises NotApplied if the cluster does not
+        respond in time."""
         self._began, self._timeout, self._stop, self._own_queue = monotonic(), timeout or math.inf, stop, queue
         try:
             if await (self._wait_and_take(queue) if timeout else self._take_if_free(queue)):
                 self._store.outage.end()
                 return True
-        except _GivenUp:
-            if not (self._is_taken() or (stop is not None and stop.is_set())):
-                raise self._no_response() from None
+        except _AttemptAborted:
+            if not (self._is_known_blocked() or (stop is not None and stop.is_set())):
+                raise self._timeout_error() from None
         self.close()
         if self._has_key:  # until it is deleted, the next attempt of any client would find the lock taken
             await self._renewer.await_revocations(_WITHDRAWAL_S)
@@ -150,21 +161,22 @@ class Ticket:
         await self._renewer.await_revocations(_RESPONSE_S)
         queue.tickets.append(self)
         if self not in queue.front():
-            if not self._is_taken():  # another task has only asked for it: False would hide an outage
+            if not self._is_known_blocked():
+                # The ticket ahead has no response yet. Contact the cluster, so that an outage raises an error.
                 await self._ask(WaitRequest())
             return False
         while not await self._take(waits=False):
-            if not self.lease.has_run_out():  # else a spare lease had been revoked
+            if not self.lease.has_run_out():  # otherwise a reused lease had been revoked: retry with a new one
                 return False
             self._replace_lease()
         return True
 
     async def _wait_and_take(self, queue: WaitQueue) -> bool:
         if not queue.join(self):
-            await self._wait_in(queue)
+            await self._wait_for_front(queue)
         waiters = self._waiters = self._renewer.wait_queues.setdefault(self._target, WaitQueue(MAX_WAITERS))
         if not waiters.join(self):
-            await self._wait_in(waiters)
+            await self._wait_for_front(waiters)
         backoff = Backoff()
         while True:
             try:
@@ -179,14 +191,14 @@ class Ticket:
                 await self._store.outage.pause(error, backoff)
             self._is_behind, self.revision = False, 0
 
-    async def _wait_in(self, queue: WaitQueue) -> None:
+    async def _wait_for_front(self, queue: WaitQueue) -> None:
         self.waits_in, queue.has_overflowed = queue, True
         await self._sleep_until(lambda: self in queue.front())
         self.waits_in = None
 
     async def _attach(self, operation: Callable[..., tuple[Any, ...]], may_queue: bool = False) -> Applied:
-        """Apply an operation that may give the lease a key, and that grants the lease if it is new. With `may_queue`,
-        a result that is not done but has a revision has left a key too."""
+        """Apply an operation that may attach a key to the lease. If the lease is new, the operation also grants it.
+        `may_queue`: an operation that fails but returns a revision has attached a waiter's key."""
         store, lease, had_key = self._store, self.lease, self._has_key
         store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
         ttl, sent = max(self._ttl, store.min_ttl), now()
@@ -200,7 +212,7 @@ class Ticket:
         try:
             applied: Applied = await self._finish(call)
         except NotApplied as refusal:
-            self._renewer.check_open()  # first: `close` also ends the wait for a call that was sent
+            self._renewer.check_open()  # if the client was closed, the call may have been applied, so keep `_has_key`
             self._has_key = had_key
             if is_new or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
                 raise
@@ -218,21 +230,23 @@ class Ticket:
     # ---- waiting -----------------------------------------------------------------------------------------------------
 
     async def _wait_at_leader(self, request: WaitRequest) -> int:
-        """Return the revision of the `Wakeup` (raft.proto), or 0 if the lease ends first."""
+        """Register as a waiter at the leader, and wait for its `Wakeup` (raft.proto). Returns the revision in that
+        message, or 0 if the lease expires first."""
         backoff, revision = Backoff(), 0
         while not (revision or self.lease.has_run_out()):
             request.token, wakeups = self._store.expect(self.wake)
-            is_open = True
+            may_be_registered = True
             try:
                 revision = (await self._ask(request)).revision or await self._await_wakeup(wakeups)
-                is_open = not revision  # a stream may have ended before the call was sent on the next one
+                # A broken stream wakes the waiter with 0, but the request may have been sent on the next stream.
+                may_be_registered = not revision
             except Error as error:
-                is_open = not isinstance(error, NotApplied)
+                may_be_registered = not isinstance(error, NotApplied)
                 if not self._is_behind:
                     raise
                 await self._store.outage.pause(error, backoff)  # the ticket keeps its position while its lease lasts
             finally:
-                self._store.forget(request.token, is_open)
+                self._store.forget(request.token, may_be_registered)
         return revision
 
     async def _await_wakeup(self, wakeups: list[int]) -> int:
@@ -257,7 +271,7 @@ class Ticket:
         return WaitResponse.FromString(await self._finish(call))
 
     async def _finish(self, call: StoreCall) -> Any:
-        """Like `RemoteStore.finish`, within the attempt's time."""
+        """Like `RemoteStore.finish`, but subject to the attempt's timeout and `stop`."""
         seconds = self._time_left()
         try:
             self._call = call
@@ -273,38 +287,42 @@ class Ticket:
         return await self._store.finish(call)
 
     async def _await_step(self, call: StoreCall) -> None:
-        """On old nodes an attempt has several steps. Only silence ends it among them, since it may be taking a job."""
+        """Wait for one of the requests that emulate an operation on old nodes (old_nodes.py). The timeout applies only
+        if a request gets no response, since an attempt that stops halfway could leave a job claimed."""
         try:
-            while not await self._store.wait_for(call, _SENT_S):
+            while not await self._store.wait_for(call, _IN_FLIGHT_GRACE_S):
                 self._time_left()
         except BaseException:
             self._store.abandon(call)
             raise
 
     def _time_left(self) -> float | None:
-        """Return how long the attempt may wait before it calls this again. Raises if it has to end."""
+        """Return the seconds that the caller may wait before it calls this again; None: no limit. Raises
+        _AttemptAborted after the timeout or `stop`, and NotApplied if the client is closed."""
         self._renewer.check_open()
         if self._stop is None and self._timeout == math.inf:
             return None
         if self._stop is not None and self._stop.is_set() and not self.is_sent():
-            raise _GivenUp
+            raise _AttemptAborted
         waited = monotonic() - self._began
         if waited < self._timeout:
             return min(self._timeout - waited, math.inf if self._stop is None else POLL_S)
         waited -= self._store.cluster.search.distance_s
-        if (waited < _RESPONSE_S and not self._is_taken()) or (waited < self._timeout + _SENT_S and self.is_sent()):
+        if (waited < _RESPONSE_S and not self._is_known_blocked()) or (
+            waited < self._timeout + _IN_FLIGHT_GRACE_S and self.is_sent()
+        ):
             return _WITHDRAWAL_S
-        raise _GivenUp
+        raise _AttemptAborted
 
-    def _is_taken(self) -> bool:
-        """Whether it is known that this ticket has to wait, from the cluster or from the tickets before it."""
+    def _is_known_blocked(self) -> bool:
+        """Whether the cluster has confirmed that the lock or job is not free, to this ticket or to one ahead of it."""
         if self._is_behind or self.revision:
             return True
         queue = self.waits_in or self._own_queue
         front = queue.front() if queue else []
-        return self not in front and any(each._is_taken() for each in front)
+        return self not in front and any(each._is_known_blocked() for each in front)
 
-    def _no_response(self) -> Error:
+    def _timeout_error(self) -> Error:
         search, waited = self._store.cluster.search, max(self._timeout, _RESPONSE_S)
         code, text = "UNAVAILABLE", gave_up("the cluster does not respond", waited)
         if search.leader is None:
@@ -314,21 +332,21 @@ class Ticket:
     # ---- holding -----------------------------------------------------------------------------------------------------
 
     def hold(self, owner: object, report_loss: Callable[[], None]) -> None:
-        """Hand the key to the program. Raises NotApplied if the client's `close` has claimed it first."""
+        """Mark the ticket as held by `owner`. Raises NotApplied if the client has been closed meanwhile."""
         if self._renewer.reserved.pop(self.lease, False) is False:
             self._renewer.check_open()
         self.owner, self.report_loss, self.depth = owner, report_loss, 1
-        self._renewer.later[self._guard] = self._renewer.ticks
-        if self.lease not in self._renewer.kept and self.lease.has_run_out():  # the background has just lost it
+        self._renewer.later[self._watch_for_deletion] = self._renewer.ticks
+        if self.lease not in self._renewer.kept and self.lease.has_run_out():  # lost before `report_loss` was set
             self._on_loss()
 
     def is_void(self) -> bool:
-        """Whether nothing may be sent in this ticket's name any more. The cluster's check is not enough: it still has
-        the key of a lost lock after an outage, or has it again after a restore."""
+        """Whether the lease is lost, so that no more requests may be sent for this ticket. The client has to check this
+        itself: the cluster may still have the key after an outage, or have it again after a restore."""
         return not self.lease.is_alive
 
     def conditions(self) -> list[rpc.Compare]:
-        """The comparisons that are true while the ticket is held. No key has the revision -1."""
+        """Return the comparisons that fence a transaction. After a loss they use the revision -1, so they fail."""
         revision = -1 if self.is_void() else self.revision
         return [rpc.Compare(key=self.key, target=rpc.Compare.CREATE, create_revision=revision)]
 
@@ -350,7 +368,7 @@ class Ticket:
         call.is_void = self.is_void
         return not self.is_void() and bool(await self._store.finish(call))
 
-    async def _guard(self) -> None:
+    async def _watch_for_deletion(self) -> None:
         """Report the loss if any client deletes the key. Most tickets are released before this begins."""
         revision, request = self.revision, rpc.RangeRequest(key=self.key, keys_only=True)
         self._signal.clear()
@@ -365,7 +383,7 @@ class Ticket:
                         self.lease.lose()
             except Error:
                 self._signal.clear()
-                await self._signal.wait(_AGAIN_S)
+                await self._signal.wait(_RETRY_S)
 
     def _lose(self) -> NoReturn:
         self.lease.lose()
@@ -379,11 +397,11 @@ class Ticket:
     # ---- releasing ---------------------------------------------------------------------------------------------------
 
     async def release(self) -> None:
-        """Give the key up, by `_leave`."""
+        """Release the lock or job. Subclasses implement this with `_leave`."""
         raise NotImplementedError
 
     async def _leave(self, operation: tuple[Any, ...]) -> bool:
-        """Apply the operation that gives the key up. Raises NotHeld. Returns False if the cluster has not confirmed it
+        """Apply the operation that releases the key. Raises NotHeld. Returns False if the cluster has not confirmed it
         while the lease lasted: then `close` repeats it in the background."""
         lease, timeout = self.lease, self._store.timeout
         self.depth, self._undo = 0, None
@@ -402,11 +420,11 @@ class Ticket:
         return True
 
     def close(self) -> None:
-        """Give up all that the ticket has, without waiting for the cluster."""
+        """Release the lease and leave all queues, without waiting for the cluster."""
         self.depth = 0
         self.lease.retire(self._has_key, self._undo)
         self.lease.report_loss = None  # else the renewer's timer would keep a job's value in memory
-        if self._renewer.later.pop(self._guard, None) is None:
+        if self._renewer.later.pop(self._watch_for_deletion, None) is None:
             self.wake()
         self._leave_waiters()
         if self._own_queue is not None:
@@ -415,6 +433,6 @@ class Ticket:
     def _leave_waiters(self) -> None:
         if (waiters := self._waiters) is not None:
             waiters.remove(self)
-            if not waiters.tickets:  # a ticket that joins it just now only escapes the limit
+            if not waiters.tickets:  # a harmless race: a ticket that joins now does not count for MAX_WAITERS
                 self._renewer.wait_queues.pop(self._target, None)
             self._waiters = None

@@ -1,7 +1,8 @@
 """Decides whether a running member with an empty directory may help to found a cluster.
 
-It may only if it has no sign of data, and has heard all founders or listened long enough. With FOUNDING = init it
-has to hear all founders, and needs the operator's permission too.
+An empty node cannot tell a first start from a lost disk. So it founds a cluster only if it has no evidence that a peer
+has data. In addition, all founders must have responded, or a majority must have waited long enough for an existing
+cluster to contact them. With FOUNDING = init, all founders must respond, and `raftkv init` must give its permission.
 """
 
 from __future__ import annotations
@@ -25,11 +26,12 @@ from raftkv.storage.interface import Identity
 from raftkv.wire import raft_pb2 as wire
 
 PERMISSION_S: Final = 15.0
-"""`raftkv init` renews its permission while it runs. One that lasted could found a cluster when nobody expects it."""
+"""How long a permission to found lasts; `raftkv init` renews it while it runs. Without an expiry, a failed `init` could
+let the nodes found a cluster much later."""
 
 
 class Sign(Enum):
-    """What a peer's status shows to an empty member."""
+    """The evidence of an existing cluster in a peer's status."""
 
     NONE = "no data"
     CLUSTER_ID = "no data, but perhaps the id of a cluster that has this member as a founder"
@@ -40,8 +42,8 @@ class Sign(Enum):
 
 def sign_in(status: wire.StatusReply, peer: int, stored: Identity, membership: Membership) -> Sign:
     own = entry_of(stored.member_id, status) if status.id == peer and is_related(membership, status) else None
-    # Entries that nobody has committed may be those of a first leader that has failed. They must not hold up the next
-    # attempt, unless they show that this member has lost a directory.
+    # A peer with entries but no cluster id may have them from a first leader that failed before it committed any. They
+    # must not block the next election, unless they show that this member has lost a data directory.
     names_another_incarnation = own is not None and is_another_incarnation(own.disk, stored.incarnation)
     has_data = bool(status.last_log_index) and (bool(status.cluster_id) or names_another_incarnation)
     if tokens_differ(stored.token, status.token):
@@ -52,27 +54,29 @@ def sign_in(status: wire.StatusReply, peer: int, stored: Identity, membership: M
 
 
 class EmptyMember:
-    """Collects the signs of data. The `take` methods return what the member has to store, so that a sign outlasts a
-    restart. The id of a cluster that names this member is such a sign, which the member passes on in its status. It
-    drops the id only when no peer can have that cluster's data any more."""
+    """Collects evidence that a cluster exists.
+
+    The `take_request` and `take_status` methods return the identity to store, so that the evidence survives a restart.
+    If a cluster lists this member, the member stores that cluster's id and reports it to other empty members. It
+    forgets the id only when no peer can have that cluster's data any more."""
 
     def __init__(self, stored: Identity, state: State, listen_s: float, needs_init: bool = False) -> None:
-        """`listen_s`: longer than any member of a cluster pauses between two attempts to reach this one."""
+        """`listen_s`: how long to wait for an existing cluster to make contact. It must exceed the peers' backoff."""
         self._state = state
         self._needs_init = needs_init
         self._permitted_until = -math.inf
         self._listen_s = listen_s
-        self._holders = dict.fromkeys(stored.founders_with_data, b"")
-        """Peer that had data when this member last heard of it -> its cluster's id, if that names this member."""
+        self._peers_with_data = dict.fromkeys(stored.founders_with_data, b"")
+        """Peer that had data at the last contact -> its cluster id; empty if that cluster does not list this member."""
         self._empty_since: dict[int, float] = {}
-        """Founder -> since when it has responded without data, each time."""
+        """Founder -> the time since which every poll has found it running and empty."""
         self._without_data: set[int] = set()
         """The peers whose latest status shows that they have no data of the cluster whose id is stored."""
         self._dropped_id = b""
-        """Empty peers may still pass this id on."""
-        self._called_until = -math.inf
+        """The cluster id that this member has forgotten. It is not adopted again from empty peers that report it."""
+        self._expects_contact_until = -math.inf
         self.warning = ""
-        """What the operator has to know of the wait."""
+        """A line for the log that says why the member waits, and what the operator can do."""
 
     def action(self, stored: Identity, now: float) -> Action:
         """FOUND, LISTEN or WAIT."""
@@ -85,17 +89,21 @@ class EmptyMember:
             return Action.FOUND
         if self._state is State.EXISTING:
             return Action.WAIT
-        # Each member of the majority has to have listened, since the cluster may reach only one of them.
+        # A whole majority must have waited, since an existing cluster may be able to reach only one of its nodes.
         listeners = [peer for peer, since in self._empty_since.items() if now - since >= self._listen_s]
         has_listened = not self._listen_s or is_quorum(stored.members, [stored.member_id, *listeners])
         return Action.FOUND if has_listened else Action.LISTEN
 
     def expects_cluster(self, stored: Identity, now: float) -> bool:
-        """Whether a sign, or the command line, says that a cluster exists."""
-        return bool(stored.cluster_id or self._holders) or now < self._called_until or self._state is State.JOIN
+        """Whether the evidence or the command line says that a cluster exists."""
+        return (
+            bool(stored.cluster_id or self._peers_with_data)
+            or now < self._expects_contact_until
+            or self._state is State.JOIN
+        )
 
     def permit(self, now: float) -> None:
-        """Never stored: a copy of the directory, or a later start, must not have the permission."""
+        """Allow founding for PERMISSION_S. This is not stored, so neither a restart nor a disk image inherits it."""
         self._permitted_until = now + PERMISSION_S
 
     def obstacle(self, stored: Identity, now: float) -> str:
@@ -111,14 +119,17 @@ class EmptyMember:
         return ""
 
     def take_request(self, stored: Identity, sender: int, header: wire.Identity) -> Identity:
-        """For a request that was admitted, from a member that knows a cluster or an earlier directory of this one."""
+        """Record an accepted request whose sender knows a cluster id, or an earlier incarnation of this member."""
         self._without_data.clear()
-        return self._add_holder(self._adopt(stored, header.cluster_id, header.token), sender, header.cluster_id)
+        return self._add_peer_with_data(
+            self._adopt_cluster_id(stored, header.cluster_id, header.token), sender, header.cluster_id
+        )
 
     def take_refused(self, stored: Identity, header: wire.Identity, now: float) -> None:
-        """A cluster has a member at this address, perhaps with another id. It will call again."""
+        """Record a refused request. Its cluster has a member at this address, perhaps with another id, so this node
+        founds no cluster while such requests keep arriving."""
         if header.cluster_id and not tokens_differ(stored.token, header.token):
-            self._called_until = now + 2 * self._listen_s
+            self._expects_contact_until = now + 2 * self._listen_s
             self.warning = (
                 f"has no data, and cluster {header.cluster_id.hex()[:8]} expects its member {header.recipient} at this "
                 "address; if this lasts, start this node with that id, --join and the addresses of members "
@@ -128,7 +139,7 @@ class EmptyMember:
     def take_status(
         self, stored: Identity, membership: Membership, peer: int, status: wire.StatusReply | None, now: float
     ) -> Identity:
-        """`status` is that from the peer's address; None: no response. Raises Misplaced."""
+        """Record the result of polling a peer; `status` is None if it has not responded. Raises Misplaced."""
         self._without_data.discard(peer)
         since = self._empty_since.pop(peer, now)
         if status is None:
@@ -136,15 +147,15 @@ class EmptyMember:
         sign = sign_in(status, peer, stored, membership)
         if sign in (Sign.OWN_DATA, Sign.OTHER_DATA):
             check_place(stored, membership, status)
-            self._holders[peer] = status.cluster_id if sign is Sign.OWN_DATA else b""
-            self._warn_of(membership, peer, status)
+            self._peers_with_data[peer] = status.cluster_id if sign is Sign.OWN_DATA else b""
+            self._warn_if_not_a_member(membership, peer, status)
         else:
-            self._holders.pop(peer, None)
+            self._peers_with_data.pop(peer, None)
             self._empty_since[peer] = since
         if sign is Sign.OWN_DATA and status.leader_id and share_origin(status.cluster_id, stored.cluster_id):
             stored = _without_cluster(stored)
         if sign is Sign.OWN_DATA or (sign is Sign.CLUSTER_ID and status.cluster_id != self._dropped_id):
-            stored = self._adopt(stored, status.cluster_id, status.token)
+            stored = self._adopt_cluster_id(stored, status.cluster_id, status.token)
         if stored.cluster_id and (
             sign in (Sign.NONE, Sign.CLUSTER_ID) or status.cluster_id not in (b"", stored.cluster_id)
         ):
@@ -152,25 +163,25 @@ class EmptyMember:
             stored = self._drop_id_if_all_are_empty(stored)
         else:
             self._without_data.clear()  # the others may have got data from this peer since they responded
-        return self._with_holders(stored)
+        return self._record_founders_with_data(stored)
 
-    def _with_holders(self, stored: Identity) -> Identity:
-        founders = frozenset() if stored.cluster_id else frozenset(self._holders.keys() & stored.members.keys())
+    def _record_founders_with_data(self, stored: Identity) -> Identity:
+        founders = frozenset() if stored.cluster_id else frozenset(self._peers_with_data.keys() & stored.members.keys())
         return replace(stored, founders_with_data=founders)
 
-    def _adopt(self, stored: Identity, cluster_id: bytes, token: bytes = b"") -> Identity:
+    def _adopt_cluster_id(self, stored: Identity, cluster_id: bytes, token: bytes = b"") -> Identity:
         if cluster_id and not stored.cluster_id:
             return replace(stored, cluster_id=cluster_id, token=stored.token or token)
         return stored
 
-    def _add_holder(self, stored: Identity, peer: int, cluster_id: bytes) -> Identity:
-        self._holders[peer] = cluster_id
+    def _add_peer_with_data(self, stored: Identity, peer: int, cluster_id: bytes) -> Identity:
+        self._peers_with_data[peer] = cluster_id
         if stored.members and peer not in stored.members:
             # This member has no address at which it could ask that peer again.
             return replace(stored, later_members=stored.later_members | {peer})
         return stored
 
-    def _warn_of(self, membership: Membership, peer: int, status: wire.StatusReply) -> None:
+    def _warn_if_not_a_member(self, membership: Membership, peer: int, status: wire.StatusReply) -> None:
         own = membership.address_of(membership.me)
         if status.cluster_id and entry_at(own, status) is None:
             add = (
@@ -195,7 +206,7 @@ class EmptyMember:
             return stored
         self._dropped_id = stored.cluster_id
         self._without_data.clear()
-        return self._adopt(_without_cluster(stored), max(self._holders.values(), default=b""))
+        return self._adopt_cluster_id(_without_cluster(stored), max(self._peers_with_data.values(), default=b""))
 
 
 def _without_cluster(stored: Identity) -> Identity:
@@ -203,7 +214,8 @@ def _without_cluster(stored: Identity) -> Identity:
 
 
 def check_place(stored: Identity, membership: Membership, status: wire.StatusReply) -> None:
-    """Raises Misplaced."""
+    """Raise Misplaced if a cluster with a leader has committed a member at this node's address that differs from the
+    stored one: it has another id, or it was added after this directory was created, or to another cluster."""
     entry = entry_at(membership.address_of(membership.me), status)
     if entry is None or not status.leader_id or not status.cluster_id or entry.joined > status.commit_index:
         return

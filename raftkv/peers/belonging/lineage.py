@@ -1,4 +1,4 @@
-"""Decides what a forced, restored or recovered cluster records of those before it, and whether it may be made."""
+"""Computes what a derived cluster records about its ancestors, and checks that creating it causes no split brain."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from raftkv.storage.interface import Identity
 @dataclass(frozen=True, slots=True)
 class Lineage:
     is_copy: bool = False
-    """The new cluster has none of the addresses of the one whose data it gets, and never contacts them."""
+    """Whether the new cluster shares no address with the original. A copy never contacts the original's members."""
     former_peers: tuple[str, ...] = ()
     former_lists: tuple[bytes, ...] = ()
     replaces_original: bool = False
     ancestors: tuple[bytes, ...] = ()
-    """All four as in `Identity`."""
+    """`Identity` describes these four fields."""
 
     def descending_from(self, *cluster_ids: bytes) -> Lineage:
         return replace(self, ancestors=tuple(dict.fromkeys(filter(any, (*self.ancestors, *cluster_ids)))))
@@ -41,31 +41,33 @@ class Lineage:
 def lineage_of(
     former: Configuration, members: Mapping[int, str], stored: Identity | None = None, replaces_original: bool = False
 ) -> Lineage:
-    """For a cluster of `members` that gets the data of one with the configuration `former`. `stored` is the identity of
-    the directory that has these data; None for a backup."""
+    """Return the lineage of a new cluster of `members`, derived from one with the configuration `former`. `stored` is
+    the identity of the data directory that it is made from; None if it is made from a backup."""
     addresses = former.addresses.values()
     if addresses and not replaces_original and not overlap(addresses, members.values()):
         return Lineage(is_copy=True)
     lists = (digest_of(former.addresses),) if addresses else ()
     if stored is None:
-        return Lineage(False, _without(addresses, members), lists, replaces_original)
+        return Lineage(False, _non_member_addresses(addresses, members), lists, replaces_original)
     return Lineage(
         False,
-        _without([*stored.former_peers, *addresses], members),
+        _non_member_addresses([*stored.former_peers, *addresses], members),
         tuple(dict.fromkeys([*stored.former_lists, digest_of(stored.members), *lists])),
         replaces_original or stored.replaces_original,
     ).descending_from(*stored.ancestors, stored.cluster_id)
 
 
 def lineage_in_place(sources: Collection[Lineage], members: Mapping[int, str], listed: Mapping[int, str]) -> Lineage:
-    """For `raftkv recover`. `sources` are the lineages by the directory and by the backup, as far as there are any.
-    `listed` has the addresses in the node's command line."""
+    """Return the lineage for `raftkv recover`. It merges `sources`, the lineages computed from the data directory and
+    from the backup, either of which may be missing. `listed` has the addresses in the node's command line."""
     lists = [each for source in sources for each in source.former_lists]
     if all(id in listed and canonical(listed[id]) == canonical(address) for id, address in members.items()):
         lists.append(digest_of(listed))
     return Lineage(
         all(source.is_copy for source in sources),
-        _without([*(each for source in sources for each in source.former_peers), *listed.values()], members),
+        _non_member_addresses(
+            [*(each for source in sources for each in source.former_peers), *listed.values()], members
+        ),
         tuple(dict.fromkeys(lists)),
         any(source.replaces_original for source in sources),
     ).descending_from(*(each for source in sources for each in source.ancestors))
@@ -76,14 +78,16 @@ def overlap(some: Iterable[str], others: Iterable[str]) -> bool:
     return not {*map(canonical, some)}.isdisjoint(map(canonical, others))
 
 
-def _without(addresses: Iterable[str], members: Mapping[int, str]) -> tuple[str, ...]:
+def _non_member_addresses(addresses: Iterable[str], members: Mapping[int, str]) -> tuple[str, ...]:
     own = {*map(canonical, members.values())}
     return tuple({canonical(each): each for each in addresses if canonical(each) not in own}.values())
 
 
 def check_force(stored: Identity, configuration: Configuration, peers: Peers) -> None:
-    """Raise Stop if a new cluster of this member would be a second one, or Superseded if the other one has replaced
-    the member's. `Succession` would find that too, but only after the member's directory has been replaced."""
+    """Check that force-new-cluster would not create a second running cluster.
+
+    Raises Stop if this member's cluster or another of the same origin still runs, and Superseded if that other one has
+    replaced it. `Succession` would detect both at the next start, but by then the data directory has been rewritten."""
     ours, own = stored.cluster_id, stored.own_address
     others = lineage_of(configuration, {stored.member_id: own}, stored).former_peers
     responses = {
@@ -106,8 +110,8 @@ def check_force(stored: Identity, configuration: Configuration, peers: Peers) ->
 
 
 def check_recovery(own: str, lineage: Lineage, peers: Peers) -> None:
-    """Raise Stop if a cluster runs in the place of the one that `raftkv recover` would make at the address `own`. That
-    may also be one that empty members have founded, or one that has removed this member."""
+    """Raise Stop if `raftkv recover` at the address `own` would create a second running cluster. The first one may be
+    the original, even if it has removed this member, or a new one that empty members have founded."""
     origins = {*map(origin_of, lineage.ancestors)}
     responses = {
         address: status
@@ -119,7 +123,8 @@ def check_recovery(own: str, lineage: Lineage, peers: Peers) -> None:
 
 
 def check_setting_aside(stored: Identity, is_new: bool, addresses: Collection[str], peers: Peers) -> None:
-    """Raise Stop if the directory is no old one. `is_new`: its cluster has neither had a leader nor given way."""
+    """Raise Stop if the data directory is still needed, and must not be set aside: its cluster is running, or it holds
+    the result of a recovery. `is_new`: its cluster has neither had a leader nor been superseded."""
     responses = peers.statuses(addresses)
     ours = {address: status for address, status in responses.items() if status.cluster_id == stored.cluster_id}
     ours = {address: status for address, status in ours.items() if entry_at(stored.own_address, status) is not None}

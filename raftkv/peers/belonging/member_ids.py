@@ -32,8 +32,9 @@ class NotAdded(CannotJoin):
 
 
 def identify_new(own: str, listed: Sequence[str], state: State, token: bytes, peers: Peers) -> MemberArguments:
-    """For a node without a directory, at the address `own`. The founders get the ids 1, 2, ... in the order of
-    `listed`. But the directory may have been lost, and the cluster may know another id. Raises CannotJoin."""
+    """Find the id of a node at the address `own` that has no data directory. Founders get the ids 1, 2, ... in the
+    order of `listed`. But if a running cluster has another id at this address, the node joins with that one.
+    Raises CannotJoin."""
     others = [address for address in listed if address != own]
     if state is State.NEW:
         id, position = _id_in_cluster(own, others, token, peers), listed.index(own) + 1
@@ -51,8 +52,9 @@ def identify_new(own: str, listed: Sequence[str], state: State, token: bytes, pe
 def identify_again(
     stored: Identity, is_empty: bool, listed: Sequence[str], state: State, token: bytes, peers: Peers
 ) -> MemberArguments:
-    """As in etcd, a directory with data counts, whatever the flags say. They only name members to ask, for example
-    for a repair. A founding member needs them if the cluster has grown. Raises CannotJoin or Superseded."""
+    """Find the id of a node that has a data directory. As in etcd, a directory with data overrides the flags. They only
+    supply addresses of peers, which a founder needs for a repair if members were added later. Raises CannotJoin or
+    Superseded."""
     founders = {canonical(address) for address in stored.members.values()}
     own = stored.own_address
     others = [address for address in dict.fromkeys([*listed, *founders]) if canonical(address) != canonical(own)]
@@ -73,8 +75,8 @@ def _id_in_cluster(own: str, others: Collection[str], token: bytes, peers: Peers
 
 
 def _without_foreign_clusters(stored: Identity, addresses: Sequence[str], peers: Peers) -> list[str]:
-    """Return those addresses at which no other cluster responds, as the old one may after a restore. Raises CannotJoin
-    or Superseded if a leader waits for a new member in the place of this one."""
+    """Return the addresses without those at which another cluster responds, such as the original after a restore.
+    Raises CannotJoin or Superseded if a leader has added a new member at this node's address."""
     own = stored.own_address
     others = [each for each in addresses if canonical(each) != canonical(own)]
     responses = peers.statuses(others) if others else {}

@@ -1,4 +1,7 @@
-"""Describes a *rival*: another cluster with data at the address of a peer. Only the operator can choose."""
+"""Detects and describes a *rival*: a second cluster that has data, and runs at the address of a peer.
+
+Each cluster may have acknowledged writes that the other lacks, so only the operator can choose which one to keep.
+"""
 
 from __future__ import annotations
 
@@ -28,16 +31,19 @@ def _is_rival(membership: Membership, peer: int, address: str, status: wire.Stat
         return False
     if peer not in membership.addresses:  # a former peer's machine is free for other uses, such as a test of a backup
         if entry_at(membership.address_of(membership.me), status) is not None:
-            return bool(status.leader_id)  # of any origin: empty members may have founded it
+            return bool(status.leader_id)  # whatever its origin, since empty members may have founded it
         is_original = membership.replaces_original and theirs in membership.ancestors
         return share_origin(ours, theirs) and bool(status.leader_id) and (is_original or not is_marked_as_copy(theirs))
-    # A cluster that the founding members have begun anew lacks the members that were added later.
+    # If the founders have lost their data and founded a new cluster, it lacks the members that were added later.
     return is_related(membership, status) or has_member(status, status.id, address)
 
 
 def _is_older(membership: Membership, has_leader: bool, peer: int, status: wire.StatusReply) -> bool | None:
-    """Whether this member's cluster is older than the peer's; None: not known. No clock is needed: the older one has
-    known an earlier directory of the other member. Of two with the same founders, the younger one has the majority."""
+    """Whether this member's cluster is older than the peer's; None: not known.
+
+    Clocks can't be trusted for this. An ancestor is older than a cluster derived from it. Otherwise the older cluster
+    is the one whose log records an incarnation of the other's node. If the same founders have founded both, the one
+    with a leader is the younger: its founding took a majority away from the other."""
     ours, theirs = membership.cluster_id, status.cluster_id
     if theirs in membership.ancestors or ours in status.ancestors:
         return ours in status.ancestors

@@ -1,7 +1,7 @@
 """Decides before a node's start at which address it listens, and in which cluster.
 
-A directory with entries never changes its cluster. One without entries is bound to nothing: its member takes the place
-that a leader confirms for its address.
+A data directory that has log entries never changes its cluster. An empty one may: the node becomes the member that a
+running cluster has at its address.
 """
 
 from __future__ import annotations
@@ -50,13 +50,15 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
 
 
 def is_former_list(stored: Identity, founders: Mapping[int, str]) -> bool:
-    """Whether this is the command line of a cluster that the directory's has replaced. It only says whom to ask."""
+    """Whether `founders` is the member list of an ancestor, because the command line was not updated after a recovery.
+    The node then uses the list only to find its peers."""
     digest = digest_of(founders)
     return digest != digest_of(stored.members) and not {digest, b""}.isdisjoint(stored.former_lists)
 
 
 def identity_at(place: Place, command: CommandLine, stored: Identity) -> Identity:
-    """What an empty directory has to store. As in etcd, one with data opens with any token."""
+    """Return the identity to store in an empty directory. A directory with data keeps its own, and as in etcd, ignores
+    the token of the command line."""
     if place.action is Action.JOIN:
         founders = dict(place.founders or {})
         stored = Identity(command.member, founders, stored.incarnation, place.cluster_id, place.address, place.joined)
@@ -65,8 +67,10 @@ def identity_at(place: Place, command: CommandLine, stored: Identity) -> Identit
 
 
 def _ask_founders(command: CommandLine, founders: Mapping[int, str], peers: Peers) -> list[wire.StatusReply]:
-    """The directory may have been lost, so the cluster may run already. Raises CannotJoin if its leader has another
-    member at this node's address: with the id of the command line, the node would be `Misplaced` after each start."""
+    """Return the statuses of the peers that know a cluster id. What looks like a first start may follow a lost disk.
+
+    Raises CannotJoin if the cluster has another member id at this node's address. Otherwise the node would restart
+    with `Misplaced` for ever."""
     address = founders[command.member]
     others = [other for other in (*founders.values(), *command.callers) if other != address]
     statuses = [each for each in ask_around(address, others, command.token, peers) if each.cluster_id]
@@ -81,8 +85,10 @@ def _ask_founders(command: CommandLine, founders: Mapping[int, str], peers: Peer
 
 
 def ask_around(own: str, others: Collection[str], token: bytes, peers: Peers) -> list[wire.StatusReply]:
-    """The statuses from which an empty node may take its place. A cluster whose member runs at the address `own` has no
-    place for it there: the node must fail to listen, and not store that member's id."""
+    """Return the statuses of the clusters that an empty node at the address `own` could join.
+
+    This excludes clusters with another token, and those whose member is already running at `own`. In that case the
+    node has to fail when it binds the port, without having stored the running member's id."""
     responses = peers.statuses(others) if others else {}
     occupants = {
         status.cluster_id
@@ -112,8 +118,10 @@ def _place_of_founder(
 
 
 def newest_of(statuses: Collection[wire.StatusReply]) -> wire.StatusReply:
-    """That of the member with the longest log. Among clusters of one origin, one with a leader comes first, and then
-    one that was forced or restored. An id that only empty members pass on may be that of a cluster that is gone."""
+    """Return the most up-to-date status, by commit index and then by the length of the log.
+
+    Among clusters of the same origin, prefer one that has a leader, and then a derived one. A cluster is preferred
+    only if a member with data reports it, since empty nodes may report the id of a cluster that no longer exists."""
     ids = {status.cluster_id for status in statuses if status.last_log_index}
     with_leader = {status.cluster_id for status in statuses if status.leader_id}
 
@@ -129,11 +137,12 @@ def newest_of(statuses: Collection[wire.StatusReply]) -> wire.StatusReply:
 
 
 def is_another_place(stored: Identity, cluster_id: bytes, joined: int) -> bool:
+    """Whether the directory was created for another cluster, or before the member was added at the index `joined`."""
     return stored.cluster_id not in (b"", cluster_id) or joined > stored.joined
 
 
 def _join(stored: Identity | None, is_empty: bool, command: CommandLine, peers: Peers) -> Place:
-    """A node that has joined before asks too, since its address may have changed meanwhile.
+    """Ask the leader for this member's address. This is repeated at each start, since the address may have changed.
 
     An earlier node may have had the same id; old entries still name it. To tell the two apart, a new directory records
     the index of the entry that added this node. Only a leader that has just served a read may supply this index, since
@@ -171,8 +180,8 @@ def _join(stored: Identity | None, is_empty: bool, command: CommandLine, peers: 
 def _find_leader(
     stored: Identity | None, command: CommandLine, peers: Peers, search: Search, confirms: int
 ) -> tuple[str, wire.StatusReply]:
-    """Another cluster may have got an address of the command line. So prefer the leader of the directory's cluster,
-    or without one a leader that has this member."""
+    """An address in the command line may now belong to another cluster. So prefer the leader of the stored cluster id,
+    or if none is stored, a leader that lists this member."""
 
     def is_own(status: wire.StatusReply) -> bool:
         if stored is not None and stored.cluster_id:
@@ -188,8 +197,8 @@ def _find_leader(
 
 
 def check_not_replaced(stored: Identity, address: str, status: wire.StatusReply) -> None:
-    """Raise Superseded if another cluster leads at this address of the command line, and waits for a new member in the
-    place of this one. The ids need not show that it is a successor: those of etcdutl's restores have no origin."""
+    """Raise Superseded if `status` is from the leader of another cluster that has added a learner at this node's
+    address. The origins are not compared, because a restore by etcdutl does not preserve the origin."""
     if stored.may_give_way_to(status.cluster_id) and awaited_learner(stored.own_address, status):
         raise Superseded(
             f"cluster {stored.cluster_id.hex()[:8]} gives way to cluster {status.cluster_id.hex()[:8]} at {address}, "
@@ -198,7 +207,7 @@ def check_not_replaced(stored: Identity, address: str, status: wire.StatusReply)
 
 
 def awaited_learner(address: str, status: wire.StatusReply) -> wire.Member | None:
-    """The member that was added at this address, if the status is that of a leader that waits for it."""
+    """Return the learner at this address, if `status` is from a leader that has committed the learner's addition."""
     entry = entry_at(address, status)
     if status.role != "leader" or entry is None or not entry.is_learner or entry.joined > status.commit_index:
         return None
@@ -224,8 +233,8 @@ def _refuse_other_directory(stored: Identity | None, entry: wire.Member) -> None
 
 
 def _new_place(entry: wire.Member, status: wire.StatusReply) -> Place:
-    """The place of a new directory. If the log names the member's directories, none of its entries so far means this
-    one, not even those of an earlier version, which name no directory."""
+    """Return the `Place` for a new data directory. If the member has had another directory, `joined` is at least the
+    commit index. Otherwise the new one could vote by an old configuration entry that names no incarnation."""
     joined = max(entry.joined, status.commit_index) if entry.disk not in (b"", NO_INCARNATION) else entry.joined
     others = tuple(each.address for each in status.members)
     return Place(entry.address, status.cluster_id, True, joined, others, token=status.token, action=Action.JOIN)

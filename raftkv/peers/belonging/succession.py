@@ -1,12 +1,12 @@
-"""Keeps a forced or restored cluster and the one whose data it has from both beginning to serve.
+"""Prevents split brain between a derived cluster and its original.
 
-A member with data asks its peers before it votes. Until its cluster has a leader, it gives way in two cases:
+At its start, a member with data polls its peers before it votes. It exits with `Superseded` (*gives way*) in two cases:
 
-* Its cluster is new, and one of the same origin still runs in its place.
-* A forced or restored cluster serves in the place of one of its voters, and is no ancestor of its own.
+* Its cluster is derived and has never had a leader, while one of the same origin (the *incumbent*) is still running.
+* A derived cluster that is not its ancestor (a *successor*) has a leader, and runs at the address of one of its voters.
 
-Once it knows of a leader, nothing stops it: each cluster may have writes that the other lacks (rivals.py). No clock
-orders the clusters. A cluster is the later one if it has taken over a machine that the other has used.
+Once the member knows of a leader, it never gives way, since each cluster may have writes that the other lacks
+(rivals.py). Clocks do not decide which cluster is the later one: it is the one that has taken over the other's machine.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from raftkv.storage.interface import Identity
 from raftkv.wire import raft_pb2 as wire
 
 TIMEOUTS_IN_DOUBT: Final = 3
-"""How much longer a new cluster waits for silent peers, and an old one for the election of its successor. With the
-default timeout, this outlasts a dead first name server."""
+"""For how many timeouts a derived cluster waits for peers that do not respond, and an old cluster for its successor to
+elect a leader. With the default timeout, that is long enough for DNS to fall back to a second name server."""
 Responses = Mapping[str, wire.StatusReply]
-"""Address -> the status from there."""
+"""Address -> the status of the node at that address."""
 
 
 class Phase(Enum):
@@ -38,27 +38,29 @@ class Phase(Enum):
 
 
 class Succession:
-    """The check of one member, from its start until it knows of a leader."""
+    """Decides whether a member has to give way, from its start until it knows of a leader."""
 
     def __init__(self, is_new: bool, timeout: float, now: float) -> None:
-        """`is_new` is that of `is_new_cluster`. `timeout`: for how long silent peers hold up the member's vote."""
+        """`is_new`: the result of `is_new_cluster`. `timeout`: seconds to wait for the peers before voting."""
         self.phase = Phase.ASKING
         self._is_new = is_new
         self._timeout = timeout
         self._asks_since = now
         self._responses: dict[str, wire.StatusReply] = {}
         self._failures: Counter[str] = Counter()
-        self._seen: set[str] = set()
+        self._contacted: set[str] = set()
 
     def awaits(self, address: str) -> bool:
-        # The first call that fails after a contact may have begun before it.
-        has_failed = self._failures[address] >= (2 if self._seen else 1)
+        """Whether the member still waits for a status from this address."""
+        # After a contact, one failure proves nothing: that call may have begun before the network was up.
+        has_failed = self._failures[address] >= (2 if self._contacted else 1)
         return self.phase is Phase.ASKING and address not in self._responses and not has_failed
 
     def take_contact(self, address: str, now: float) -> None:
-        """A machine may boot before its network. So at the first contact with each peer, failed calls are repeated."""
-        if address not in self._seen and self.phase is not Phase.ESTABLISHED:
-            self._seen.add(address)
+        """Record that a peer is reachable. The first contact with each peer restarts the polling, since earlier calls
+        may have failed only because this machine's network was not up yet."""
+        if address not in self._contacted and self.phase is not Phase.ESTABLISHED:
+            self._contacted.add(address)
             self._failures.clear()
             self.phase, self._asks_since = Phase.ASKING, now
 
@@ -77,7 +79,7 @@ class Succession:
         if has_leader or not ours or any(status.leader_id not in (0, me) for status in peers):
             self.phase = Phase.ESTABLISHED
             return
-        # A copy may have run at a learner's address before that member was added.
+        # Learners are left out: a derived cluster at a learner's address may be a copy from before it was added.
         voters = {id: each for id, each in membership.addresses.items() if id not in {me, *membership.learners}}
         exempt = {*membership.rivals, *(rival for status in peers for rival in status.rivals)}
         if not self._is_new or any(map(has_begun, peers)):
@@ -107,8 +109,8 @@ class Succession:
 
 
 def is_new_cluster(stored: Identity, configuration: Configuration, voted_for: int) -> bool:
-    """Whether the member's cluster was forced or restored, and has had no leader. The first leader of several members
-    records their incarnations, and a single one has voted for itself."""
+    """Whether the member's cluster was forced or restored, and has had no leader. A leader leaves a trace: it records
+    the members' incarnations in the log, or as the only member, it has voted for itself."""
     return is_derived(stored.cluster_id) and not configuration.incarnations and configuration.voters != {voted_for}
 
 
@@ -118,8 +120,12 @@ def has_begun(status: wire.StatusReply) -> bool:
 
 
 def find_incumbent(own: str, responses: Responses, replaces_original: bool = False) -> str:
-    """An address of a cluster that has a leader or is about to elect one, and that has a member at `own` or has been
-    forced or restored in the same place. With `replaces_original`, any that is at home at its address counts."""
+    """Return the address of a running cluster that conflicts with a new one at `own`; empty if there is none.
+
+    A cluster is running if it has a leader other than the member at `own`, or if a quorum of its voters respond and
+    have data. It conflicts if it lists a member at `own`. It also conflicts if it is derived and not a copy, or if
+    `replaces_original` is set. In these two cases it must list the responding node at the address that was polled,
+    because a host name may resolve to a node of a cluster that runs elsewhere."""
     for address, status in responses.items():
         entry = entry_at(own, status)
         is_successor = is_derived(status.cluster_id) and not is_marked_as_copy(status.cluster_id)
@@ -138,13 +144,15 @@ def find_incumbent(own: str, responses: Responses, replaces_original: bool = Fal
 def find_successors(
     ours: bytes, voters: Mapping[int, str], incarnations: Mapping[int, bytes], others: Responses
 ) -> list[str]:
-    """The addresses of voters at which a later cluster has begun. A founded cluster is the first one of its origin. Any
-    other is known to be earlier only if its voter has run there."""
+    """Return the addresses of our voters at which a later cluster runs that has had a leader.
+
+    If our cluster was founded, every derived one of its origin is later. If ours is derived too, the other is known to
+    be later only if our log records an incarnation of that voter, which proves that ours ran there first."""
     found = []
     for voter, address in voters.items():
         status = others.get(address)
         is_earlier = not is_derived(ours) or is_another_incarnation(incarnations.get(voter, b""), b"")
-        # A host name may lead to a copy that lives at another address.
+        # A host name may resolve to a node of a copy, which lists that node at another address.
         if (
             status
             and is_earlier

@@ -10,34 +10,37 @@ from typing import Final, Protocol
 from raftkv.wire import raft_pb2 as wire
 
 REMOVED: Final = "the member has been permanently removed from the cluster"
-"""etcd's words, for which launchers search the log."""
+"""The same text as in etcd, because tools that manage etcd search the log for it."""
 
 
 class Action(Enum):
+    """What a node does next."""
+
     FOUND = "found"
-    """The member may help to elect a first leader."""
+    """The node may take part in the first election of a new cluster."""
     JOIN = "join"
-    """Its empty directory gets the place that a running cluster has confirmed."""
+    """The empty node stores the cluster id and the address that a running cluster has reported for it."""
     LISTEN = "listen"
-    """It votes, but does not stand for election yet: a founder is silent, and a cluster may be about to call."""
+    """The node votes, but does not stand for election yet. A founder has not responded, so a cluster may already
+    exist, and its members need time to contact this node."""
     WAIT = "wait"
-    """It waits for a leader, since data exist elsewhere."""
+    """The empty node waits for a leader, because a cluster may exist or `raftkv init` has not run yet."""
     SERVE = "serve"
-    """It goes on with what its directory says."""
+    """The node runs as a member of the cluster that its data directory names."""
 
 
 class State(Enum):
-    """What the command line says of the cluster."""
+    """Whether the command line says that the cluster exists: `--initial-cluster-state`, or `--join`."""
 
     NEW = "new"
     EXISTING = "existing"
-    """etcd ignores this once a directory exists, so installers set it at their second run, even if the members have
-    never met. It counts unless all founders respond, and none has data."""
+    """The node waits for a leader, unless all founders respond and all are empty. The exception is for installers of
+    etcd, which set this value on their second run even if the cluster never formed."""
     JOIN = "join"
 
 
 class Stop(Exception):
-    """The member must not run as it is. The text is one line that says why, and what to do."""
+    """The node must exit. The text is one line that says why, and what to do."""
 
 
 class CannotJoin(Stop):
@@ -56,11 +59,12 @@ class NotAMember(CannotJoin):
 
 
 class Superseded(Stop):
-    """Another cluster has taken the place of the member's. The member must not start again by itself."""
+    """Another cluster has replaced this member's cluster. The node must not be restarted automatically."""
 
 
 class Misplaced(Stop):
-    """The member is empty, and its cluster knows it as another one than it has assumed. It has to start again."""
+    """The empty node assumed to be a different member than the one that the cluster has at its address. It has to
+    restart, and join as that member."""
 
 
 class NoLeader(Exception):
@@ -71,7 +75,7 @@ class NoLeader(Exception):
 
 
 class Search(Enum):
-    """Who looks for a leader. That decides how long the search takes."""
+    """The kind of node that searches for a leader, which determines the timeout of the search."""
 
     FIRST_TIME = "a new node"
     AGAIN = "a node that can start without one"
@@ -79,14 +83,14 @@ class Search(Enum):
 
 
 class Peers(Protocol):
-    """What the members at some addresses say, and those that they name."""
+    """Queries the nodes at the given addresses, and the other members that these nodes list."""
 
     def statuses(self, addresses: Collection[str]) -> Mapping[str, wire.StatusReply]:
         """Address -> status, of those that respond."""
 
     def leader(self, addresses: Collection[str], search: Search, confirms: int = 0) -> tuple[str, wire.StatusReply]:
-        """The leader's address and status. With `confirms`, the leader has just served a read, and has committed the
-        entry that added the member with this id, if there is one. Raises NoLeader or CannotJoin."""
+        """Return the leader's address and status. If `confirms` is a member's id, the leader must have just served a
+        read, and have committed the entry that added this member, if there is one. Raises NoLeader or CannotJoin."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,13 +99,14 @@ class CommandLine:
     founders: Mapping[int, str] | None
     """None: the node joins a running cluster."""
     addresses: Collection[str]
-    """Where to ask."""
+    """The addresses at which the node looks for its cluster."""
     token: bytes = b""
     """`Identity.token`. A founding member ignores clusters that have another one."""
     repairs: bool = True
-    """Whether a voter may start with another directory than the one that has its vote."""
+    """The setting REPAIR: whether a voter that has lost its data directory may start with a new one."""
     callers: tuple[str, ...] = ()
-    """Where an empty founder asks too: its directory has noted that a member at this address has a place for it."""
+    """Further addresses for an empty founder to query. Before its restart, nodes at these addresses contacted it, and
+    their cluster listed it as a member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +120,8 @@ class Place:
     is_current: bool = False
     """Whether the cluster has just supplied the address. Then it may be newer than the one in the node's own log."""
     joined: int = 0
-    """Before the entry with this index, the node's id means another member or another directory; 0: not known."""
+    """The log index from which the id refers to this node. In earlier entries, the same id refers to a removed member
+    or to a lost data directory. 0: not known."""
     others: tuple[str, ...] = ()
     """The addresses of members, as far as the operator and the cluster have named them."""
     founders: Mapping[int, str] | None = None
