@@ -24,13 +24,13 @@ FOUNDING = [
     _of_empty(
         "a request is no sign of a cluster",
         "take_request",
-        "self._adopt(stored, header.cluster_id, header.token)",
+        "self._adopt_cluster_id(stored, header.cluster_id, header.token)",
         "stored",
     ),
     _of_empty(
         "a status is no sign of a cluster",
         "take_status",
-        "self._adopt(stored, status.cluster_id, status.token)",
+        "self._adopt_cluster_id(stored, status.cluster_id, status.token)",
         "stored",
     ),
     _of_empty(
