@@ -17,9 +17,14 @@ pytestmark = [slow_test, pytest.mark.builtin_transport]  # the releases have no 
 
 
 @pytest.fixture(scope="module", params=OLDER_RELEASES)
-def older(request, tmp_path_factory):
+def older_release(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def older(older_release, tmp_path_factory):
     """The command of a release whose nodes are too old to be peers."""
-    return [str(program_of(request.param, tmp_path_factory.mktemp("released")))]
+    return [str(program_of(older_release, tmp_path_factory.mktemp("released")))]
 
 
 class Load:
@@ -86,7 +91,7 @@ def test_released_cluster_is_upgraded_node_by_node_under_load(release, tmp_path)
         assert len(hashes) == 1
 
 
-def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_majority(older, tmp_path):
+def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_majority(older, older_release, tmp_path):
     with Cluster(tmp_path, 3, is_forked=True) as cluster, cluster.client(timeout=30) as client:
         now, cluster.program, cluster.has_settings = cluster.program, older, False
         cluster.start()
@@ -107,9 +112,16 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
         cluster[1].stop()
         cluster.program = older
         cluster[1].start(wait=False)
-        finished = cluster[1].wait()
-        [line] = finished.stderr.strip().splitlines()
-        assert (finished.status, "written by another version" in line) == (1, True)
+        if older_release in OLDER_RELEASES[:2]:
+            finished = cluster[1].wait()
+            [line] = finished.stderr.strip().splitlines()
+            assert (finished.status, "written by another version" in line) == (1, True)
+        else:  # these can read the log's format, and stop at most when they apply the entry that raised the version
+            wait_until(
+                lambda: "written by another version" in cluster[1].log or TOO_OLD in cluster[2].log + cluster[3].log,
+                "the old program stops or is refused",
+                60,
+            )
 
 
 def test_upgraded_node_refuses_an_older_leader_and_says_how_to_upgrade(older, tmp_path):
