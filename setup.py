@@ -41,8 +41,8 @@ GROUPS = {
         server/range_reads
     """,
     "raftkv._node": """
-        api/etcd/watch_stream api/peer_calls node/clock node/node node/replica_lock peers/cluster_identity
-        server/leader_link server/watches/hub server/watches/responses server/watches/watchers
+        api/etcd/watch_stream api/peer_calls node/clock node/founding node/node node/replica_lock
+        peers/cluster_identity server/leader_link server/watches/hub server/watches/responses server/watches/watchers
     """,
 }
 """Library -> its modules. The libraries are compiled at the same time."""

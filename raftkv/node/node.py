@@ -1,6 +1,7 @@
 """One member of a cluster: puts a `Replica`, the server, the APIs and the senders to peers together.
 
 The algorithm itself is in raftkv/raft. This module gives it threads, the network, a clock and a disk.
+founding.py finds the member's cluster, and monitor.py measures the node.
 
 No thread owns the replica. A thread with an input takes the replica's lock if it is free, and lets the replica process
 the input. Otherwise it leaves the input to the thread that holds the lock (replica_lock.py). Other shared state has
@@ -18,30 +19,26 @@ import os
 import random
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from raftkv.api.http.disk_reading import DiskReading
-from raftkv.api.http.exposition import Metric
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.compiling import mypyc_attr
 from raftkv.config import NodeConfig
-from raftkv.node import clock, measurements, start_and_stop
+from raftkv.node import clock, start_and_stop
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.clock_steps import log_steps
-from raftkv.node.deployment import describe_deployment
-from raftkv.node.measurements import RoundDelays, examine
+from raftkv.node.founding import DEFAULT_START, Founding, StartMode
 from raftkv.node.member_addresses import MemberAddresses
+from raftkv.node.monitor import Monitor
 from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.settings import SettingsProposer, core_config, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
-from raftkv.peers import status_poll
 from raftkv.peers.belonging import types as belonging
-from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.control_stream import PING_INTERVAL_S
 from raftkv.peers.conversion import WireRequest
 from raftkv.peers.membership import Membership
@@ -56,7 +53,6 @@ from raftkv.raft.log import Diverged
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
 from raftkv.raft.types import Configuration, SnapshotMeta
-from raftkv.replica.commit_times import CommitTimes
 from raftkv.replica.inputs import (
     Input,
     LocalQuery,
@@ -79,8 +75,6 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import let_others_run
 from raftkv.state.sorting import replay
 from raftkv.storage.interface import LogStorage, SnapshotReader
-from raftkv.view.member_view import encode_view
-from raftkv.view.recorder import Recorder
 from raftkv.wire import raft_pb2 as wire
 
 log = logging.getLogger("raftkv")
@@ -89,8 +83,6 @@ Fail = Callable[[BaseException], None]
 
 STOP_GRACE: Final = 1.0
 """When the node stops, calls in flight have this many seconds to succeed."""
-_LISTEN_MARGIN: Final = 0.5
-"""For so many seconds more than a leader pauses between two attempts, an empty founder listens for one."""
 _LONG_ROUND: Final = 0.02
 _BETWEEN_PAUSES: Final = 0.005
 """Seconds after which a round of the replica pauses for heartbeats, and between two such pauses."""
@@ -116,34 +108,22 @@ class NodeRuntime:
         listener: Listener,
         fail: Fail,
         progress: Callable[[int, int], None] = _show_nothing,
-        is_placed: bool = False,
-        is_new: bool = False,
-        others: Sequence[str] = (),
-        state: belonging.State = belonging.State.NEW,
-        listens: bool = False,
-        ignored_force: str = "",
-        joins: bool = False,
+        mode: StartMode = DEFAULT_START,
     ) -> None:
         """Recover the state machine from `storage`; for `progress` see `recover`. `listener` listens already
-        (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return.
-        `is_placed`: this node has just asked the cluster for its own address, which may be newer than the one in its
-        log. `is_new`: this founding member starts for the first time. Most likely there is no leader to wait for, so it
-        asks for votes at once. `others` has addresses of members that the log may not have yet. `state`: what the
-        command line says of the cluster. `listens`: if it is empty and misses a founder, it first listens for a
-        cluster. `ignored_force`: as in `Examination`. `joins`: its command line can't start a cluster."""
-        self._ignored_force = ignored_force
-        self._joins, self._backup_time = joins, 0.0
+        (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return."""
         self.now: Callable[[], float] = clock.now
-        self._config, self._storage, self._listener, self._fail, self._others = config, storage, listener, fail, others
+        self._config, self._storage, self._listener, self._fail = config, storage, listener, fail
         self._has_started, self._stopping = False, threading.Event()
-        self._round_began_at = self._grace_period_end = self._ping_at = self._poll_at = 0.0
+        self._round_began_at = self._grace_period_end = self._ping_at = 0.0
         self._pause_at = math.inf
         """From when on the current round of the replica pauses for heartbeats."""
         self._build_replica(progress)
-        if is_new:
+        if mode.is_new:
             self._replica.raft.expect_no_leader(self.now())
         self._build_server()
-        self._build_peers(is_placed, state, listens)
+        self._build_peers(mode)
+        self._build_monitor()
 
     def _build_replica(self, progress: Callable[[int, int], None]) -> None:
         storage = self._storage
@@ -155,7 +135,6 @@ class NodeRuntime:
             self._clock_advanced,
         )
         machine = recover(storage, progress, hooks)
-        self._was_empty, self._saw_founding = not storage.last_index(), False
         self._snapshot_thread = SnapshotThread(storage, self.submit, self._fail)
         self._replica: Replica = Replica(
             configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
@@ -173,7 +152,6 @@ class NodeRuntime:
             state_replaced=lambda: self._checks.comparison.state_replaced(),
             wall_clocks=self._wall_clocks,
         )
-        self._recorder, self._commit_times, self._delays = Recorder(self._replica), CommitTimes(), RoundDelays()
         self.deadline, self.status, self.leads = self._replica.deadline, self._replica.status, self._replica.leads
         self.lacks_space_for = self._replica.lacks_space_for
         self.read_under_lease = partial(self._replica.read_under_lease, clock=self.now)
@@ -196,13 +174,19 @@ class NodeRuntime:
             listener.pending_handshakes,
         )
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
-        self._space = DiskReading(lambda: measurements.of_space(storage))
-        self.apis = Apis(config, self.server, listener, self._peer_calls, self._measure, self._reachability)
+        self.apis = Apis(
+            config,
+            self.server,
+            listener,
+            self._peer_calls,
+            lambda: self.monitor.collect(),
+            lambda: self.monitor.reachability(),
+        )
         self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
         self.compare_state = self._checks.respond
         self._settings = SettingsProposer(self, config, storage.identity.cluster_id)
 
-    def _build_peers(self, is_placed: bool, state: belonging.State, listens: bool) -> None:
+    def _build_peers(self, mode: StartMode) -> None:
         config, storage, raft = self._config, self._storage, self._replica.raft
         self._snapshots = SnapshotSenders(self, config.peer_timeout, log.info, self._fail)
         self._peers = PeerRegistry(
@@ -210,24 +194,29 @@ class NodeRuntime:
             raft,
             connect=self._connect,
             announce=self._announce,
-            is_placed=is_placed,
+            is_placed=mode.is_placed,
             listens_apart=bool(config.listen),
             tls=self._listener.member_tls,
             transport=config.transport,
         )
-        self.member_addresses = MemberAddresses(lambda: self.membership, self.status, self._others)
-        self._learn_cluster()
-        listen_s = max(config.peer_backoff, PING_INTERVAL_S) + _LISTEN_MARGIN if listens else 0.0
-        self._cluster = ClusterIdentity(
-            storage,
-            raft,
-            self._peers,
-            state,
-            listen_s,
-            config.peer_timeout if listens else 0.0,
-            config.founding == "init",
+        self.member_addresses = MemberAddresses(lambda: self.membership, self.status, mode.others)
+        self.founding = Founding(config, mode, storage, self._replica, self._peers, self.delegate)
+
+    def _build_monitor(self) -> None:
+        self.monitor: Monitor = Monitor(
+            config=self._config,
+            now=self.now,
+            storage=self._storage,
+            replica=self._replica,
+            checks=self._checks,
+            listener=self._listener,
+            server=self.server,
+            apis=self.apis,
+            peers=self._peers,
+            peer_calls=self._peer_calls,
+            snapshots=self._snapshots,
+            founding=self.founding,
         )
-        self._poll = status_poll.StatusPoll(2 * config.peer_timeout, self._on_peer_status)
 
     def start(self) -> None:
         """Begin to serve calls and to take part in the cluster."""
@@ -240,16 +229,13 @@ class NodeRuntime:
         self.apis.start()
         self._replica_lock.start()
         self.server.start()
-        self.server.directory.introduce([*self.membership.addresses.values(), *self._others])
-        self._ask(self._cluster.awaited_peers())
+        self.server.directory.introduce([*self.membership.addresses.values(), *self.founding.mode.others])
+        self.founding.start()
         threading.Thread(target=self._run_ticks, name="ticks", daemon=True).start()
         self._checks.start()
 
     def await_vote(self) -> None:
-        if self._was_empty:
-            start_and_stop.await_vote(self._replica.raft, self._config, self.server, self._cluster)
-        elif self._replica.raft.configuration.voters == {self.member_id}:
-            start_and_stop.await_check(self._replica.raft, self._config, self.server)
+        self.founding.await_vote(self.server)
 
     def decline_leadership(self) -> None:
         """From now on, do not take over from a leader that stops, since this node is about to stop too."""
@@ -279,7 +265,7 @@ class NodeRuntime:
         self.server.stop()
         self._listener.stop()
         self._snapshot_thread.stop()
-        self._poll.close()
+        self.founding.close()
         self._peers.close()
         self._storage.close()
 
@@ -294,23 +280,9 @@ class NodeRuntime:
     def _tick(self) -> None:
         self.propose_settings()
         self.apis.tick()
-        if self.now() >= self._poll_at:
-            self._ask_peers()
-        else:
-            self._ask(self._cluster.awaited_peers())
-        if self._cluster.needs_update:
-            self.delegate(Wake())
+        self.founding.tick(self.now())
         if self.now() >= self._grace_period_end:
             self.server.tick()
-
-    def _ask_peers(self) -> None:
-        self._poll_at = self.now() + status_poll.INTERVAL_S
-        senders, cluster = self._peers.senders_in_use, self._cluster
-        refusing = [peer for peer, sender in senders.items() if sender.is_refused or not sender.is_connected]
-        self._ask(cluster.peers_to_ask(refusing))
-
-    def _ask(self, peers: set[int]) -> None:
-        self._poll.ask(self.membership, {peer: self._cluster.address_of(peer) for peer in peers})
 
     # ---- the interface for the server and the APIs (server.host.Host) ------------------------------------------------
 
@@ -338,44 +310,9 @@ class NodeRuntime:
         machine = self._replica.machine
         return machine.state_bytes + (machine.history.size if self._config.db_size_with_history else 0)
 
-    def _measure(self) -> list[Metric]:
-        replica, senders = self._replica, self._peers.senders_in_use
-        id_format = "x" if self.server.limits.members.scheme else "d"
-        return [
-            *measurements.of_rounds(self._delays, self._commit_times),
-            *measurements.of_disk(self._storage, replica.snapshots),
-            *self._space.collect(),
-            *measurements.of_checks(self._checks, self._storage),
-            measurements.of_rivals(self._cluster),
-            measurements.of_backlog(replica.raft),
-            measurements.of_failover(replica.raft, self.now()),
-            *measurements.of_followers(replica.raft, senders),
-            *measurements.of_links(senders, self._snapshots, self._peer_calls, self.member_id, id_format),
-            *measurements.of_clients(self._listener, self.apis.native.context.refused),
-        ]
-
-    def _reachability(self) -> wire.Reachability:
-        senders = self._peers.senders_in_use if self.is_leader else {}
-        return wire.Reachability(followers=[peer for peer, sender in senders.items() if sender.is_reachable])
-
-    def examine(self) -> wire.Examination:
-        found = examine(self._config, self._listener, self._replica.machine, self.apis.metrics.collect(), self.now())
-        found.two_clusters.extend(self._cluster.errors)
-        found.ignored_force = self._ignored_force
-        address = self.membership.addresses.get(self.member_id, "")
-        found.deployment.CopyFrom(describe_deployment(self._config, self._joins, address, self._backup_time))
-        return found
-
-    def note_backup(self) -> None:
-        self._backup_time = time.time()
-
-    def view(self, request: wire.ViewRequest) -> bytes:
-        address = self.server.directory.client_address(self.member_id)
-        return encode_view(self._replica, self._recorder, address, self.now(), request)
-
     def propose_settings(self) -> None:
         if self._replica.raft.is_serving:
-            self._settings.propose(self._peers.reported_versions, self._saw_founding)
+            self._settings.propose(self._peers.reported_versions, self.founding.saw_founding)
 
     @property
     def member_id(self) -> int:
@@ -409,18 +346,10 @@ class NodeRuntime:
 
     @property
     def awaits_init(self) -> bool:
-        return self._has_started and self._cluster.awaits_init
-
-    @property
-    def founding_obstacle(self) -> str:
-        return self._cluster.obstacle
-
-    def permit_founding(self) -> None:
-        self._cluster.permit_founding()
-        self.delegate(Wake())
+        return self._has_started and self.founding.identity.awaits_init
 
     def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
-        self._cluster.admitted(request)
+        self.founding.identity.admitted(request)
         if isinstance(request, wire.RequestVoteRequest) and not request.last_log_index:
             self.note_reachable(request.candidate_id)  # a new member has no vote until the leader has reached it
 
@@ -431,20 +360,20 @@ class NodeRuntime:
                 self.delegate(Reachable(peer))
 
     def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
-        self._cluster.pinged(request, is_admitted)
+        self.founding.identity.pinged(request, is_admitted)
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
-        self._cluster.refused(claimed_id)
-        self._cluster.log_refusal(claimed_id, where, why, self.now())
+        self.founding.identity.refused(claimed_id)
+        self.founding.identity.log_refusal(claimed_id, where, why, self.now())
 
     # ---- with the replica's lock held (replica_lock.InputProcessor) --------------------------------------------------
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
         self._round_began_at = now
         self._pause_at = first_pause = now + _LONG_ROUND
-        peers = self._peers
+        peers, monitor = self._peers, self.monitor
         try:
-            self._cluster.update(now)
+            self.founding.identity.update(now)
         except belonging.Superseded as reason:
             self.server.admission.end_in(State.STOPPING)
             raise self._storage.mark_superseded(str(reason)) from None
@@ -452,7 +381,7 @@ class NodeRuntime:
             peers.record_new_addresses(now)
         role = self._replica.raft.role
         if isinstance(role, Leader) and now > role.heartbeat_due + self._config.heartbeat_interval:
-            self._delays.late_heartbeats += 1
+            monitor.delays.late_heartbeats += 1
         applied, synced_s = self._replica.machine.applied_index, self._storage.sync_times.total_s
         try:
             with SentTogether():
@@ -464,13 +393,13 @@ class NodeRuntime:
         if self._replica.raft.backlog.size:
             self._replica.raft.applied_in(ended - now - (self._storage.sync_times.total_s - synced_s))
         if ended - now > _SLOW_APPLY and self._replica.machine.applied_index != applied:
-            self._delays.slow_applies += ended - now - (self._storage.sync_times.total_s - synced_s) > _SLOW_APPLY
-        if now >= self._commit_times.due_at:
-            self._commit_times.after_round(self._replica.raft, now, self.now())
+            monitor.delays.slow_applies += ended - now - (self._storage.sync_times.total_s - synced_s) > _SLOW_APPLY
+        if now >= monitor.commit_times.due_at:
+            monitor.commit_times.after_round(self._replica.raft, now, self.now())
         self.server.applied()
         self._receiver.committed(self._replica.raft.log.committed_index, self._listener.run_in_background)
         peers.follow_configuration()
-        self._learn_cluster()
+        self.founding.learn_cluster()
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S
             peers.keep_connected()
@@ -485,25 +414,17 @@ class NodeRuntime:
         return clocks
 
     def _accepts(self, item: Input) -> bool:
-        is_accepted = self._peers.accepts(item) and self._cluster.accepts(item)
+        is_accepted = self._peers.accepts(item) and self.founding.identity.accepts(item)
         if not is_accepted and isinstance(item, AppendEntries):
             self._peer_calls.abandon(item.call)
         return is_accepted
-
-    def _learn_cluster(self) -> None:
-        cluster_id = self._replica.machine.cluster_id
-        if cluster_id and not self._peers.membership.cluster_id:
-            self._saw_founding = self._was_empty  # a member that comes later gets the id before its first entry
-            self._peers.learn_cluster(cluster_id)
-        if ancestors := self._replica.machine.ancestors:
-            self._peers.learn_ancestors(ancestors)
 
     def step(self, inputs: list[Input], now: float) -> None:
         self._replica.step(filter(self._peers.accepts, inputs), now)
 
     def _send(self, message: Message) -> None:
-        if self._recorder.is_counting:
-            self._recorder.count(message)
+        if self.monitor.recorder.is_counting:
+            self.monitor.recorder.count(message)
         if isinstance(message, InstallSnapshot):
             self._peers.follow_configuration()  # the follower may have been added just now
             sender = self._peers.sender(message.recipient)
@@ -566,11 +487,6 @@ class NodeRuntime:
             self._replica_lock.step_only(reply)
         else:
             self._replica_lock.submit(reply)
-
-    def _on_peer_status(self, peer: int, status: wire.StatusReply | None) -> None:
-        self._cluster.on_status(peer, status)
-        if status is not None or self._cluster.is_asking:
-            self.delegate(Wake())
 
     def _announce(self, members: list[wire.Member]) -> None:
         if self._has_started:

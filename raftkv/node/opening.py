@@ -15,6 +15,7 @@ from typing import Final
 
 from raftkv.api.listener import Listener
 from raftkv.config import NodeConfig
+from raftkv.node.founding import StartMode
 from raftkv.node.joining import RemotePeers
 from raftkv.node.node import Fail, NodeRuntime
 from raftkv.node.ports import plan_ports
@@ -103,22 +104,18 @@ def build_node(
         check_own_certificate(tls, place.address)
 
     is_set_aside = was_replaced(start.directory)
+    mode = StartMode(
+        is_placed=place.is_current,
+        joins=start.founders is None or start.state is not State.NEW,
+        is_new=start.known is None and place.founders is not None,
+        others=place.others,
+        state=State.JOIN if start.founders is None or is_set_aside else start.state,
+        listens=True,
+        ignored_force=start.ignored_force,
+    )
 
     def create(storage: Storage) -> NodeRuntime:
-        return NodeRuntime(
-            config,
-            storage,
-            listener,
-            fail,
-            progress,
-            is_placed=place.is_current,
-            joins=start.founders is None or start.state is not State.NEW,
-            is_new=start.known is None and place.founders is not None,
-            others=place.others,
-            state=State.JOIN if start.founders is None or is_set_aside else start.state,
-            listens=True,
-            ignored_force=start.ignored_force,
-        )
+        return NodeRuntime(config, storage, listener, fail, progress, mode)
 
     with ExitStack() as undo:
         listener = listener_for(lambda: node, config, len(place.founders or ()) - 1, fail, tls)

@@ -22,6 +22,29 @@ RunInBackground = Callable[[Callable[[], None]], object]
 """Runs a function in another thread."""
 
 
+class HostMonitor(Protocol):
+    """What the node reports about itself."""
+
+    def examine(self) -> wire.Examination: ...
+
+    def note_backup(self) -> None:
+        """A client has been sent a whole backup."""
+
+    def view(self, request: wire.ViewRequest) -> bytes:
+        """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
+
+
+class HostFounding(Protocol):
+    """The node's part in `raftkv init`."""
+
+    @property
+    def obstacle(self) -> str:
+        """As in `FoundReply`."""
+
+    def permit(self) -> None:
+        """Let this member help to found a cluster for the next seconds, if all founders respond and are empty."""
+
+
 class Host(Protocol):
     """The node. All methods are safe from any thread. `ReplicaLock` implements `submit`, `delegate`, `enqueue` and
     `is_batching`."""
@@ -84,13 +107,8 @@ class Host(Protocol):
     def database_bytes(self) -> int:
         """What etcd's API and metrics report as the size of the database (DB_SIZE_WITH_HISTORY)."""
 
-    def examine(self) -> wire.Examination: ...
-
-    def note_backup(self) -> None:
-        """A client has been sent a whole backup."""
-
-    def view(self, request: wire.ViewRequest) -> bytes:
-        """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
+    @property
+    def monitor(self) -> HostMonitor: ...
 
     def compare_state(self, sender: int, request: HashRequest, caller: ReplicaCaller) -> None:
         """Pass on a peer's request for the hash of this member's state. `caller` gets a HashReply."""
@@ -103,11 +121,7 @@ class Host(Protocol):
         """As in `StatusReply`."""
 
     @property
-    def founding_obstacle(self) -> str:
-        """As in `FoundReply`."""
-
-    def permit_founding(self) -> None:
-        """Let this member help to found a cluster for the next seconds, if all founders respond and are empty."""
+    def founding(self) -> HostFounding: ...
 
     def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         """A peer's request is about to be submitted. It may be this member's first sign of its cluster."""

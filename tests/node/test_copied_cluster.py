@@ -16,6 +16,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.admin import main as admin
+from raftkv.node.founding import StartMode
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import listener_for
 from raftkv.raft.messages import AppendEntries
@@ -90,7 +91,7 @@ def join_a_copy(original: Members, copy: Members, directory: Path, last_index: i
         address=place.address,
         joined=place.joined,
     )
-    copy.nodes[2] = node = SlowNode(STEADY, storage, server, fail, is_placed=True)
+    copy.nodes[2] = node = SlowNode(STEADY, storage, server, fail, mode=StartMode(is_placed=True))
     node.last_index = last_index
     node.start()
     wait_until(lambda: node.status().applied_index == last_index, "node 2 has the original's entries")

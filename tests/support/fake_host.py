@@ -179,6 +179,10 @@ class FakeHost:
         voters = Configuration(frozenset(self.membership.addresses))
         return ReplicaStatus("leader", self.term, self.leader_id, 1, 1, 1, serving=True, configuration=voters)
 
+    @property
+    def monitor(self) -> FakeHost:
+        return self
+
     def note_backup(self) -> None:
         pass
 

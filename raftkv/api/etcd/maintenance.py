@@ -163,7 +163,7 @@ class Maintenance:
             digest.update(blob)
             remaining -= len(blob)
             yield rpc.SnapshotResponse(header=header, remaining_bytes=remaining, blob=blob, version=self._version)
-        self._host.note_backup()
+        self._host.monitor.note_backup()
         yield rpc.SnapshotResponse(header=header, blob=digest.digest(), version=self._version)
 
 

@@ -130,7 +130,10 @@ class Observation:
 
     def _ask(self, member: int, address: str, request: wire.StatusRequest, done: Done) -> Callable[[], object]:
         if member == self._host.membership.me:
-            done(wire.StatusReply(view=self._host.view(request.view)).SerializeToString(), RpcError(StatusCode.OK, ""))
+            done(
+                wire.StatusReply(view=self._host.monitor.view(request.view)).SerializeToString(),
+                RpcError(StatusCode.OK, ""),
+            )
             return lambda: None
         address = self._host.membership.address_of(member) or address
         return call_member(self._host, address, "Status", request, done).cancel

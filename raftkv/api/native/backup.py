@@ -54,7 +54,7 @@ class Backups:
                 damage = yield from self._send_snapshot(index)
             if damage:
                 raise RpcError(StatusCode.UNAVAILABLE, damage)
-            self._host.note_backup()
+            self._host.monitor.note_backup()
         finally:
             self._free.release()
 

@@ -39,12 +39,12 @@ class FoundingCalls:
             self._pass_on(request, call)
             return
         if request.permitted_process == membership.process:
-            host.permit_founding()
+            host.founding.permit()
         reply = wire.FoundReply(
             status=status_for_peers(membership, host.status()),
             process=membership.process,
             has_users=host.state.auth.enabled,
-            obstacle=host.founding_obstacle,
+            obstacle=host.founding.obstacle,
         )
         call.respond(reply.SerializeToString())
 

@@ -1,0 +1,89 @@
+"""Measures a running node, for its metrics, DOCTOR and the live view. It only reads the node's parts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from raftkv.api.http.disk_reading import DiskReading
+from raftkv.api.http.exposition import Metric
+from raftkv.api.listener import Listener
+from raftkv.api.peer_calls import PeerCalls
+from raftkv.config import NodeConfig
+from raftkv.node import measurements
+from raftkv.node.apis import Apis
+from raftkv.node.checks_thread import ChecksThread
+from raftkv.node.deployment import describe_deployment
+from raftkv.node.founding import Founding
+from raftkv.peers.registry import PeerRegistry
+from raftkv.peers.snapshot_sender import SnapshotSenders
+from raftkv.replica.commit_times import CommitTimes
+from raftkv.replica.replica import Replica
+from raftkv.server.server import Server
+from raftkv.storage.interface import LogStorage
+from raftkv.view.member_view import encode_view
+from raftkv.view.recorder import Recorder
+from raftkv.wire import raft_pb2 as wire
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class Monitor:
+    """The methods are safe from any thread. The node updates `delays`, `commit_times` and `recorder` itself, with the
+    replica's lock held, so that a round in which nothing is measured costs no call."""
+
+    config: NodeConfig
+    now: Callable[[], float]
+    storage: LogStorage
+    replica: Replica
+    checks: ChecksThread
+    listener: Listener
+    server: Server
+    apis: Apis
+    peers: PeerRegistry
+    peer_calls: PeerCalls
+    snapshots: SnapshotSenders
+    founding: Founding
+
+    def __post_init__(self) -> None:
+        self.delays = measurements.RoundDelays()
+        self.commit_times = CommitTimes()
+        self.recorder = Recorder(self.replica)
+        self._space = DiskReading(lambda: measurements.of_space(self.storage))
+        self._backup_time = 0.0
+
+    def collect(self) -> list[Metric]:
+        raft, senders = self.replica.raft, self.peers.senders_in_use
+        id_format = "x" if self.server.limits.members.scheme else "d"
+        return [
+            *measurements.of_rounds(self.delays, self.commit_times),
+            *measurements.of_disk(self.storage, self.replica.snapshots),
+            *self._space.collect(),
+            *measurements.of_checks(self.checks, self.storage),
+            measurements.of_rivals(self.founding.identity),
+            measurements.of_backlog(raft),
+            measurements.of_failover(raft, self.now()),
+            *measurements.of_followers(raft, senders),
+            *measurements.of_links(senders, self.snapshots, self.peer_calls, raft.id, id_format),
+            *measurements.of_clients(self.listener, self.apis.native.context.refused),
+        ]
+
+    def reachability(self) -> wire.Reachability:
+        senders = self.peers.senders_in_use if self.server.host.is_leader else {}
+        return wire.Reachability(followers=[peer for peer, sender in senders.items() if sender.is_reachable])
+
+    def examine(self) -> wire.Examination:
+        metrics, mode = self.apis.metrics.collect(), self.founding.mode
+        found = measurements.examine(self.config, self.listener, self.replica.machine, metrics, self.now())
+        found.two_clusters.extend(self.founding.identity.errors)
+        found.ignored_force = mode.ignored_force
+        address = self.peers.membership.addresses.get(self.replica.raft.id, "")
+        found.deployment.CopyFrom(describe_deployment(self.config, mode.joins, address, self._backup_time))
+        return found
+
+    def note_backup(self) -> None:
+        self._backup_time = time.time()
+
+    def view(self, request: wire.ViewRequest) -> bytes:
+        address = self.server.directory.client_address(self.replica.raft.id)
+        return encode_view(self.replica, self.recorder, address, self.now(), request)
