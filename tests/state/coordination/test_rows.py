@@ -140,7 +140,7 @@ def draw_operation(draw, machine):
     name = NAME if "name" in OPERATIONS[code].layout.kinds else key
     value, tail = draw.choice([b"1", b" 2", b"read 1", b"write 1"]), draw.choice([b"a", b"b", b"c", b""])
     if OPERATIONS[code].layout.names("other"):
-        name, value = (draw.choice(draw.choice([_KEYS, sorted(machine.all_keys()) or _KEYS])) for _ in range(2))
+        value = draw.choice([key, draw.choice(_KEYS), b"other %d" % draw.randrange(20)])
     if code is Code.INCREMENT_EXISTING and kind < 0.8:
         value, tail = b"1", b""
     if kind > 0.8 and code in (Code.ACK_JOB, Code.RETURN_JOB, Code.UNLOCK, Code.UNLOCK_SHARED, Code.MARK):
@@ -164,7 +164,10 @@ def indexes_of(machine):
 def test_members_agree_whenever_they_have_built_their_indexes_and_no_operation_exceeds_its_rights(seed):
     draw, done = random.Random(seed), Counter()
     machine, other = Workplace(STATE_VERSION), Workplace(STATE_VERSION)
-    for _ in range(2000):
+    for step in range(20_000):
+        # A new row changes all draws, so a fixed number of them could miss an operation that rarely succeeds.
+        if step >= 2000 and all(done[code] for code in WITH_NUMBERS):
+            break
         drawn, before, leases = draw_operation(draw, machine), dict(machine.copy_records().items()), {*machine.leases}
         [result], [same] = machine.run(drawn), other.run(drawn)
         after = dict(machine.copy_records().items())
@@ -179,4 +182,5 @@ def test_members_agree_whenever_they_have_built_their_indexes_and_no_operation_e
         if draw.random() < 0.05:
             other = other.restored()
             assert (digest_of(other), indexes_of(other)) == (digest_of(machine), indexes_of(machine)), f"seed {seed}"
-    assert not [code for code in WITH_NUMBERS if not done[code]], f"seed {seed}"
+    never_done = [code for code in WITH_NUMBERS if not done[code]]
+    assert not never_done, f"seed {seed}: let `draw_operation` draw arguments with which these succeed"
