@@ -31,8 +31,8 @@ _ALIVE: Final = b"/alive"
 _CACHE_S: Final = 10
 """For how long a publisher remembers the arguments of a queue that it has not declared itself."""
 _RENEWAL_S: Final = 5.0
-_AT_ONCE: Final = 64
-"""Conditions or operations in a transaction."""
+_MAX_OPERATIONS: Final = 64
+"""The limit for the operations of one transaction, and for its conditions."""
 
 
 class Bindings:
@@ -50,7 +50,7 @@ class Bindings:
     def declare(self, queue: str, arguments: dict[str, Any]) -> None:
         self._arguments[queue] = arguments
         if arguments:
-            self._living(self._key(queue, "", ""))  # the queue may have expired since its last use
+            self._unexpired_rows(self._key(queue, "", ""))  # the queue may have expired since its last use
             with unless_full("storing the arguments of a queue"):
                 self.bind(queue, "", "", ("", arguments, queue))
         elif self._stored_arguments(queue):
@@ -74,7 +74,7 @@ class Bindings:
             self._delete(key)
 
     def table(self, exchange: str) -> list[tuple[Any, ...]]:
-        return self._living(f"{self._prefix}{quote(exchange, safe='')}/")
+        return self._unexpired_rows(f"{self._prefix}{quote(exchange, safe='')}/")
 
     def renew(self, queue: str) -> None:
         if self._expires(queue):
@@ -117,7 +117,7 @@ class Bindings:
         return json.loads(value)[1] if value else {}
 
     def _write(self, queue: str, rows: dict[bytes, tuple[Any, ...]]) -> None:
-        """An empty row gives only a sign of life, for a queue that another connection has declared."""
+        """An empty row stores no binding. It only renews the lease of a queue that another connection has declared."""
         expires = self._expires(queue)
 
         def attempt(reserve: int) -> None:
@@ -149,7 +149,7 @@ class Bindings:
         rows = [(entry, json.loads(entry.value)) for entry in found.values() if entry.value]
         return [(entry, row[:3], not row[3] or entry.key + _ALIVE in found) for entry, row in rows]
 
-    def _living(self, prefix: str | bytes) -> list[tuple[Any, ...]]:
+    def _unexpired_rows(self, prefix: str | bytes) -> list[tuple[Any, ...]]:
         found = self._read(prefix)
         if not all(is_used for *_, is_used in found):
             self._delete_expired()
@@ -162,26 +162,30 @@ class Bindings:
         used = {row[2] for _, row, is_used in found if is_used} | {*self._consumers.copy().values()}
         for queue in {row[2] for _, row, _ in found} - used:
             bindings = [entry for entry, row, _ in found if row[2] == queue]
-            has_consumer = call(self._broker.queue(queue).stats).running  # one that could not renew
+            has_consumer = call(self._broker.queue(queue).stats).running  # it may have failed to renew the lease
             if not (has_consumer or self._has_lease(queue, bindings)):
                 self._delete_queue(queue, bindings)
         return len(found)
 
     def _has_lease(self, queue: str, bindings: list[Entry]) -> bool:
-        """The undo of a deletion brings back the bindings and the jobs, but no key that has a lease."""
+        """A queue may be in use although its keys `/alive` are missing: an operator who undoes a deletion with IMPORT
+        restores the bindings and the jobs, but no key that has a lease."""
         ttls = {_lease_ttl(json.loads(entry.value)[3]) for entry in bindings}
         client, name = self._broker.client, self._broker.queue_key(queue)
         return any(call(run_on_store, client, has_lease, name, ttl) for ttl in ttls)
 
     def _delete_queue(self, queue: str, bindings: list[Entry]) -> None:
-        """A declaration or a renewal ends the deletion."""
+        """Deletes in several transactions, and stops if a client declares or renews the queue meanwhile."""
         client, name = self._broker.client, self._broker.queue_key(queue).encode()
         keys = call(client.keys, name + b"/.") + call(client.keys, self._broker.pieces_of(queue))
         keys += [entry.key for entry in bindings]
-        unused: list[Any] = [Absent(self._key(queue, "", "") + _ALIVE), *map(Unchanged, bindings[: _AT_ONCE - 1])]
+        unused: list[Any] = [
+            Absent(self._key(queue, "", "") + _ALIVE),
+            *map(Unchanged, bindings[: _MAX_OPERATIONS - 1]),
+        ]
         deleted = 0
         try:
-            while some := keys[deleted : deleted + _AT_ONCE]:
+            while some := keys[deleted : deleted + _MAX_OPERATIONS]:
                 if not call(client.transaction, unused, [*map(Delete, some)]):
                     break
                 deleted += len(some)

@@ -30,7 +30,7 @@ from raftkv.contrib.celery.calls import Purpose, await_client, call, write
 from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
-"""The pointer to a large broadcast has a key of its own, since it would end a worker of 1.1.0."""
+"""The pointer to a large broadcast has a key of its own, since a worker of 1.1.0 would crash on reading it."""
 RAW: Final = bytes, bytes
 """The codec of jobs."""
 _UNCLAIMED_S: Final = 3600

@@ -85,7 +85,7 @@ def await_client(url: str, **options: Any) -> Client:
 
 
 def _works_on_task() -> bool:
-    """An eager task in another program does not count."""
+    """Whether a worker is running a task or storing its final state. An eager task outside a worker does not count."""
     return is_worker() and bool(current_app.current_worker_task or _ENDS_TASK.get())
 
 

@@ -35,17 +35,17 @@ class Chord:
         """What the backend's methods take as the beginning of the keys."""
         self._prefix = backend.prefix + self._name
         self._ttl = getattr(backend, "_chord_result_expires", backend.expires) or None  # older Celery lacks it
-        self._unkept: list[bytes] = []
+        self._keys_with_ttl: list[bytes] = []
         """The keys that `_count` has written with a time to live, and not with a shared lease."""
 
     def save_header(self, header: Any) -> None:
         value = self._backend.encode({"result": header.as_tuple()})
         self._backend.put(self._backend.get_key_for_group(self._id), value, self._ttl)
-        self._keep(self._backend.get_key_for_group(self._id))
+        self._keep_through_outages(self._backend.get_key_for_group(self._id))
 
     def set_size(self, size: int) -> None:
         self._backend.put(self._name + b"size", str(size), self._ttl)
-        self._keep(self._name + b"size")
+        self._keep_through_outages(self._name + b"size")
 
     def add(self, task_id: str) -> None:
         marker, added = self._prefix + f"added/{task_id}".encode(), self._prefix + b"added"
@@ -61,7 +61,7 @@ class Chord:
                 self._client.transaction(when, puts, reserve=reserve)
 
         write(Purpose.WORK, count)
-        self._keep(*(key.removeprefix(self._backend.prefix) for key in (marker, added)))
+        self._keep_through_outages(*(key.removeprefix(self._backend.prefix) for key in (marker, added)))
 
     def end_part(self, request: Any, state: str, result: Any, values: dict[bytes, str | bytes]) -> None:
         """`values` are written in the same transaction."""
@@ -74,7 +74,7 @@ class Chord:
             counts, sizes, added = backend.write(Purpose.WORK, self._name + b"part/" + id, value, ttl, count)
         except ValueError:  # with a high MAX_VALUE_BYTES, the task's own key may hold what is too large here
             counts, sizes, added = backend.write(Purpose.WORK, self._name + b"part/" + id, b"", ttl, count)
-        self._keep(*self._unkept)
+        self._keep_through_outages(*self._keys_with_ttl)
         size = sum(int(each.value) for each in sizes + added) if sizes else None
         if counts and (counts[0].version, counts[0].value) == (size, id):
             self._finish(maybe_signature(request.chord, app=backend.app), counts[0].version)
@@ -98,10 +98,10 @@ class Chord:
                 return transact(lease=lease).reads
         if outcome := transact(ttl=self._ttl and self._ttl + 1):
             backend.chord_lease = self._id, outcome.reads[0][0].lease, now + 1
-            self._unkept = [self._name + b"part/" + id, self._name + b"count"]
+            self._keys_with_ttl = [self._name + b"part/" + id, self._name + b"count"]
         return outcome.reads
 
-    def _keep(self, *keys: bytes) -> None:
+    def _keep_through_outages(self, *keys: bytes) -> None:
         if self._ttl:
             self._backend.keep_through_outages(keys)
 
@@ -143,10 +143,11 @@ class Chord:
         return [result for *_, result in parts]
 
     def _prolong(self) -> None:
-        """As with Redis, a chord whose parts keep ending does not expire. The size comes last: it shows the need."""
+        """As with Redis, a chord whose parts keep ending does not expire. The key `size` is renewed last, since
+        `end_part` decides by its time to live whether to call this again."""
         backend, parts = self._backend, self._keys(b"part/")
         results = [backend.get_key_for_task(key.removeprefix(self._name + b"part/")) for key in parts]
         own = [*parts, *self._keys(b"added"), backend.get_key_for_group(self._id), self._name + b"size"]
         for key in (*results, *own):
             backend.expire(key, self._ttl)
-        self._keep(*own)
+        self._keep_through_outages(*own)

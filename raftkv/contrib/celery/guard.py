@@ -50,7 +50,8 @@ def _guarded(base: Any) -> type:
             return super().on_failure(*arguments, **options)
 
         def _success_was_stored(self) -> Any:
-            """If so, Celery 5.7 acknowledges a task whose process has died. But a chord's body is sent only later."""
+            """Celery 5.7 acknowledges a task whose process has died if its result was stored. A part of a chord has to
+            run again even then, since the process may have died before it sent the chord's body."""
             runs_again = self.chord and self.task.acks_late and self.task.reject_on_worker_lost
             return not runs_again and super()._success_was_stored()
 

@@ -1,4 +1,12 @@
-"""Takes and acknowledges the jobs of one kombu connection in a thread, so that the worker never waits for a commit."""
+"""Takes and acknowledges the jobs of one kombu connection in a thread, so that the worker never waits for a commit.
+
+Each message is a job of a work queue. The receiver's thread takes a job, appends it to the inbox of a channel
+(transport.py), and wakes the connection's thread through a socket. That thread passes the message to Celery, and later
+*settles* it: as in AMQP, it either acknowledges the message or returns it to its queue. Until then the worker *holds*
+the job by a lease. If the lease ends, another worker gets the job.
+
+A commit takes longer than a short task. So a busy receiver takes and settles jobs in batches, which share a commit.
+"""
 
 from __future__ import annotations
 
@@ -36,19 +44,24 @@ from raftkv.contrib.settings import client_settings
 
 T = TypeVar("T")
 
-_MOST_TAKES: Final = 32
-_LINGER_S: Final = 0.025
-"""Jobs that arrive or end more often than this are taken and acknowledged together. A commit costs more than a task."""
-_MOST_HELD: Final = 256
-"""Celery takes all tasks with a countdown, and each has a lease to renew. Further ones wait in the queue."""
-_MOST_UNCONFIRMED: Final = 10_000
-"""A job that another worker has taken meanwhile is never confirmed."""
-_SETTLE_S: Final = 10.0
-"""The longest wait for acknowledgements that are under way."""
+_MAX_CONCURRENT_TAKES: Final = 32
+_BATCH_WINDOW_S: Final = 0.025
+"""Jobs that arrive or end within this time of each other are taken or settled in one batch."""
+_FULL_BATCH: Final = 8
+"""A worker that holds fewer jobs shortens the window in proportion, or it would run out of tasks while it waits."""
+_MAX_HELD: Final = 256
+"""Celery prefetches tasks with a countdown without a limit, and each has a lease to renew. Once the worker holds this
+many jobs, it returns further such tasks to their queue, with a delay until they are nearly due."""
+_MAX_UNCONFIRMED: Final = 10_000
+"""Limits `Receiver._unconfirmed`. If another worker has taken a job meanwhile, nothing else removes its entry."""
+_SETTLE_TIMEOUT_S: Final = 10.0
+"""How long `get` and `close` wait for acknowledgements that are in flight."""
 
 
 @dataclass(eq=False)
 class Delivery:
+    """A message that this connection has received."""
+
     queue: str
     payload: dict[str, Any]
     job: AsyncJob[bytes] | None = None
@@ -56,6 +69,7 @@ class Delivery:
     arrived_at: float = field(default_factory=time.monotonic)
     is_dead_letter: bool = False
     cluster_id: bytes | None = None
+    """The cluster from which the job was taken. A restore from a backup changes the id."""
 
     @property
     def tag(self) -> str:
@@ -68,6 +82,7 @@ class Delivery:
 
     @property
     def countdown(self) -> float:
+        """The seconds until the task is due; 0 or less if it may run now."""
         with suppress(LookupError, TypeError, ValueError):
             eta = datetime.fromisoformat(self.payload["headers"]["eta"])
             return eta.replace(tzinfo=eta.tzinfo or timezone.utc).timestamp() - time.time()  # as Celery reads it
@@ -81,23 +96,25 @@ class Receiver:
         self._broker, self._ttl, self._max_attempts = broker, ttl, max_attempts
         self._queue_prefix = broker.queue_key("")
         self._held: dict[str, Delivery] = {}
+        """The jobs that are taken and not yet settled, by their delivery tags."""
         self._unconfirmed: dict[str, bytes | None] = {}
-        """The tags that the consumer has acknowledged but the cluster has not, with that cluster's id. They are not
-        delivered again, except by a restored cluster, which may lack their results."""
+        """Delivery tag -> cluster id, for finished tasks whose acknowledgement the cluster has not confirmed. If this
+        worker takes such a job again, it only repeats the acknowledgement. But if the cluster's id has changed, the
+        task runs again, since a restored cluster may lack its result."""
         self._settling: set[asyncio.Task[None]] = set()
-        self._ended_tasks: deque[tuple[str, bool, bool, float]] = deque()
-        """The arguments of `settle`."""
-        self._is_flush_due = False
+        self._unsent_settlements: deque[tuple[str, bool, bool, float]] = deque()
+        """The arguments of the calls of `settle` since the last `_flush`."""
+        self._is_flush_scheduled = False
         self._flushed_at = 0.0
-        self._ahead = 0
-        self._waiting: list[asyncio.Future[None]] = []
+        self._extra_prefetch = 0
+        self._capacity_waiters: list[asyncio.Future[None]] = []
         self._process = os.getpid()
         self.failure: BaseException | None = None
-        """Why a consumer has ended."""
-        self.bell, self._ringer = socket.socketpair()
-        """Becomes readable when a delivery or a failure arrives."""
-        self._ringer.setblocking(False)
-        self._has_rung = False
+        """The exception that has ended a consumer. The connection's thread raises it."""
+        self.wakeup_socket, self._wakeup_writer = socket.socketpair()
+        """Celery's event loop can wait only for sockets, so `wake_connection` makes this one readable."""
+        self._wakeup_writer.setblocking(False)
+        self._is_wakeup_pending = False
         self._thread = LoopThread()
         self._loop = self._thread.loop
         self._client = self.run(self._connect())
@@ -112,9 +129,10 @@ class Receiver:
         return self._process != os.getpid()
 
     @property
-    def ahead(self) -> int:
-        """How many jobs to take beyond the prefetch count, so that quick tasks do not run out between two commits."""
-        return self._ahead if time.monotonic() < self._flushed_at + 4 * _LINGER_S else 0
+    def extra_prefetch(self) -> int:
+        """How many jobs to take beyond the prefetch count, so that a worker with short tasks is not idle between two
+        batches. It grows with the last batch of acknowledgements, and is 0 if that was not recent."""
+        return self._extra_prefetch if time.monotonic() < self._flushed_at + 4 * _BATCH_WINDOW_S else 0
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._thread.run(coroutine)
@@ -124,7 +142,7 @@ class Receiver:
 
         async def begin() -> asyncio.Task[None]:
             task = asyncio.create_task(coroutine)
-            task.add_done_callback(self._ended)
+            task.add_done_callback(self._on_consumer_done)
             return task
 
         async def stop() -> None:
@@ -135,16 +153,15 @@ class Receiver:
         return lambda: self.run(stop())
 
     def settle(self, tag: str, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
-        """Acknowledge a delivery, or return it to its queue."""
-        self._ended_tasks.append((tag, is_done, count_attempt, delay))
-        if not self._is_flush_due:
-            self._is_flush_due = True
-            # A worker that holds few jobs would be idle meanwhile.
-            linger = self._flushed_at + _LINGER_S * min(len(self._held) / 8, 1) - time.monotonic()
-            self._loop.call_soon_threadsafe(self._loop.call_later, linger, self._flush)
+        """Acknowledge a delivery, or return it to its queue. The request is sent with the next batch."""
+        self._unsent_settlements.append((tag, is_done, count_attempt, delay))
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            wait_s = self._flushed_at + _BATCH_WINDOW_S * min(len(self._held) / _FULL_BATCH, 1) - time.monotonic()
+            self._loop.call_soon_threadsafe(self._loop.call_later, wait_s, self._flush)
 
     def mark_dead_letter(self, tag: str) -> None:
-        """When the delivery is done, it is set aside, and not deleted."""
+        """Make `settle` move the job to the queue's failed jobs instead of deleting it."""
         if delivery := self._held.get(tag):
             delivery.is_dead_letter = True
 
@@ -152,18 +169,20 @@ class Receiver:
         """Whether it is certain that no other worker has the job."""
         return bool((delivery := self._held.get(tag)) and delivery.job and delivery.job.remaining)
 
-    def made_room(self) -> None:
-        self._loop.call_soon_threadsafe(self._wake)
+    def wake_consumers(self) -> None:
+        """Make the consumers that wait for capacity check it again."""
+        self._loop.call_soon_threadsafe(self._wake_capacity_waiters)
 
-    def silence(self) -> None:
-        """Call this when the bell is readable, before looking for deliveries."""
-        self.bell.recv(4096)
-        self._has_rung = False
+    def clear_wakeup(self) -> None:
+        """Call this when `wakeup_socket` is readable. Look for deliveries only afterwards, or one may be missed."""
+        self.wakeup_socket.recv(4096)
+        self._is_wakeup_pending = False
 
-    def ring(self) -> None:
-        if not self._has_rung:
-            self._has_rung = True
-            self._ringer.send(b"!")
+    def wake_connection(self) -> None:
+        """Make the connection's thread look at the inboxes and at `failure`."""
+        if not self._is_wakeup_pending:
+            self._is_wakeup_pending = True
+            self._wakeup_writer.send(b"!")
 
     def close(self) -> None:
         async def finish() -> None:
@@ -176,30 +195,31 @@ class Receiver:
 
         self.run(finish())
         self._thread.stop()
-        self.bell.close()
-        self._ringer.close()
+        self.wakeup_socket.close()
+        self._wakeup_writer.close()
 
     def _group(self, names: list[str], ordered: bool = False) -> AsyncQueueGroup[bytes]:
         return self._client.queue_group([*map(self._broker.queue_key, names)], RAW, self._ttl, ordered=ordered)
 
     async def _take(self, queues: AsyncQueueGroup[bytes], timeout: float | None) -> Delivery | None:
+        """Take jobs until one has to be delivered. Returns None if no job arrives within the timeout."""
         while job := await queues.take(timeout, through_outages=True):
             name = job.queue.decode().removeprefix(self._queue_prefix)
             tag, identity = f"{name}/{job.id}", cluster_of(self._client).search.identity
             cluster_id = identity.cluster_id if identity else None
             try:
-                value = await self._whole(name, job.value)
-                await self._keep_pieces(name, job.value)
+                value = await self._read_message(name, job.value)
+                await self._persist_pieces(name, job.value)
             except BaseException:
-                self._finish(Delivery(name, {}, job), False, False)
+                self._send_settlement(Delivery(name, {}, job), False, False)
                 raise
-            if tag in self._held:  # its lease was lost, but this worker still has the task
+            if tag in self._held:  # taken again after a lost lease; Celery still has the first delivery
                 self._held[tag].job = job
             elif cluster_id and self._unconfirmed.get(tag) == cluster_id:
-                self._finish(Delivery(name, json.loads(value or "{}"), job, cluster_id=cluster_id), True)
+                self._send_settlement(Delivery(name, json.loads(value or "{}"), job, cluster_id=cluster_id), True)
             elif value is None:
                 LOG.warning("raftkv: the large message %s is dropped: it is done, expired, or was not fully sent", tag)
-                self._finish(Delivery(name, {}, job), True)
+                self._send_settlement(Delivery(name, {}, job), True)
             else:
                 try:
                     payload = json.loads(value)
@@ -207,7 +227,7 @@ class Receiver:
                     payload["properties"]["delivery_info"]["redelivered"] = attempts.earlier_attempts(job) > 0
                 except (ValueError, LookupError, TypeError) as error:
                     LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %s", tag, error)
-                    self._finish(Delivery(name, {}, job), False, delay=3600)
+                    self._send_settlement(Delivery(name, {}, job), False, delay=3600)
                 else:
                     delivery = Delivery(name, payload, job, cluster_id=cluster_id)
                     if not self._set_aside_at_limit(delivery, job):
@@ -221,81 +241,92 @@ class Receiver:
         self._move(job, attempts.set_aside(self._client, job, f"task {delivery.task_id} has had {count} attempts"))
         return True
 
-    async def _keep_pieces(self, queue: str, value: bytes) -> None:
-        """A job that was taken no longer expires. The last piece shows whether any still does."""
+    async def _persist_pieces(self, queue: str, value: bytes) -> None:
+        """Remove the time to live from the pieces of a large message, since a job does not expire once it was taken.
+        The pieces are changed in order, so if the last one has no time to live, none has."""
         keys = pieces.keys(self._broker.pieces_of(queue), value)
         with suppress(Error):  # the task can run all the same
             if keys and await self._client.ttl(keys[-1]) is not None:
                 for key in keys:
                     await self._client.expire(key, None)
 
-    async def _whole(self, queue: str, value: bytes) -> bytes | None:
+    async def _read_message(self, queue: str, value: bytes) -> bytes | None:
+        """If the value points to the pieces of a large message, read them. Returns None if one is missing."""
         keys = pieces.keys(self._broker.pieces_of(queue), value)
-        return pieces.join([await _outlast(partial(self._client.get, key)) for key in keys]) if keys else value
+        return pieces.join([await _retry(partial(self._client.get, key)) for key in keys]) if keys else value
 
     async def get(self, name: str) -> Delivery | None:
-        """Take a job without waiting. One that was just requeued is found."""
+        """Take a job without waiting. Settlements are sent first, so that a job that was just requeued is found."""
         await self._await_settled()
         return await self._take(self._group([name]), 0)
 
-    async def consume(self, names: list[str], ordered: bool, inbox: deque[Delivery], room: Callable[[], float]) -> None:
-        """Only one call waits at an empty queue, so that idle workers get jobs in turn. While there are jobs, more and
-        more are taken at once."""
+    async def consume(
+        self, names: list[str], ordered: bool, inbox: deque[Delivery], capacity: Callable[[], float]
+    ) -> None:
+        """Fill `inbox` from the queues. `capacity` returns how many more deliveries the channel accepts.
+
+        While the queues are empty, only one take waits at the leader, so that idle workers get jobs in turn. Once a job
+        arrives, takes that do not wait follow in batches. The batch size doubles as long as each take gets a job."""
         queues = self._group(names, ordered)
-        arrivals: deque[float] = deque(maxlen=_MOST_TAKES)
+        arrivals: deque[float] = deque(maxlen=_MAX_CONCURRENT_TAKES)
 
         async def fetch(timeout: float | None) -> bool:
             try:
                 delivery = await self._take(queues, timeout)
             except Error as error:
-                if timeout is None and not await _pause_if_refused(error):  # this call outlasts outages
+                # A take that waits retries in an outage, so its error is permanent. Other takes fall back to it.
+                if timeout is None and not await _pause_if_refused(error):
                     raise
                 return False
             if delivery is None:
                 return False
             arrivals.append(delivery.arrived_at)
-            if delivery.job and attempts.must_give_way(delivery.job):
+            if delivery.job and attempts.must_move_to_end(delivery.job):
                 del self._held[delivery.tag]
                 self._move(delivery.job, attempts.move_to_end(self._client, delivery.job))
-            elif len(self._held) > _MOST_HELD and (delay := int(delivery.countdown) - 1) > 0:
+            elif len(self._held) > _MAX_HELD and (delay := int(delivery.countdown) - 1) > 0:
                 self.settle(delivery.tag, False, False, delay)
             else:
                 inbox.append(delivery)
-                self.ring()
+                self.wake_connection()
             return True
 
-        most = 0
+        batch_size = 0
         while True:
-            while (free := room()) < 1:
-                self._waiting.append(self._loop.create_future())
-                await self._waiting[-1]
-            fetches = [fetch(0) for _ in range(int(min(free, most)))] or [fetch(None)]
-            most = min(2 * most or 1, _MOST_TAKES) if all(await asyncio.gather(*fetches)) else 0
-            since = time.monotonic() - _LINGER_S
-            if not most and (recent := sum(at > since for at in arrivals)) > 1:
-                self._is_flush_due = True
+            while (free := capacity()) < 1:
+                self._capacity_waiters.append(self._loop.create_future())
+                await self._capacity_waiters[-1]
+            fetches = [fetch(0) for _ in range(int(min(free, batch_size)))] or [fetch(None)]
+            batch_size = min(2 * batch_size or 1, _MAX_CONCURRENT_TAKES) if all(await asyncio.gather(*fetches)) else 0
+            since = time.monotonic() - _BATCH_WINDOW_S
+            if not batch_size and (recent := sum(at > since for at in arrivals)) > 1:
+                # The queues are empty, but jobs arrive in quick succession. Let jobs and settlements accumulate for
+                # one window, instead of paying a commit for each.
+                self._is_flush_scheduled = True
                 try:
-                    await asyncio.sleep(_LINGER_S)
+                    await asyncio.sleep(_BATCH_WINDOW_S)
                 finally:
                     self._flush()
-                await asyncio.sleep(0)  # as in `_finish`
-                queues, most = self._group(names, ordered), recent + 2  # a new group takes without asking first
+                await asyncio.sleep(0)  # the settlements yield once too, and so share a commit with the takes
+                # A group that has found its queues empty asks the leader before it takes. A new one saves that request.
+                queues, batch_size = self._group(names, ordered), recent + 2
 
     async def watch(self, exchange: str) -> AsyncWatch:
         return await self._client.watch(prefix=self._broker.broadcast_key(exchange))
 
     async def listen(self, name: str, inbox: deque[Delivery], exchange: str, watch: AsyncWatch) -> None:
+        """Deliver the broadcasts of a fanout exchange as messages of the queue `name`."""
         keys = [(self._broker.broadcast_key(exchange) + end).encode() for end in ("", LARGE)]
         while True:
             try:
                 async for event in watch:
-                    if event.key in keys and event.value and (value := await self._whole("", event.value)):
+                    if event.key in keys and event.value and (value := await self._read_message("", event.value)):
                         inbox.append(Delivery(name, json.loads(value)))
-                        self.ring()
+                        self.wake_connection()
             except Error as error:  # the worker was cut off for long, or the cluster was restored
                 if is_outage(error):
                     LOG.warning("raftkv: broadcasts of %s may have been missed: %s", exchange, error)
-                elif error.code == "RESOURCE_EXHAUSTED":  # tasks need no watch, so they go on
+                elif error.code == "RESOURCE_EXHAUSTED":  # too many watches; the worker can still run tasks
                     warn_once(f"broadcasts of {exchange} are missed until a watch is free: {error}")
                     await asyncio.sleep(REFUSED_PAUSE_S)
                 elif not await _pause_if_refused(error):
@@ -305,34 +336,34 @@ class Receiver:
             await asyncio.sleep(PAUSE_S)
             watch = self._client.watch(prefix=self._broker.broadcast_key(exchange))
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_consumer_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
             self.failure = task.exception()
-            self.ring()
+            self.wake_connection()
 
-    def _wake(self) -> None:
-        while self._waiting:
-            if not (waiter := self._waiting.pop()).done():
+    def _wake_capacity_waiters(self) -> None:
+        while self._capacity_waiters:
+            if not (waiter := self._capacity_waiters.pop()).done():
                 waiter.set_result(None)
 
     def _flush(self) -> None:
-        self._is_flush_due, self._flushed_at, done = False, time.monotonic(), 0
-        while self._ended_tasks:
-            tag, is_done, count_attempt, delay = self._ended_tasks.popleft()
+        self._is_flush_scheduled, self._flushed_at, done = False, time.monotonic(), 0
+        while self._unsent_settlements:
+            tag, is_done, count_attempt, delay = self._unsent_settlements.popleft()
             if delivery := self._held.pop(tag, None):
-                self._finish(delivery, is_done, count_attempt, delay)
+                self._send_settlement(delivery, is_done, count_attempt, delay)
                 done += is_done
-        self._ahead = 3 * max(done - 1, 0)
-        self._wake()
+        self._extra_prefetch = 3 * max(done - 1, 0)
+        self._wake_capacity_waiters()
 
     async def _await_settled(self) -> None:
         self._flush()
         if self._settling:
-            await asyncio.wait(self._settling, timeout=_SETTLE_S)
+            await asyncio.wait(self._settling, timeout=_SETTLE_TIMEOUT_S)
 
-    def _finish(self, delivery: Delivery, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
+    def _send_settlement(self, delivery: Delivery, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
         async def send(job: AsyncJob[bytes]) -> None:
-            await asyncio.sleep(0)  # the take of the next job then shares the commit
+            await asyncio.sleep(0)  # lets the consumer begin its next take, so that both share a commit
             try:
                 await (self._ack(delivery, job) if is_done else job.release(delay, count_attempt=count_attempt))
             except Error as error:
@@ -360,19 +391,20 @@ class Receiver:
 
     async def _ack(self, delivery: Delivery, job: AsyncJob[bytes]) -> None:
         self._unconfirmed[tag := f"{delivery.queue}/{job.id}"] = delivery.cluster_id
-        if len(self._unconfirmed) > _MOST_UNCONFIRMED:
+        if len(self._unconfirmed) > _MAX_UNCONFIRMED:
             del self._unconfirmed[next(iter(self._unconfirmed))]
-        while delivery.task_id in UNSTORED.task_ids:
+        while delivery.task_id in UNSTORED.task_ids:  # if the worker dies without a stored result, the job must return
             await asyncio.sleep(PAUSE_S)
-        if name := pieces.name_of(job.value):  # first, since nothing would delete pieces that have no job
+        if name := pieces.name_of(job.value):  # before the job, or a crash would leave the pieces for ever
             prefix = self._broker.pieces_of(delivery.queue) + name.encode()
-            await _outlast(lambda: self._client.transaction(then=Delete(prefix=prefix)))
+            await _retry(lambda: self._client.transaction(then=Delete(prefix=prefix)))
         await job.ack()
         self._unconfirmed.pop(tag, None)
 
 
 async def _pause_if_refused(error: Error) -> bool:
-    """An error would make Celery reconnect, and give back the tasks that it runs."""
+    """If a worker lacks a login or a right, pause, and return True so that the caller retries. Raising the error would
+    make Celery reconnect, and return its running tasks to their queues."""
     if not (is_refusal(error) and is_worker()):
         return False
     note_refusal(error)
@@ -380,7 +412,7 @@ async def _pause_if_refused(error: Error) -> bool:
     return True
 
 
-async def _outlast(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def _retry(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Repeat an idempotent call that needs no space, while the cluster is down or overloaded."""
     while True:
         try:

@@ -23,9 +23,10 @@ from raftkv.contrib.celery.receiver import Delivery, Receiver
 from raftkv.contrib.celery.redis_settings import claim_queue, warn_of_redis_settings
 from raftkv.contrib.common import LOG, become_worker
 
-_MOST_UNDELIVERED: Final = 64
-_UNDELIVERED_S: Final = 1.0
-"""A worker with quick tasks gets more jobs than its prefetch count. It gives them back after this time."""
+_MAX_INBOX: Final = 64
+_INBOX_TIMEOUT_S: Final = 1.0
+"""A worker with short tasks takes more jobs than its prefetch count. If they wait in its inbox for this long, it
+returns them to their queue for other workers."""
 
 
 class Channel(virtual.Channel):
@@ -41,11 +42,12 @@ class Channel(virtual.Channel):
         super().__init__(connection, **options)
         self._transport, self._broker, self._bindings = connection, connection.broker, connection.bindings
         self._inbox: deque[Delivery] = deque()
+        """Messages that the receiver has taken, and that no consumer has got yet."""
         self._unacked: set[str] = set()
         self._not_begun: set[str] = set()
-        """Tasks that only wait in the worker. Returning one costs it no attempt."""
+        """The tags of tasks that Celery has received but not started. Requeuing one does not count as an attempt."""
         self._dead_lettered: set[str] = set()
-        """The queues with a dead-letter exchange, of those from which the channel has taken."""
+        """Those of the channel's queues that have a dead-letter exchange."""
         self._no_ack: dict[str, bool] = {}
         self._stops: dict[str, list[Callable[[], None]]] = {}
         self._stop_taking: list[Callable[[], None]] = []
@@ -67,10 +69,10 @@ class Channel(virtual.Channel):
         super().exchange_declare(exchange, *others, **options)
 
     def queue_declare(self, queue: Any = None, passive: bool = False, **options: Any) -> Any:
-        return super().queue_declare(queue, passive, only_asks=passive, **options)
+        return super().queue_declare(queue, passive, is_passive=passive, **options)
 
-    def _new_queue(self, queue: str, arguments: Any = None, only_asks: bool = False, **options: Any) -> None:
-        if not only_asks:
+    def _new_queue(self, queue: str, arguments: Any = None, is_passive: bool = False, **options: Any) -> None:
+        if not is_passive:
             owner = self._transport.client.transport_options.get("global_keyprefix")
             if owner and not (options.get("auto_delete") or options.get("exclusive")):
                 claim_queue(self._broker, queue, str(owner))
@@ -143,18 +145,18 @@ class Channel(virtual.Channel):
             self._dead_lettered.add(queue)
 
     def _queues_changed(self) -> None:
-        """Taking begins again at the next look for messages, since kombu adds and removes the queues one by one."""
+        """Stop taking jobs. kombu adds and removes queues one by one, so only the next `deliver_one` starts again."""
         while self._stop_taking:
             self._stop_taking.pop()()
-        self._transport.receiver.ring()
+        self._transport.receiver.wake_connection()
 
     def _begin_taking(self) -> None:
         receiver, strategy = self._transport.receiver, self.queue_order_strategy
         queues = dict.fromkeys(sorted(self._active_queues) if strategy == "sorted" else self._active_queues)
         for no_ack in (False, True):
             if names := [name for name in queues if bool(self._no_ack[name]) == no_ack]:
-                room = partial(self._room_to_take, names[0])
-                taking = receiver.consume(names, strategy in ("priority", "sorted"), self._inbox, room)
+                capacity = partial(self._inbox_capacity, names[0])
+                taking = receiver.consume(names, strategy in ("priority", "sorted"), self._inbox, capacity)
                 self._stop_taking.append(receiver.start(taking))
 
     def basic_cancel(self, consumer_tag: str) -> None:
@@ -164,21 +166,21 @@ class Channel(virtual.Channel):
             for stop in self._stops.pop(consumer_tag, []):
                 stop()
             self._queues_changed()
-            self._give_back([delivery for delivery in self._inbox.copy() if delivery.queue == queue])
+            self._requeue([delivery for delivery in self._inbox.copy() if delivery.queue == queue])
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         receiver = self._transport.receiver
         self._use(queue)
         if (delivery := receiver.run(receiver.get(queue))) is None:
             return None
-        self._hand_over(delivery, no_ack)
+        self._mark_delivered(delivery, no_ack)
         return self.Message(delivery.payload, channel=self)
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._prefetch = prefetch_count
         if self._transport.is_receiving:
-            self._transport.receiver.made_room()
-            self._transport.receiver.ring()
+            self._transport.receiver.wake_consumers()
+            self._transport.receiver.wake_connection()
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         self._settle(delivery_tag, is_done=True)
@@ -211,7 +213,7 @@ class Channel(virtual.Channel):
             self._not_begun.discard(tag)
             self._transport.receiver.settle(tag, is_done, count_attempt)
             if self._inbox:
-                self._transport.receiver.ring()
+                self._transport.receiver.wake_connection()
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in list(self._unacked):
@@ -221,40 +223,43 @@ class Channel(virtual.Channel):
         super().close()
         self.basic_recover()
 
-    def _room(self, queue: str) -> float:
+    def _prefetch_capacity(self, queue: str) -> float:
         return self._prefetch - len(self._unacked) if self._prefetch and not self._no_ack[queue] else math.inf
 
-    def _room_to_take(self, queue: str) -> float:
-        return min(self._room(queue) + self._transport.receiver.ahead, _MOST_UNDELIVERED) - len(self._inbox)
+    def _inbox_capacity(self, queue: str) -> float:
+        wanted = self._prefetch_capacity(queue) + self._transport.receiver.extra_prefetch
+        return min(wanted, _MAX_INBOX) - len(self._inbox)
 
-    def _hand_over(self, delivery: Delivery, no_ack: bool) -> None:
+    def _mark_delivered(self, delivery: Delivery, no_ack: bool) -> None:
         if no_ack:
             self._transport.receiver.settle(delivery.tag, is_done=True)
         else:
             self._unacked.add(delivery.tag)
 
-    def _give_back(self, deliveries: list[Delivery]) -> None:
+    def _requeue(self, deliveries: list[Delivery]) -> None:
         for delivery in deliveries:
             self._inbox.remove(delivery)
             self._transport.receiver.settle(delivery.tag, is_done=False, count_attempt=False)
 
     def deliver_one(self) -> bool:
-        """Call the consumer of the oldest message that has arrived, if there is room for it."""
+        """Call the consumer of the oldest message that has arrived, unless the prefetch count is reached."""
         if self._active_queues and not self._stop_taking:
             self._begin_taking()
         while self._inbox and self._inbox[0].job and not self._transport.receiver.holds(self._inbox[0].tag):
-            self._give_back([self._inbox[0]])
+            self._requeue([self._inbox[0]])
         if not self._inbox:
             return False
         delivery = self._inbox[0]
-        if self._room(delivery.queue) < 1:
-            oldest = time.monotonic() - _UNDELIVERED_S
-            self._give_back([each for each in self._inbox.copy() if each.job and each.arrived_at < oldest])
+        if self._prefetch_capacity(delivery.queue) < 1:
+            oldest = time.monotonic() - _INBOX_TIMEOUT_S
+            self._requeue([each for each in self._inbox.copy() if each.job and each.arrived_at < oldest])
             return False
-        self._hand_over(delivery, self._no_ack[delivery.queue])
+        self._mark_delivered(delivery, self._no_ack[delivery.queue])
         self._inbox.popleft()
-        if not self._inbox:  # the receiver may have counted the delivery twice, or have waited for an empty inbox
-            self._transport.receiver.made_room()
+        # The receiver may be waiting because the inbox was full, or because it has just counted this delivery both in
+        # the inbox and as unacknowledged.
+        if not self._inbox:
+            self._transport.receiver.wake_consumers()
         self._transport._deliver(delivery.payload, delivery.queue)
         return True
 
@@ -284,7 +289,7 @@ class Transport(virtual.Transport):
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ValueError(f"the transport option max_attempts must be a whole number from 1 on, not {limit!r}")
         self._receiver: Receiver | None = None
-        self._leave_loop: Callable[[], object] = lambda: None
+        self._unregister_from_loop: Callable[[], object] = lambda: None
 
     @property
     def is_receiving(self) -> bool:
@@ -312,7 +317,7 @@ class Transport(virtual.Transport):
     def close_connection(self, connection: Any) -> None:
         super().close_connection(connection)
         if self.is_receiving:
-            self._leave_loop()
+            self._unregister_from_loop()
             self.receiver.close()
             self._receiver = None
 
@@ -326,24 +331,25 @@ class Transport(virtual.Transport):
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
         until = time.monotonic() + (math.inf if timeout is None else timeout)
         with selectors.DefaultSelector() as selector:
-            selector.register(self.receiver.bell, selectors.EVENT_READ)
+            selector.register(self.receiver.wakeup_socket, selectors.EVENT_READ)
             while not self._deliver_one():
                 if (left := until - time.monotonic()) <= 0:
                     raise TimeoutError
-                if selector.select(min(left, _UNDELIVERED_S)):
-                    self.receiver.silence()
+                if selector.select(min(left, _INBOX_TIMEOUT_S)):
+                    self.receiver.clear_wakeup()
 
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
         receiver = self.receiver
 
         def deliver() -> None:
-            receiver.silence()
-            until = time.monotonic() + 0.01  # the pool `solo` runs the task here, and the loop then acknowledges it
+            receiver.clear_wakeup()
+            # The pool `solo` runs each task within this call, and acknowledges it only after the return to the loop.
+            until = time.monotonic() + 0.01
             while time.monotonic() < until:
                 if not self._deliver_one():
                     return
-            receiver.ring()  # the rest follows after the loop's other work
+            receiver.wake_connection()  # the rest follows after the loop's other work
 
-        loop.add_reader(receiver.bell, deliver)
-        timer = loop.call_repeatedly(_UNDELIVERED_S, receiver.ring)
-        self._leave_loop = lambda: (timer.cancel(), loop.remove(receiver.bell))
+        loop.add_reader(receiver.wakeup_socket, deliver)
+        timer = loop.call_repeatedly(_INBOX_TIMEOUT_S, receiver.wake_connection)
+        self._unregister_from_loop = lambda: (timer.cancel(), loop.remove(receiver.wakeup_socket))

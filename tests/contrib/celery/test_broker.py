@@ -39,7 +39,7 @@ def test_consumer_that_gets_slow_returns_what_it_has_taken_beyond_its_prefetch_c
 
 @slow_test
 def test_consumer_leaves_most_tasks_with_a_countdown_in_the_queue(app, connection, client, prefix, monkeypatch):
-    monkeypatch.setattr("raftkv.contrib.celery.receiver._MOST_HELD", 2)
+    monkeypatch.setattr("raftkv.contrib.celery.receiver._MAX_HELD", 2)
     for countdown in (3600, 3600, 3600, 3600, 5):
         last = app.tasks["total"].apply_async([[1]], countdown=countdown)
     got = []

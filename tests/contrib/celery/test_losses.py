@@ -90,7 +90,7 @@ def test_task_outlasts_a_read_that_an_overloaded_leader_refuses(app, connection,
 
 def test_eta_without_a_time_zone_is_in_utc(app, connection, monkeypatch, request):
     request.addfinalizer(lambda: (monkeypatch.undo(), time.tzset()))
-    monkeypatch.setattr("raftkv.contrib.celery.receiver._MOST_HELD", 0)
+    monkeypatch.setattr("raftkv.contrib.celery.receiver._MAX_HELD", 0)
     monkeypatch.setenv("TZ", "EST5")
     time.tzset()
     result, got = app.tasks["total"].apply_async([[1]], eta=datetime.now(timezone.utc).replace(tzinfo=None)), []
