@@ -16,6 +16,8 @@ from itertools import pairwise
 from os.path import commonpath
 from pathlib import Path
 
+import raftkv
+
 PACKAGE = Path(__file__).resolve().parent.parent / "raftkv"
 LAYERS = {
     "": (
@@ -128,6 +130,28 @@ def test_server_and_apis_do_not_import_the_client() -> None:
 
 def test_client_needs_a_nodes_code_only_to_check_a_backup() -> None:
     assert importers(("client",), "peers", "view", "replica", "state", "storage") == {"client/backup_file.py"}
+
+
+def private_imports(source: str, folder: str) -> list[str]:
+    """ruff finds the use of a private attribute (SLF001), but allows a private import within one package."""
+    return [name for name in imported_names(source, folder) if "._" in name and not name.endswith("__")]
+
+
+def test_adapters_and_programs_import_no_private_name() -> None:
+    paths = [path for path in MODULES if folder_of(path).partition("/")[0] in ("contrib", "cli", "doctor")]
+    assert [name for path in paths for name in private_imports(path.read_text("utf-8"), folder_of(path))] == []
+
+
+def test_private_import_is_named() -> None:
+    source = "import _thread\nfrom raftkv import __version__\nfrom ..client.users import Users, _name"
+    assert private_imports(source, "cli") == ["raftkv.client.users._name"]
+
+
+def test_adapters_import_only_public_names_and_the_internal_interface() -> None:
+    paths = [path for path in MODULES if folder_of(path).startswith("contrib")]
+    names = {name for path in paths for name in imported_names(path.read_text("utf-8"), folder_of(path))}
+    names -= {f"raftkv.{name}" for name in raftkv.__all__}
+    assert {name for name in names if not name.startswith(("raftkv.contrib", "raftkv.client.internal"))} == set()
 
 
 def test_node_opens_its_streams_by_the_chosen_transport() -> None:

@@ -20,6 +20,7 @@ from raftkv.cli.responses import TransientLine, notify, shown_keys
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied, OutcomeUnknown
+from raftkv.client.internal import cluster_of
 from raftkv.client.threads import start
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def _to_stdout(client: Client) -> str:
         raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout | gzip > backup.gz")
     try:
         with closing(_Backlog()) as backlog:
-            made = _with_progress(partial(stream_backup, client._cluster, backlog.add))
+            made = _with_progress(partial(stream_backup, cluster_of(client), backlog.add))
         backlog.written.result()
         with suppress(UnsupportedOperation):
             if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
@@ -137,7 +138,7 @@ def _leaving_space(
         nonlocal is_checked
         if size and not is_checked:
             is_checked = True
-            displaced.extend(check_space(client._cluster, directory, size, keep))
+            displaced.extend(check_space(cluster_of(client), directory, size, keep))
         progress(done, size)
 
     return client.backup(place, check_first, saving)

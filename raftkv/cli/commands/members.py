@@ -8,13 +8,14 @@ from contextlib import suppress
 from raftkv.cli.words import UsageError, shown, to_text
 from raftkv.client.administration import ClusterMember
 from raftkv.client.client import Client, NotApplied
+from raftkv.client.internal import add_new_member
 
 
 def add_member(client: Client, word: bytes) -> str:
     id, address = _id_and_address("ADD", word)
     try:
         # Only the leader can tell a move from a repeated ADD: clients are shown the members' addresses for clients.
-        client._administration.add_member(id, address, is_new=True)
+        add_new_member(client, id, address)
     except NotApplied as error:
         if error.code != "FAILED_PRECONDITION" or _find(client, id) is None:
             raise
