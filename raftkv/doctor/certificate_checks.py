@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from raftkv.client.access.layout import CLIENT_CRL, PEER_CRL, PROFILE_CERT
 from raftkv.client.internal import cluster_of
 from raftkv.doctor.profiles import admin_folder, other_profiles, why_locked_out
 from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, some
@@ -28,8 +29,8 @@ def check_certificates(view: ExaminedCluster) -> Iterator[Finding]:
     yield from _check_recent_clients(view)
     yield from _check_files(view)
     if (admin := admin_folder(view)) is not None:
-        yield from _check_list(view, admin / "crl.pem", "TLS_CRL")
-        yield from _check_list(view, admin / "peer-crl.pem", "PEER_TLS_CRL")
+        yield from _check_list(view, admin / CLIENT_CRL, "TLS_CRL")
+        yield from _check_list(view, admin / PEER_CRL, "PEER_TLS_CRL")
 
 
 def _days_left(member: ExaminedMember, end: float) -> float:
@@ -84,7 +85,7 @@ def _expiring_clients(view: ExaminedCluster) -> list[tuple[float, str]]:
 
 def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
     """The members don't know a client that runs rarely, or whose certificate expired before they started."""
-    files = [profile / "client.pem" for profile in other_profiles(view)]
+    files = [profile / PROFILE_CERT for profile in other_profiles(view)]
     if view.client is not None and not any(member.reply.certificates.clients for member in view.responding):
         files += filter(None, [cluster_of(view.client).access.arguments.get("cert")])
     soon, ending = time.time() + WARNING_DAYS * _DAY_S, []

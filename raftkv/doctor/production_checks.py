@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from raftkv.client.access.layout import BACKUP_USER
 from raftkv.client.arguments import NO_END
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
@@ -22,7 +23,6 @@ from raftkv.protocol.key_ranges import describe_keys
 from raftkv.protocol.units import show_bytes
 from raftkv.wire.raft_pb2 import Deployment
 
-_BACKUP_USER: Final = "raftkv.backup"
 _BACKUP_HOURS: Final = 25
 """Daily backups pass."""
 _EPHEMERAL_PORTS: Final = 32768
@@ -172,7 +172,7 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
         yield Finding(WARNING, "no_users", "users are off, so every client may read and write all keys", advice)
     try:
         users = client.users.all() if has_users else {}
-        yield from check_backups(view, _BACKUP_USER in users)
+        yield from check_backups(view, BACKUP_USER in users)
         yield from _check_rights(client, users, view.newest.reply.quota_bytes)
     except Error as error:
         problem = f"rights, quotas and backups are not checked: {parts_of(error).reason}"
@@ -200,7 +200,7 @@ def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int)
     rights = {user: [each for role in own for each in roles.get(role, ())] for user, own in users.items()}
     broad = {user for user, own in users.items() if "root" in own}
     broad |= {user for user, own in rights.items() if any(r.key <= b"\0" and r.end == NO_END for r in own)}
-    if names := [*map(repr, sorted(broad - {"root", _BACKUP_USER}))]:
+    if names := [*map(repr, sorted(broad - {"root", BACKUP_USER}))]:
         advice = "Unless they are administrators, give each the rights to its own prefix only."
         yield Finding(NOTICE, "broad_rights", f"these users may use all keys: {some(names)}", advice)
     written = {r for user in users.keys() - broad for r in rights[user] if r.end and r.rights != "read"}

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import json
-import os
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from raftkv.client.access.layout import (
+    BACKUP_PROFILE,
+    DESCRIPTION,
+    KUBERNETES,
+    PROFILE_CA,
+    PROFILE_CERT,
+    PROFILE_KEY,
+    app_profiles,
+    is_profile,
+)
 from raftkv.client.internal import settings_of
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.rpc.tls.client import ClientTls
@@ -19,26 +27,25 @@ from raftkv.wire.raft_pb2 import Certificates
 
 def admin_folder(view: ExaminedCluster) -> Path | None:
     profile = None if view.client is None else settings_of(view.client).profile
-    return profile.resolve() if profile is not None and (profile / "cluster.json").exists() else None
+    return profile.resolve() if profile is not None and (profile / DESCRIPTION).exists() else None
 
 
 def other_profiles(view: ExaminedCluster) -> list[Path]:
-    """Those of the applications and the backups, without copies such as shop.old, and without removed machines."""
+    """Those of the applications and the backups, without removed machines."""
     if (admin := admin_folder(view)) is None:
         return []
-    machines = ["kubernetes"]
+    machines = [KUBERNETES]
     with suppress(OSError, ValueError, TypeError, KeyError):  # `raftkv setup` explains a damaged description
-        machines += [str(each["name"]) for each in json.loads((admin / "cluster.json").read_bytes())["members"]]
-    apps = sorted(each for each in admin.parent.glob("apps/*") if re.fullmatch("[a-z0-9-]+", each.name))
-    folders = *apps, *(admin.parent / name / "backup" for name in machines)
-    return [each for each in folders if os.path.lexists(each / "client.pem")]
+        machines += [str(each["name"]) for each in json.loads((admin / DESCRIPTION).read_bytes())["members"]]
+    backups = (admin.parent / name / BACKUP_PROFILE for name in machines)
+    return [*app_profiles(admin.parent), *filter(is_profile, backups)]
 
 
 def why_locked_out(profile: Path, member: Certificates.InUse) -> str:
     """Why a client with this profile could not connect, apart from dates and host names; empty if it could."""
     try:
-        chain = ClientTls(profile / "ca.pem", profile / "client.pem", profile / "client.key").chain
-        cas = parse_pem((profile / "ca.pem").read_bytes())
+        chain = ClientTls(profile / PROFILE_CA, profile / PROFILE_CERT, profile / PROFILE_KEY).chain
+        cas = parse_pem((profile / PROFILE_CA).read_bytes())
     except (OSError, ValueError) as error:
         return str(error)
     if any(f"{each.serial:x}" in member.revoked for each in chain):

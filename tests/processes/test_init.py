@@ -16,7 +16,7 @@ from raftkv import Client, Error, NotApplied
 from raftkv.api.admission import KINDS
 from raftkv.api.http.gateway import PATHS
 from raftkv.cli.cluster import init as command
-from raftkv.cli.cluster.folder import read_ca, read_description, write_certificate, write_description, write_profile
+from raftkv.cli.cluster.folder import read_ca, read_description, write_certificate, write_description
 from raftkv.cli.cluster.survey import Surveyor
 from raftkv.config import load_config
 from raftkv.node.joining import RemotePeers
@@ -34,6 +34,7 @@ from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import wait_until
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import FAIRLY_STEADY
+from tests.support.setup_folders import write_profile
 
 
 def host(number):

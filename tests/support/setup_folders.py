@@ -3,6 +3,7 @@
 import os
 import subprocess
 
+from raftkv.cli.cluster.folder import write_addresses, write_certificate, write_file
 from raftkv.cli.cluster.setup import main
 from tests.support.programs import run_main
 
@@ -14,6 +15,14 @@ def set_up(*arguments):
     done = run_main(main, *arguments)
     assert (done.status, done.errors) == (0, b"")
     return os.fsdecode(done.out)
+
+
+def write_profile(folder, user, addresses, ca, days=None):
+    """As an operator would by hand: the folder's description does not record it."""
+    if not (folder / "ca.pem").exists():
+        write_file(folder / "ca.pem", ca.certificate_pem())
+    write_certificate(folder / "client.pem", user, (), ca, days)
+    write_addresses(folder, addresses)
 
 
 def contents(folder, pattern="*"):

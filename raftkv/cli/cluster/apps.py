@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import re
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -17,7 +16,6 @@ from typing import Final
 from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
 from raftkv.cli.cluster.app_settings import prefixes_of, settings_for
 from raftkv.cli.cluster.folder import (
-    ADMIN,
     ADMIN_USER,
     AT_ONCE,
     Description,
@@ -31,6 +29,7 @@ from raftkv.cli.cluster.folder import (
 from raftkv.cli.cluster.inventory import profile_leaf, remembered
 from raftkv.cli.cluster.issuing import Issuer
 from raftkv.cli.program import Failed, exit_status, print_result
+from raftkv.client.access.layout import ADMIN, PROFILE_KEY, is_app_name
 from raftkv.client.access.profile import VARIABLE
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, WrongValue
@@ -49,8 +48,6 @@ _DESCRIPTION: Final = """\
 Gives an application a user, the rights to the keys NAME/... and NAME.cache/..., a quota for each of the two, and the
 profile DIR/apps/NAME. It prints the settings for Client, Celery and Django. Repeat it to complete an interrupted run,
 to change a quota, or to see the settings again."""
-_NAME: Final = re.compile("[a-z0-9-]{1,64}")
-"""A certificate's common name can't be longer."""
 _NEEDS_INIT: Final = "run `raftkv init` first"
 
 
@@ -70,7 +67,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     add("--address", metavar="HOST:PORT", help="of any member, such as a forwarded port (default: the profile's)")
     add("--timeout", type=seconds, default=10.0, metavar="SECONDS", help="for each step (default: 10)")
     arguments = parser.parse_args(argv)
-    if not _NAME.fullmatch(arguments.name):
+    if not is_app_name(arguments.name):
         raise WrongUsage(f"{arguments.name!r} is no application's name: use 1 to 64 of the characters a-z, 0-9 and -")
     if arguments.profile is None:
         raise WrongUsage(f"name the administrator's folder with --profile DIR/{ADMIN}, or in {VARIABLE}")
@@ -133,7 +130,7 @@ def _check_folder(folder: Path, cluster: Description) -> None:
         raise Failed(f"{existing}: the profile can't be written there; make it a folder that you may write")
     if owner := other_owner(folder, cluster):
         raise Failed(f"{folder} is a profile of {owner}; move it away")
-    read_key(folder / "client.key")
+    read_key(folder / PROFILE_KEY)
 
 
 class _Application:

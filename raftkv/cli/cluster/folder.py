@@ -1,8 +1,4 @@
-"""Reads and writes the folder that `raftkv setup` makes.
-
-    DIR/<machine>/      what one machine needs
-    DIR/admin/          the profile of the user root, the keys of both CAs, and the cluster's description
-    DIR/apps/<name>/    an application's profile
+"""Reads and writes the folder that `raftkv setup` makes. client/access/layout.py names its parts.
 
 Each file is replaced in one step, and a key is written before its certificate. So a command that was interrupted can be
 repeated. A command locks DIR/admin while it changes the folder. All functions raise Failed.
@@ -23,6 +19,16 @@ from typing import Any, Final
 from cryptography import x509
 
 from raftkv.cli.program import Failed
+from raftkv.client.access.layout import (
+    ADMIN,
+    APPS,
+    CLIENT_CRL,
+    DESCRIPTION,
+    PEER_CRL,
+    PROFILE_ADDRESSES,
+    PROFILE_CA,
+    PROFILE_CERT,
+)
 from raftkv.node.certificates import (
     CertifiedKey,
     ExpiredCa,
@@ -34,16 +40,12 @@ from raftkv.node.certificates import (
 )
 from raftkv.storage.disk import OS_DISK
 
-ADMIN: Final = "admin"
-APPS: Final = "apps"
-DESCRIPTION: Final = "cluster.json"
 CLIENT_CA: Final = "ca"
 PEER_CA: Final = "peer-ca"
 ADMIN_USER: Final = "root"
-BACKUP_USER: Final = "raftkv.backup"
 FORMS: Final = ("systemd", "compose", "kubernetes")
 REPLACED: Final = "replaced"
-REVOCATION_LISTS: Final = {CLIENT_CA: "crl.pem", PEER_CA: "peer-crl.pem"}
+REVOCATION_LISTS: Final = {CLIENT_CA: CLIENT_CRL, PEER_CA: PEER_CRL}
 CA_STEPS: Final = ("trust", "clients", "servers", "drop")
 AT_ONCE: Final = "now"
 DOMAIN: Final = "cluster.local"
@@ -257,19 +259,15 @@ def known_cas(cluster: Description, kind: str) -> list[x509.Certificate]:
 def other_owner(folder: Path, cluster: Description) -> str:
     """Whose profile has been copied or moved to this application's folder; empty if nobody's. A new certificate for its
     key would give the application's rights to all who have that key."""
-    trusted, own = folder / "ca.pem", folder / "client.pem"
+    trusted, own = folder / PROFILE_CA, folder / PROFILE_CERT
     if trusted.exists() and {*read_certificates(trusted)}.isdisjoint(known_cas(cluster, CLIENT_CA)):
         return "another cluster"
     user = common_name(read_file(own)) if own.exists() else ""
     return "" if user in ("", folder.name) else f"the user {user!r}"
 
 
-def write_profile(folder: Path, user: str, addresses: Sequence[str], ca: CertifiedKey, days: int | None = None) -> None:
-    """Write a profile, or complete it. `days` is as for `write_certificate`."""
-    if not os.path.lexists(folder / "ca.pem"):  # while a CA is replaced, the file has two
-        write_file(folder / "ca.pem", ca.certificate_pem())
-    write_certificate(folder / "client.pem", user, (), ca, days)
-    write_file(folder / "addresses", "".join(f"{address}\n" for address in addresses).encode())
+def write_addresses(profile: Path, addresses: Sequence[str]) -> None:
+    write_file(profile / PROFILE_ADDRESSES, "".join(f"{address}\n" for address in addresses).encode())
 
 
 def write_certificate(path: Path, name: str, hosts: Sequence[str], ca: CertifiedKey, days: int | None = None) -> None:

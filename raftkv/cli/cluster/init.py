@@ -19,18 +19,11 @@ from typing import Final
 from google.protobuf.message import Message
 
 from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
-from raftkv.cli.cluster.folder import (
-    ADMIN,
-    ADMIN_USER,
-    BACKUP_USER,
-    DESCRIPTION,
-    locked,
-    read_description,
-    write_description,
-)
+from raftkv.cli.cluster.folder import ADMIN_USER, locked, read_description, write_description
 from raftkv.cli.cluster.survey import NoResponse, Survey, Surveyor
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.access import make_access
+from raftkv.client.access.layout import ADMIN, BACKUP_USER, DESCRIPTION
 from raftkv.client.access.profile import VARIABLE, choose_target
 from raftkv.client.errors import WrongValue
 from raftkv.protocol.addresses import check_address

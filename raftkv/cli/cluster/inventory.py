@@ -6,7 +6,6 @@ interrupted command, those that were made by hand, and those of a folder of form
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
@@ -16,10 +15,7 @@ from typing import Final, NamedTuple
 
 from raftkv.cli.cluster import kubernetes
 from raftkv.cli.cluster.folder import (
-    ADMIN,
     ADMIN_USER,
-    APPS,
-    BACKUP_USER,
     CA_DAYS,
     CLIENT_CA,
     DOMAIN,
@@ -34,8 +30,9 @@ from raftkv.cli.cluster.folder import (
     read_file,
     read_revocation_lists,
 )
-from raftkv.cli.cluster.node_settings import BACKUP_PROFILE, TLS_FILES
+from raftkv.cli.cluster.node_settings import TLS_FILES
 from raftkv.cli.cluster.plan import in_domain
+from raftkv.client.access.layout import ADMIN, BACKUP_PROFILE, BACKUP_USER, KUBERNETES, PROFILE_CERT, app_profiles
 from raftkv.doctor.certificates import is_issued_by
 from raftkv.node.certificates import as_pem, hosts_of, key_id
 
@@ -64,7 +61,7 @@ class NodeLeaves(NamedTuple):
 
 
 def profile_leaf(folder: Path, user: str) -> Leaf:
-    return Leaf(folder / "client.pem", user, user)
+    return Leaf(folder / PROFILE_CERT, user, user)
 
 
 def node_leaves(directory: Path, cluster: Description) -> list[NodeLeaves]:
@@ -73,12 +70,12 @@ def node_leaves(directory: Path, cluster: Description) -> list[NodeLeaves]:
         return NodeLeaves(
             Leaf(folder / TLS_FILES["TLS_CERT"], holder, holder, CLIENT_CA, server),
             Leaf(folder / TLS_FILES["PEER_TLS_CERT"], holder, holder, PEER_CA, peer),
-            Leaf(folder / BACKUP_PROFILE / "client.pem", holder, BACKUP_USER),
+            Leaf(folder / BACKUP_PROFILE / PROFILE_CERT, holder, BACKUP_USER),
         )
 
     if cluster.form == "kubernetes":
         hosts = kubernetes.server_hosts(cluster), kubernetes.peer_hosts(cluster)
-        return [leaves(directory / kubernetes.FOLDER, _PODS, *hosts)]
+        return [leaves(directory / KUBERNETES, _PODS, *hosts)]
     return [leaves(directory / each.name, each.holder, each.hosts, each.hosts) for each in cluster.members]
 
 
@@ -87,9 +84,7 @@ def app_folders(directory: Path, cluster: Description) -> list[Path]:
 
 
 def other_owners(directory: Path, cluster: Description) -> dict[Path, str]:
-    folders = sorted(certificate.parent for certificate in (directory / APPS).glob("*/client.pem"))
-    named = [each for each in folders if re.fullmatch("[a-z0-9-]{1,64}", each.name)]  # not a copy such as shop.old
-    return {each: other_owner(each, cluster) for each in named}
+    return {each: other_owner(each, cluster) for each in app_profiles(directory)}
 
 
 def all_leaves(admin: Path, cluster: Description) -> Iterator[Leaf]:
@@ -130,7 +125,7 @@ def remembered(admin: Path, cluster: Description) -> Description:
     if not cluster.days:
         cluster = replace(cluster, days=_days_in(admin, cluster), has_unknown_serials=True)
         if cluster.form == "kubernetes":
-            cluster = in_domain(cluster, _domain_in(directory / kubernetes.FOLDER, cluster))
+            cluster = in_domain(cluster, _domain_in(directory / KUBERNETES, cluster))
     nodes = node_leaves(directory, cluster)
     return replace(
         cluster,

@@ -28,13 +28,14 @@ from raftkv.cli.cluster.folder import (
     read_key,
     read_revocation_lists,
     replace_key,
+    write_addresses,
     write_certificate,
     write_file,
     write_pair,
-    write_profile,
 )
 from raftkv.cli.cluster.inventory import Leaf
 from raftkv.cli.program import Failed
+from raftkv.client.access.layout import PROFILE_CA, PROFILE_CERT
 from raftkv.doctor.certificates import is_issued_by
 from raftkv.node.certificates import (
     CertifiedKey,
@@ -87,7 +88,7 @@ def clear_next_cas(admin: Path) -> None:
 
 def _create_if_new(admin: Path, kind: str) -> None:
     if not os.path.lexists(path := admin / f"{kind}.pem"):
-        if (admin / "client.pem").exists() or any(admin.parent.glob("*/peer.pem")):
+        if (admin / PROFILE_CERT).exists() or any(admin.parent.glob("*/peer.pem")):
             raise Failed(
                 f"{path} is missing, and no node would trust a new CA; restore it from your copy of this folder"
             )
@@ -121,11 +122,11 @@ class Issuer:
 
     def write_profile(self, leaf: Leaf, addresses: Sequence[str]) -> None:
         """A CA that the operator has added to the profile, such as a proxy's, stays until the CAs are replaced."""
-        path, known = leaf.path.with_name("ca.pem"), known_cas(self._cluster, CLIENT_CA)
+        path, known = leaf.path.with_name(PROFILE_CA), known_cas(self._cluster, CLIENT_CA)
         found = [] if self._cluster.ca_step in ("drop", AT_ONCE) else read_certificates(path)
         write_file(path, as_pem(*self._trusted(CLIENT_CA), *(each for each in found if each not in known)))
         self.certify(leaf)
-        write_profile(leaf.path.parent, leaf.name, addresses, self._signer(leaf))
+        write_addresses(leaf.path.parent, addresses)
 
     def certify(self, leaf: Leaf) -> None:
         """Write the certificate, unless the one that is there fits the description."""

@@ -11,12 +11,20 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.cli.cluster.folder import ADMIN, Description, read_file
-from raftkv.cli.cluster.node_settings import BACKUP_PROFILE, INSTALLED, TLS_FILES, common_settings
+from raftkv.cli.cluster.folder import Description, read_file
+from raftkv.cli.cluster.node_settings import INSTALLED, TLS_FILES, common_settings
 from raftkv.cli.cluster.plan import CLIENT_PORT
 from raftkv.cli.cluster.templates import as_yaml, documents_in, template
+from raftkv.client.access.layout import (
+    ADMIN,
+    BACKUP_PROFILE,
+    KUBERNETES,
+    PROFILE_ADDRESSES,
+    PROFILE_CA,
+    PROFILE_CERT,
+    PROFILE_KEY,
+)
 
-FOLDER: Final = "kubernetes"
 _PORTS: Final = {"grpc": CLIENT_PORT, "members": CLIENT_PORT + 1, "monitoring": CLIENT_PORT + 2}
 _NODE_SECRET: Final = "kv-tls"
 _BACKUP_SECRET: Final = "kv-backup"
@@ -39,8 +47,8 @@ def files(cluster: Description) -> dict[str, str]:
     """Path in DIR -> text. The Job lies elsewhere, so that `kubectl apply` can take the whole folder."""
     forwards = [f"{each.name}={each.admin_address.rpartition(':')[2]}:{CLIENT_PORT}" for each in cluster.members]
     return {
-        f"{FOLDER}/nodes.yaml": _nodes(cluster),
-        f"{FOLDER}/backup.yaml": _backup(cluster),
+        f"{KUBERNETES}/nodes.yaml": _nodes(cluster),
+        f"{KUBERNETES}/backup.yaml": _backup(cluster),
         f"{ADMIN}/recover.yaml": _recover(cluster),
         f"{ADMIN}/forward.sh": template("forward.sh") + shlex.join(["forward", cluster.namespace, *forwards]) + "\n",
         f"{ADMIN}/backups": _job_script(cluster, "backups"),
@@ -55,7 +63,7 @@ def _job_script(cluster: Description, command: str) -> str:
 
 def secrets(cluster: Description, folder: Path) -> str:
     """Raises Failed."""
-    profile = "ca.pem", "client.pem", "client.key", "addresses"
+    profile = PROFILE_CA, PROFILE_CERT, PROFILE_KEY, PROFILE_ADDRESSES
     parts = [
         _secret(_NODE_SECRET, folder, TLS_FILES.values()),
         _secret(_BACKUP_SECRET, folder / BACKUP_PROFILE, profile),

@@ -9,21 +9,12 @@ from pathlib import Path
 from shlex import join, quote
 from typing import Final
 
-from raftkv.cli.cluster import kubernetes
-from raftkv.cli.cluster.folder import (
-    ADMIN,
-    ADMIN_USER,
-    APPS,
-    AT_ONCE,
-    REPLACED,
-    Description,
-    Machine,
-    read_certificates,
-)
+from raftkv.cli.cluster.folder import ADMIN_USER, AT_ONCE, REPLACED, Description, Machine, read_certificates
 from raftkv.cli.cluster.inventory import all_leaves, app_folders, unrevoked_machines
 from raftkv.cli.cluster.machines import KEPT_BACKUPS
 from raftkv.cli.cluster.node_settings import limits_for
 from raftkv.cli.cluster.plan import CLIENT_PORT, find_machine, find_removed, next_step
+from raftkv.client.access.layout import ADMIN, APPS, KUBERNETES
 from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.units import show_bytes
 
@@ -200,7 +191,7 @@ class Report:
     def _install(self, machines: Sequence[Machine]) -> Iterator[str]:
         directory = self._directory
         if self._cluster.form == "kubernetes":
-            yield f"  kubectl apply -f {_word(directory / kubernetes.FOLDER)}"
+            yield f"  kubectl apply -f {_word(directory / KUBERNETES)}"
             return
         for each in machines:
             if is_loopback(each.peer_address):

@@ -8,7 +8,6 @@ from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA, REVOCATION_LISTS
 
 INSTALLED: Final = "/etc/raftkv"
 """Where a node finds the files of its folder."""
-BACKUP_PROFILE: Final = "backup"
 TLS_FILES: Final = {
     "TLS_CERT": "server.pem",
     "TLS_KEY": "server.key",

@@ -14,8 +14,9 @@ from ipaddress import ip_address
 from typing import Final
 
 from raftkv.cli.arguments import WrongUsage
-from raftkv.cli.cluster.folder import ADMIN, APPS, AT_ONCE, CA_STEPS, DAYS, Description, Machine
+from raftkv.cli.cluster.folder import AT_ONCE, CA_STEPS, DAYS, Description, Machine
 from raftkv.cli.cluster.node_settings import limits_for
+from raftkv.client.access.layout import ADMIN, APPS
 from raftkv.protocol.addresses import canonical, is_loopback
 
 DEFAULT_MEMORY: Final = 4 << 30

@@ -10,11 +10,12 @@ from typing import Final
 
 from cryptography import x509
 
-from raftkv.cli.cluster.folder import BACKUP_USER, CLIENT_CA, PEER_CA, Description, Machine, read_certificates
+from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA, Description, Machine, read_certificates
 from raftkv.cli.cluster.issuing import KINDS, prepare_cas, read_next_ca
 from raftkv.cli.cluster.survey import NoResponse, Survey, Surveyor
 from raftkv.cli.program import Failed
 from raftkv.client.access.access import make_access
+from raftkv.client.access.layout import BACKUP_USER
 from raftkv.client.access.profile import choose_target
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, WrongValue

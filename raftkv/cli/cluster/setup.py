@@ -17,13 +17,11 @@ from typing import Final
 from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, whole_number
 from raftkv.cli.cluster import safety
 from raftkv.cli.cluster.folder import (
-    ADMIN,
     ADMIN_USER,
     AT_ONCE,
     CA_DAYS,
     CA_STEPS,
     DAYS,
-    DESCRIPTION,
     FORMS,
     Description,
     file_errors,
@@ -38,6 +36,7 @@ from raftkv.cli.cluster.node_settings import MAX_MEMORY, MIN_MEMORY
 from raftkv.cli.cluster.plan import CLIENT_PORT, DEFAULT_MEMORY, LABEL, find_machine, find_removed, plan
 from raftkv.cli.cluster.writing import write_folder
 from raftkv.cli.program import exit_status, print_result
+from raftkv.client.access.layout import ADMIN, DESCRIPTION
 from raftkv.protocol.units import parse_bytes, show_bytes
 
 _PROGRAM: Final = "raftkv setup"

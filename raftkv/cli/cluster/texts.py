@@ -19,9 +19,10 @@ import yaml
 
 from raftkv.cli.cluster import kubernetes, machines
 from raftkv.cli.cluster.first_texts import common_part, first_text
-from raftkv.cli.cluster.folder import ADMIN, Description, read_file, write_file
+from raftkv.cli.cluster.folder import Description, read_file, write_file
 from raftkv.cli.cluster.merge import merge
 from raftkv.cli.program import Failed
+from raftkv.client.access.layout import ADMIN
 
 RECORD: Final = "written.json"
 _FORMAT: Final = 1

@@ -14,7 +14,6 @@ from typing import Final
 
 from raftkv.cli.cluster import kubernetes
 from raftkv.cli.cluster.folder import (
-    ADMIN,
     ADMIN_USER,
     AT_ONCE,
     REPLACED,
@@ -30,6 +29,7 @@ from raftkv.cli.cluster.folder import (
 from raftkv.cli.cluster.inventory import NodeLeaves, app_folders, node_leaves, other_owners, profile_leaf, remembered
 from raftkv.cli.cluster.issuing import KINDS, Issuer, clear_next_cas, prepare_cas, write_cas
 from raftkv.cli.cluster.texts import Texts
+from raftkv.client.access.layout import ADMIN
 from raftkv.node.certificates import as_pem, hosts_of
 from raftkv.storage.disk import OS_DISK
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftkv.client import arguments
+from raftkv.client.access.layout import PROFILE_ADDRESSES, PROFILE_CA, PROFILE_CERT, PROFILE_KEY
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.protocol.addresses import AddressError, canonical, is_loopback, parse_members
 from raftkv.protocol.paths import parse_path
@@ -50,9 +51,9 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     if folder is None:
         return Target(addresses or [arguments.DEFAULT_ADDRESS], options, None, is_default)
     if options["ca"] is None:
-        options["ca"] = folder / "ca.pem"
+        options["ca"] = folder / PROFILE_CA
     if options["cert"] is None and options["key"] is None:
-        options |= {"cert": folder / "client.pem", "key": folder / "client.key"}
+        options |= {"cert": folder / PROFILE_CERT, "key": folder / PROFILE_KEY}
     return Target(addresses or members, options, folder, is_default, not addresses)
 
 
@@ -80,7 +81,7 @@ def _read(source: str, name: object) -> tuple[Path, list[str]]:
         folder = parse_path(os.fsdecode(name)).absolute()
     except ValueError as error:
         raise WrongValue(f"{source}: {error}") from None
-    path = folder / "addresses"
+    path = folder / PROFILE_ADDRESSES
     try:
         with path.open("rb") as file:
             words = [word for line in read_lines(file) for word in line.partition("#")[0].replace(",", " ").split()]

@@ -18,6 +18,7 @@ from tests.support.long_tests import long_test, slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, wait_until
 from tests.support.secured_cluster import SecuredCluster, free_host
+from tests.support.setup_folders import write_profile
 
 pytestmark = slow_test
 
@@ -137,7 +138,7 @@ def test_wrong_input_gets_one_line_and_changes_nothing(cluster, root, add):
     (cluster.profile("foreign")).mkdir(parents=True)
     shutil.copy(cluster.admin / "peer-ca.pem", cluster.profile("foreign") / "ca.pem")
     cluster.profile("file").touch()
-    folder.write_profile(cluster.profile("copied"), "shop", cluster.addresses, folder.read_ca(cluster.admin))
+    write_profile(cluster.profile("copied"), "shop", cluster.addresses, folder.read_ca(cluster.admin))
     before = everything(cluster, root)
     for words, expected in [
         *(([name], "a-z") for name in ("", "Shop", "shop.cache", "../x", "a b", "a\n", "é", "a" * 65, "raftkv.backup")),

@@ -25,7 +25,6 @@ from raftkv.cli.cluster.folder import (
     read_revocation_lists,
     write_certificate,
     write_description,
-    write_profile,
 )
 from raftkv.cli.cluster.setup import main
 from raftkv.cli.cluster.survey import NoResponse, Survey
@@ -46,7 +45,7 @@ from tests.support.processes import ROOT
 from tests.support.programs import run_main
 from tests.support.releases import program_of
 from tests.support.secured_cluster import variables_in
-from tests.support.setup_folders import HOSTS, contents, set_up
+from tests.support.setup_folders import HOSTS, contents, set_up, write_profile
 
 pytestmark = pytest.mark.usefixtures("without_machines")
 

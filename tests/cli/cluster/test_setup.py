@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from raftkv.cli.cluster.folder import FORMS, read_ca, read_description, read_key, write_description, write_profile
+from raftkv.cli.cluster.folder import FORMS, read_ca, read_description, read_key, write_description
 from raftkv.cli.cluster.setup import main
 from raftkv.cli.daemon.arguments import parse_arguments
 from raftkv.config import NodeConfig, load_config, unusual
@@ -20,7 +20,7 @@ from tests.support.pods import IMAGE
 from tests.support.processes import ROOT
 from tests.support.programs import run_main
 from tests.support.secured_cluster import variables_in
-from tests.support.setup_folders import HOSTS, contents, set_up
+from tests.support.setup_folders import HOSTS, contents, set_up, write_profile
 
 pytestmark = pytest.mark.usefixtures("without_machines")
 

@@ -5,7 +5,6 @@ import pickle
 import pytest
 
 from raftkv import Client, NotApplied, WrongType, WrongValue
-from raftkv.cli.cluster.folder import write_profile
 from raftkv.cli.commands.programs import environment_of
 from raftkv.client.internal import reopened
 from raftkv.config import load_config
@@ -15,6 +14,7 @@ from raftkv.node.certificates import new_ca
 from raftkv.testing import RaftCluster
 from raftkv.testing.plugin import _as_default
 from tests.support.long_tests import slow_test
+from tests.support.setup_folders import write_profile
 
 
 @pytest.fixture(autouse=True)

@@ -1,0 +1,44 @@
+"""Names the parts of a profile, and of the folder that `raftkv setup` writes and DOCTOR checks.
+
+DIR/admin/              the profile of the user root, the CAs, their revocation lists, and the cluster's description
+DIR/apps/<name>/        an application's profile
+DIR/<machine>/          what one machine needs; all pods share DIR/kubernetes/
+DIR/<machine>/backup/   the profile of its scheduled backups
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+PROFILE_ADDRESSES: Final = "addresses"
+PROFILE_CA: Final = "ca.pem"
+PROFILE_CERT: Final = "client.pem"
+PROFILE_KEY: Final = "client.key"
+
+ADMIN: Final = "admin"
+APPS: Final = "apps"
+KUBERNETES: Final = "kubernetes"
+BACKUP_PROFILE: Final = "backup"
+DESCRIPTION: Final = "cluster.json"
+CLIENT_CRL: Final = "crl.pem"
+PEER_CRL: Final = "peer-crl.pem"
+
+BACKUP_USER: Final = "raftkv.backup"
+
+
+def is_app_name(name: str) -> bool:
+    """The name becomes a certificate's common name, which has at most 64 characters."""
+    return re.fullmatch("[a-z0-9-]{1,64}", name) is not None
+
+
+def is_profile(folder: Path) -> bool:
+    """A broken link counts as a certificate, so that the profile is reported or repaired, and not overlooked."""
+    return os.path.lexists(folder / PROFILE_CERT)
+
+
+def app_profiles(directory: Path) -> list[Path]:
+    """The applications' profiles in DIR, without copies such as shop.old."""
+    return sorted(each for each in (directory / APPS).glob("*") if is_app_name(each.name) and is_profile(each))
