@@ -1,1 +1,1 @@
-"""Adapters for frameworks. They use only the public client, and nothing else imports them."""
+"""Adapters for frameworks. They use only the public client and client/internal.py, and nothing else imports them."""
