@@ -163,8 +163,9 @@ def test_wrong_input_gets_one_line_and_changes_nothing(cluster, root, add):
 
 
 def test_profile_before_the_command_is_not_taken_for_the_addition_of_a_member(cluster, capfd):
-    assert main(["--profile", str(cluster.admin), "app", "add", "new", "--quota", "1MiB"]) == 2
-    assert "as in raftkv app add NAME" in capfd.readouterr().err
+    assert main(["--profile", str(cluster.admin), "app", "add", "reordered", "--quota", "1MiB"]) == 0
+    assert 'Celery("reordered")' in capfd.readouterr().out
+    assert (cluster.profile("reordered") / "client.pem").exists()
 
 
 def test_user_that_was_replaced_by_hand_is_not_adopted(root, add):
