@@ -25,6 +25,7 @@ from raftkv.cli.arguments import (
     seconds,
     version,
 )
+from raftkv.cli.commands.options import is_option
 from raftkv.cli.commands.programs import Terminated, disable_fork_handlers
 from raftkv.cli.commands.users import ask_password
 from raftkv.cli.shell.command_line import HELP, is_address, split_freely, split_literally
@@ -97,7 +98,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
-    """Raises WrongUsage."""
+    """Raises WrongUsage or UsageError."""
     parser = Parser(
         prog=program,
         usage="%(prog)s [address ...] [COMMAND | -c COMMAND ...] [--json] [--timeout SECONDS] ...",
@@ -142,6 +143,8 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         known = find(command[0]) if command else None
         if command and not known:
             parser.error(unknown(command[0]))
+        if known and is_option(unexpected[0], known.options) and (reordered := split_freely(argv)[1]):
+            parse(_line(reordered))  # the option may stand there, so this raises the real error
         hint = advice(known, [*command, *unexpected]) if known else ""
         parser.error(f"unrecognized arguments: {' '.join(unexpected)}{hint}")
     return arguments

@@ -48,11 +48,16 @@ def meaning(line):
         ("KEYS --json h:1", "h:1 --json", "KEYS"),
         ("--js SET init dump", "--json", "SET init dump"),
         ("--user app --profile setup GET serve", "--user=app --profile=setup", "GET serve"),
-        ("--us dump GET k", "--user=dump", "GET k"),
+        ("--us dump MGET --json k", "--user=dump", "MGET --json k"),
     ],
 )
 def test_options_stand_anywhere_and_text_stays_text(line, options, command):
     assert meaning(line) == meaning(f"{options} -c EXIT") | {"commands": [parse(command)]}
+
+
+def test_wrong_value_of_an_option_before_the_command_is_named():
+    with pytest.raises(UsageError, match="--limit x: 'x' is not a whole number"):
+        meaning("--limit x RANGE")
 
 
 def test_value_of_several_words_does_not_lose_one_that_looks_like_an_option():

@@ -91,7 +91,7 @@ def _begins_command(word: str, before: str) -> bool:
     """Whether a command begins with this word, or with the next one (-c)."""
     if word.startswith("--"):
         return "--command".startswith(word.partition("=")[0])
-    return word.startswith("-c") or (is_command(word) and before not in _OPTIONS_WITH_VALUES)
+    return word.startswith("-c") or (is_command(word) and not _abbreviates(before, _OPTIONS_WITH_VALUES))
 
 
 def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:

@@ -143,7 +143,7 @@ _DELETE_SEVERAL: Final = "TXN DEL a AND DEL b deletes several keys, and DELPREFI
 
 
 def _help_line(usage: str, does: str) -> str:
-    return f"{usage:21} {does}" if len(usage) <= 22 else f"{usage}\n{'':22}{does}"
+    return f"{usage:21} {does}" if len(usage) <= 21 else f"{usage}\n{'':22}{does}"
 
 
 def _no_action(*_: object) -> NoReturn:
