@@ -7,7 +7,7 @@
 # With --tls, a new cluster gets a certificate, and clients need TLS (raftkv --cacert data/current/tls.crt).
 # Nodes that are running already are left alone, so the same command starts what is missing, and a stopped cluster goes on
 # with its data. Data, logs and pid files are in data/cluster-N, or in data/cluster-N-PORT if the first port is not 50051;
-# data/current is the cluster started last. A node that has been removed from the cluster (REMOVE) is left out. The first
+# data/current is the cluster started last. A node that has been removed (MEMBER REMOVE) is left out. The first
 # run makes .venv. Two variables of the environment change what it does:
 #
 #   RAFTKV_BASE_PORT=PORT      the first node's port (default: that of the last cluster if it had N nodes too, else 50051)

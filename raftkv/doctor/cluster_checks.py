@@ -92,7 +92,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
             WARNING,
             "no_spare",
             f"the cluster stops if {'the only member' if needed == 1 else 'one of its two members'} fails",
-            "Have at least three members: ADD id=address, then start the new one with --join.",
+            "Have at least three members: MEMBER ADD id=address, then start the new one with --join.",
         )
 
 
@@ -134,7 +134,7 @@ def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str
     if errors == {CONNECTION_REFUSED}:
         return f"Start the node (a new member with --join); the last line of its log says why it has stopped.{if_gone}"
     if any(member.error == UNRESOLVED.format(host=member.address.rpartition(":")[0]) for member in silent):
-        return "Correct the name in DNS or /etc/hosts, or give the member another address (MOVE id=address)."
+        return "Correct the name in DNS or /etc/hosts, or give the member another address (MEMBER MOVE id=address)."
     if OTHER_CLUSTER in errors:
         return 'A node of another cluster listens there. Before you stop it, see "Two clusters" in the manual.'
     return "Check whether the node runs, what its log says, and whether the network or a firewall is in the way."
@@ -171,7 +171,7 @@ def check_disks(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.wiped:
         advice = (
             "Wait: a leader repairs it, once a majority of the other members runs. Check its disk. If REPAIR is off: "
-            f"REMOVE {member.id}, ADD {member.id}=address, then start it with --join and a new directory."
+            f"MEMBER REMOVE {member.id}, MEMBER ADD {member.id}=address, then start it with --join and a new directory."
         )
         progress = ""
         if view.leader is not None:

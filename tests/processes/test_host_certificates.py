@@ -62,7 +62,7 @@ def test_member_that_was_down_follows_a_leader_that_was_added_meanwhile(cluster,
     new = Node(cluster, 4, address_of(4))
     new.joins = True
     start(new, wait=False)
-    assert "a new member needs ADD" in new.wait(60).stderr
+    assert "a new member needs MEMBER ADD" in new.wait(60).stderr
     cluster.nodes.append(new)
     with cluster.client(30) as client:
         client.add_member(new.id, new.address)

@@ -32,7 +32,9 @@ MEMBER: Final = b"RAFTKV MEMBER\n"
 """The first bytes of a member's connection, before the TLS handshake. Members with a port of their own send none."""
 MEMBER_PROTOCOL: Final = "raftkv-member"
 """Members that send no MEMBER offer this protocol beside h2 (ALPN), which tells them from clients at a shared port."""
-_UNKNOWN_HOST: Final = "the certificate is not for the host of any member (a new member needs ADD id=address first)"
+_UNKNOWN_HOST: Final = (
+    "the certificate is not for the host of any member (a new member needs MEMBER ADD id=address first)"
+)
 
 
 class Members(Protocol):
