@@ -101,9 +101,10 @@ def test_waiting_command_says_what_it_waits_for(terminal, its_cluster):
     terminal.expect("\rOK\r\n")
 
 
-def test_wrong_address_is_not_taken_for_a_lost_majority(tmp_path):
+@pytest.mark.parametrize("command", ["GET k", "MEMBER LIST"])
+def test_wrong_address_is_not_taken_for_a_lost_majority(tmp_path, command):
     [address] = free_addresses(1)
-    with start(tmp_path, address, "GET", "k") as terminal:
+    with start(tmp_path, address, *command.split()) as terminal:
         terminal.expect(f"waits: nothing responds at {address} (Ctrl-C gives up)")
 
 

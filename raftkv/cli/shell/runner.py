@@ -15,7 +15,7 @@ from typing import Any, Final, TextIO, TypeVar
 from raftkv.cli.arguments import program_name
 from raftkv.cli.commands.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
 from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, TransientLine, Value, has_reader
-from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, note, parse
+from raftkv.cli.shell.command_table import ParsedCommand, note, parse
 from raftkv.cli.startup import INTERRUPTED
 from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError
@@ -30,8 +30,8 @@ T = TypeVar("T")
 
 _SLOW_S: Final = 1.0
 """How long a call may take before the terminal shows why it waits, and how often that text is updated."""
-_WAITING: Final = {name for name in COMMANDS if name not in ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")}
-"""Commands that need a leader."""
+_NOT_WAITING: Final = ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")
+"""Commands that need no leader."""
 _WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s.*--stdout)", re.IGNORECASE)
 """The output of such a line is saved as data, even if the line is not valid."""
 _INTERRUPTED_S: Final = 1.0
@@ -72,7 +72,7 @@ class Shell:
             if request is not None and request.command.name != "EXIT":
                 name, words = request.command.name, request.command.complete(request.words)
                 signals = STOP_SIGNALS if request.command.runs_program else (signal.SIGINT,)
-                asked = self._client if name in _WAITING else None
+                asked = None if name in _NOT_WAITING else self._client
                 told = partial(self._note, "")
                 if request.options.get("stdout") and not self._out.isatty():
                     self._reserve_output()
