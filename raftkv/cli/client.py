@@ -28,7 +28,7 @@ from raftkv.cli.arguments import (
 from raftkv.cli.commands.options import is_option
 from raftkv.cli.commands.programs import Terminated, disable_fork_handlers
 from raftkv.cli.commands.users import ask_password
-from raftkv.cli.shell.command_line import HELP, is_address, split_freely, split_literally
+from raftkv.cli.shell.command_line import HELP, is_address, may_be_address, split_freely, split_literally
 from raftkv.cli.shell.command_table import (
     advice,
     can_begin,
@@ -158,7 +158,7 @@ def _split(parser: Parser, argv: Sequence[str]) -> tuple[list[str], list[str]]:
             if command and find(command[0]) and (command[1:] in HELP or (command[1:] and "--help" in options)):
                 print(help_on(command[0]))
                 parser.exit()
-            if command and all(":" in word for word in parser.parse_args(options).addresses) and parse(_line(command)):
+            if command and all(map(may_be_address, parser.parse_args(options).addresses)) and parse(_line(command)):
                 return options, command
     return split_literally(argv)
 

@@ -8,9 +8,10 @@ import pytest
 from cryptography import x509
 
 from raftkv.__main__ import main
+from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.client import _parse_arguments
-from raftkv.cli.shell.command_line import with_tool_first
-from raftkv.cli.shell.command_table import UsageError, help_by_task, parse
+from raftkv.cli.shell.command_line import split_freely, with_tool_first
+from raftkv.cli.shell.command_table import UsageError, help_by_task, note, parse
 from raftkv.cli.tools import TOOLS
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, run
@@ -28,6 +29,9 @@ def meaning(line):
         ("GET --json k", "--json", "GET k"),
         ("SET --timeout 3 k --json", "--timeout 3", "SET k --json"),
         ("KEYS --profile p app", "--profile p", "KEYS app"),
+        ("EXPORT --profile p app:", "--profile p", "EXPORT app:"),
+        ("--ttl 5 PUT --json user:1 v", "--json", "PUT user:1 v --ttl 5"),
+        ("PUT --json k -- --v", "--json", "PUT k -- --v"),
         ("--prefix RANGE app", "", "RANGE app --prefix"),
         ("--limit 2 h:1 --prefix RANGE a --json", "h:1 --json", "RANGE a --prefix --limit 2"),
         ("--id get ENQUEUE q v", "", "ENQUEUE q v --id get"),
@@ -53,6 +57,31 @@ def meaning(line):
 )
 def test_options_stand_anywhere_and_text_stays_text(line, options, command):
     assert meaning(line) == meaning(f"{options} -c EXIT") | {"commands": [parse(command)]}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "MGET k --profil3 p",
+        "EXPORT --all",
+        "BACKUP --stdot",
+        "KEYS --endpoints=h:1",
+        "USER ADD --no-password",
+        "DEL --json --prefix",
+        "PUT --profile p --ttl 5",
+        "--limit 2 RANGE a --json h:1",
+        "LOCK a --profile p h:1 -- ls",
+    ],
+)
+def test_neither_an_option_nor_an_address_becomes_a_word_of_the_command(line):
+    with pytest.raises((UsageError, WrongUsage)):
+        meaning(line)
+
+
+def test_option_that_mget_has_read_as_a_key_is_pointed_out():
+    line = "MGET --profile=p k"
+    assert "'--profile' was read as a key" in note(line, parse(line), [None, None])
+    assert not note(line, parse(line), [b"v", None])
 
 
 def test_wrong_value_of_an_option_before_the_command_is_named():
@@ -98,3 +127,7 @@ def test_options_may_precede_the_action_of_cert(tmp_path):
 def test_dump_reports_errors_as_raftkv(tmp_path, capsys):
     assert main(["--full", "dump", str(tmp_path)]) == 1
     assert capsys.readouterr().err.startswith(f"raftkv: {tmp_path}")
+
+
+def test_command_without_options_does_not_take_two_dashes_for_a_key():
+    assert split_freely(["MGET", "k", "--", "--profile", "p"])[1] == []

@@ -6,14 +6,16 @@ applies only to a command line that would otherwise be refused.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Final
 
 from raftkv.cli.arguments import LIKE_AN_ADDRESS
 from raftkv.cli.commands.options import is_option, split_program
-from raftkv.cli.shell.command_table import find, is_command
+from raftkv.cli.shell.command_table import Command, find, is_command
 from raftkv.cli.tools import TOOLS
+from raftkv.cli.words import UsageError
 from raftkv.client.url import is_url
 
 HELP: Final = ["--help"], ["-h"]
@@ -33,6 +35,11 @@ _TOOLS_OPTIONS_WITH_LISTS: Final = ("--join", "--move")
 
 def is_address(word: str) -> bool:
     return is_url(word) or LIKE_AN_ADDRESS.fullmatch(word) is not None
+
+
+def may_be_address(word: str) -> bool:
+    """True for all valid addresses and URLs, and for most misspelled ones, but not for a prefix such as `user:`."""
+    return re.search(":[0-9{/]", word) is not None
 
 
 def with_tool_first(argv: Sequence[str]) -> list[str]:
@@ -96,7 +103,7 @@ def _begins_command(word: str, before: str) -> bool:
 
 def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:
     """Like `split_literally`, but the command's options may also precede its name, and the client's options may also
-    precede the command's words. Raises UsageError."""
+    precede the command's words. Finds no command if an option would become one of its words. Raises UsageError."""
     start = _start_of_command(argv)
     if start is None or (command := find(argv[start])) is None:
         return [*argv], []
@@ -105,18 +112,34 @@ def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:
     for word in before:
         is_own = word.startswith("--") and not _is_clients(word) and is_option(word, command.options)
         (words if is_own else options).extend([word, *islice(before, _takes_value(word, command.name))])
+    moved, follows_option = len(words), False
     for word in after:
         action = command.actions.get(words[0].upper(), command) if words else command
         is_value = command.last_is_raw and len(words) == 1
-        if _is_clients(word) and not is_option(word, command.options) and not is_value:
+        has_required_words = len(words) - moved - (action is not command) >= action.words[0]
+        if word.startswith("--") and not (is_value or _belongs_to(command, word)):
+            if not _is_clients(word):
+                return [*argv], []
             options += [word, *islice(after, _takes_value(word, command.name))]
+            follows_option = True
         elif not action.words[1] and is_address(word):
             options.append(word)
+        elif follows_option and has_required_words and is_address(word):
+            # It is an address for `split_literally`. As a key, it would send the command to the default cluster.
+            raise UsageError("put the address and the client's options before the command")
         else:
             words.append(word)
+            follows_option = False
             if word == "--" or (command.runs_program and split_program(words, command.options, command.words[1])[1]):
                 break
-    return options, [argv[start], *words, *after]
+    words += after
+    if command.options and len(words) <= command.words[0] and any(word.startswith("--") for word in words):
+        return [*argv], []  # `parse` would take the option for a required word
+    return options, [argv[start], *words]
+
+
+def _belongs_to(command: Command, option: str) -> bool:
+    return bool(command.options or command.runs_program) if option == "--" else is_option(option, command.options)
 
 
 def _start_of_command(argv: Sequence[str]) -> int | None:

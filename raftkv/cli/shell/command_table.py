@@ -642,6 +642,8 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"the value of {shown(first)} ends in a blank, since it is the rest of the line as it stands"
     if name == "GET" and value is None and first.endswith(";"):
         return f"the key that was looked for is {shown(first)}, with the semicolon"
+    if name == "MGET" and first.startswith("--") and isinstance(value, list) and value[0] is None:
+        return f"{shown(first.partition('=')[0])} was read as a key: put options before MGET, or after its keys"
     if name == "FAILED" and isinstance(value, list) and len(value) == FAILED_SHOWN and not request.options:
         return f"FAILED shows at most {FAILED_SHOWN} jobs, unless --limit N is given"
     if name == "STATUS" and isinstance(value, list):
