@@ -39,6 +39,18 @@ def test_a_rolling_restart_under_load_fails_no_call_and_causes_no_election(make_
     assert not any(unexpected_in(finished.stderr) for finished in ended)
 
 
+@slow_test
+def test_writes_do_not_wait_for_the_lease_of_a_stopped_leader(make_cluster: MakeCluster) -> None:
+    """The lease would outlast the test."""
+    cluster: Cluster = make_cluster(size=3, settings={**STEADY, "LEASE_DURATION": 3600})
+    cluster.start()
+    with Writers(cluster.addresses, timeout=60) as noticed:
+        assert cluster.leader().stop().status == 0
+        written = len(noticed.acknowledged_at)
+        wait_until(lambda: len(noticed.acknowledged_at) > written + 20, "the successor takes writes")
+    assert not noticed.failed
+
+
 def test_a_stopped_leader_still_names_its_successor_for_a_moment(make_cluster: MakeCluster) -> None:
     """It does so for half a second."""
     cluster: Cluster = make_cluster(size=3, settings=STEADY)

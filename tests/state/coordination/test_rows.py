@@ -92,6 +92,8 @@ def test_full_store_takes_only_what_workers_need(code, has_alarm):
         assert result.status is Status.DONE
     elif has_alarm:
         assert result == error
+    elif OPERATIONS[code].version <= 10:  # each of these samples needs space, and its refusal is released
+        assert result == Result(Status.NO_SPACE)
     elif result.status is not Status.DONE or Trial(samples_of(code)[0]).growth > 0:
         assert result in (Result(Status.NO_SPACE), error), "call `store.fits` or `store.require_space`"
 
