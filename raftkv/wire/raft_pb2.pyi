@@ -18,7 +18,7 @@ TIMES_TO_LIVE: Read
 VALUES_TOGETHER: Read
 
 class Identity(_message.Message):
-    __slots__ = ("cluster_id", "sender", "recipient", "members_digest", "incarnation", "protocol", "recipient_joined", "joined", "state_version", "token", "recipient_incarnation", "is_restored")
+    __slots__ = ("cluster_id", "sender", "recipient", "members_digest", "incarnation", "protocol", "recipient_joined", "joined", "token", "recipient_incarnation", "is_restored", "state_version")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
     RECIPIENT_FIELD_NUMBER: _ClassVar[int]
@@ -27,10 +27,10 @@ class Identity(_message.Message):
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     RECIPIENT_JOINED_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
-    STATE_VERSION_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     RECIPIENT_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_RESTORED_FIELD_NUMBER: _ClassVar[int]
+    STATE_VERSION_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     sender: int
     recipient: int
@@ -39,11 +39,11 @@ class Identity(_message.Message):
     protocol: int
     recipient_joined: int
     joined: int
-    state_version: int
     token: bytes
     recipient_incarnation: bytes
     is_restored: bool
-    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., recipient: _Optional[int] = ..., members_digest: _Optional[bytes] = ..., incarnation: _Optional[bytes] = ..., protocol: _Optional[int] = ..., recipient_joined: _Optional[int] = ..., joined: _Optional[int] = ..., state_version: _Optional[int] = ..., token: _Optional[bytes] = ..., recipient_incarnation: _Optional[bytes] = ..., is_restored: bool = ...) -> None: ...
+    state_version: int
+    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., recipient: _Optional[int] = ..., members_digest: _Optional[bytes] = ..., incarnation: _Optional[bytes] = ..., protocol: _Optional[int] = ..., recipient_joined: _Optional[int] = ..., joined: _Optional[int] = ..., token: _Optional[bytes] = ..., recipient_incarnation: _Optional[bytes] = ..., is_restored: bool = ..., state_version: _Optional[int] = ...) -> None: ...
 
 class LogEntry(_message.Message):
     __slots__ = ("term", "operation", "payload", "time_ms")
