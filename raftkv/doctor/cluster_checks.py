@@ -190,7 +190,9 @@ def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if view.leader is not None and view.leader.metric(f'raftkv_peer_reachable{{peer="{member.id}"}}', 1) == 0:
             advice = "Look at the firewall between the two, at their certificates, and at both logs."
-            if slow := slowness(view, [view.leader, member]):
+            if (member in (old := _refused_as_old(view))) != (view.leader in old):
+                advice = "Their releases do not work together: finish the upgrade."
+            elif slow := slowness(view, [view.leader, member]):
                 advice = f"Its responses may only be late, since {slow}. If this lasts, look at both logs."
             elif round_trip(view.leader, member.id):
                 advice = "It has responded before: look at the network between the two, and at both logs."
@@ -225,13 +227,24 @@ def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
             )
 
 
+def check_refused_versions(view: ExaminedCluster) -> Iterator[Finding]:
+    """It comes before the findings that it explains, such as a missing leader."""
+    if old := _refused_as_old(view):
+        problem = f"the upgraded members form no majority with {_names(old)}"
+        level = WARNING if view.leader or view.hidden_leader else CRITICAL
+        yield Finding(level, "versions", problem, f"Each of these {TOO_OLD}.", [member.id for member in old])
+
+
+def _refused_as_old(view: ExaminedCluster) -> list[ExaminedMember]:
+    is_mixed = any(member.reply.version == __version__ for member in view.responding)
+    return [member for member in view.responding if is_mixed and is_too_old(member.reply.version)]
+
+
 def check_versions(view: ExaminedCluster) -> Iterator[Finding]:
     versions = {member.id: member.reply.version for member in view.responding}
-    if len(set(versions.values())) > 1:
+    if len(set(versions.values())) > 1 and not _refused_as_old(view):
         listed = ", ".join(f"member {id} has {version}" for id, version in versions.items())
-        refused = [id for id, version in versions.items() if is_too_old(version) and __version__ in versions.values()]
-        advice = f"Member {refused[0]} {TOO_OLD}." if refused else "Finish the upgrade."
-        yield Finding(WARNING, "versions", f"the versions differ: {listed}", advice)
+        yield Finding(WARNING, "versions", f"the versions differ: {listed}", "Finish the upgrade.")
 
 
 def check_settings(view: ExaminedCluster) -> Iterator[Finding]:

@@ -9,6 +9,7 @@ import pytest
 from raftkv.config import NodeConfig
 from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import ClockReading, ExaminedCluster, ExaminedMember
+from raftkv.version import __version__
 from raftkv.wire.raft_pb2 import Examination, Member, StatusReply
 
 NOW = 1_800_000_000.0
@@ -68,6 +69,18 @@ def test_a_check_can_read_any_number_among_the_settings():
 def test_nothing_is_wrong_with_a_healthy_cluster():
     report = report_on(ExaminedCluster(cluster()))
     assert report.text() == "all is well: 3 of 3 members respond, member 1 leads, version 1.0"
+
+
+def test_members_that_are_too_old_are_named_before_the_symptoms():
+    seen = cluster()
+    seen[1].reply.version = __version__
+    seen[0].reply.examination.metrics['raftkv_peer_reachable{peer="2"}'] = 0
+    assert findings(seen) == [("warning", "versions", [1, 3]), ("warning", "cut_off", [2])]
+    assert all("upgrade" in each.mend for each in report_on(ExaminedCluster(seen)).findings)
+    seen[0].reply.role, seen[0].reply.serving = "follower", False
+    for member in seen:
+        member.reply.leader_id = 0
+    assert findings(seen) == [("critical", "versions", [1, 3]), ("critical", "no_leader", [])]
 
 
 def test_no_member_responds():
