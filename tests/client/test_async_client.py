@@ -169,7 +169,7 @@ async def test_cluster_with_an_older_member_is_refused_with_advice(cluster: Fake
     async with AsyncClient(cluster.addresses, timeout=0.5) as client:
         with timeout_of(client):
             await client.set("key", "0")
-        with pytest.raises(NotApplied, match=r"older than raftkv 0\.1\.0 .*upgrade the cluster through") as refused:
+        with pytest.raises(NotApplied, match=r"older than raftkv 1\.2\.0, .*upgrade the cluster through") as refused:
             await client.put("key", "1")
         assert refused.value.code == "FAILED_PRECONDITION"
     assert cluster.machine.get(b"key") == b"0"
