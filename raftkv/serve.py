@@ -62,7 +62,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         "--data-dir",
         type=path,
         default=os.environ.get("RAFTKV_DATA_DIR"),
-        help="where the data is kept (default: data/node-1, or data/cluster-N for several nodes)",
+        help="where the data is kept (default: data/node-1, or data/cluster-N for several; another port is appended)",
     )
     parser.add_argument(
         "--config",

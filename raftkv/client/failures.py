@@ -87,7 +87,8 @@ _ADVICE: Final = {
     "unknown ca": "give a client's certificate that was signed by a CA in the server's TLS_CA",
     "needs TLS": "give the CA certificate that signed the server's certificate (ca, --cacert)",
     _HANDSHAKE_ENDED: _CHECK_THE_PATH,
-    "responds in plain text": "check the port; if it does not speak TLS at all, leave out ca, cert, key and https://",
+    "responds in plain text": "check the port; if it does not speak TLS at all, "
+    "leave out ca, cert, key (--cacert, --cert, --key) and https://",
     "speak TLS correctly": _CHECK_THE_PATH,
     "permission denied: user": "none of the user's roles allows this",
     "who is no user": "root can add this user (USER ADD), or give a name and a password (user and password, --user)",

@@ -26,7 +26,7 @@ from raftkv.client.threads import start
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
 
-RESTORE: Final = "raftkv restore makes a new cluster out of a backup"
+RESTORE: Final = "raftkv restore or raftkv recover --backup makes a new cluster out of a backup"
 DETAILS: Final = f"""\
 If the path is a directory, the file gets a name with the time. Once the new backup is checked and on disk,
 --keep N deletes all but the latest N backups of this cluster there, and --metrics FILE writes the time for Prometheus.

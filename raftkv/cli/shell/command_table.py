@@ -341,7 +341,12 @@ COMMANDS: Final = {
             _no_action,
             (0, 2),
             actions=_MEMBER_ACTIONS,
-            details="\n".join(_help_line(action.usage, action.does) for action in _MEMBER_ACTIONS.values()),
+            details="\n".join(
+                [
+                    *(_help_line(action.usage, action.does) for action in _MEMBER_ACTIONS.values()),
+                    _MEMBER_ACTIONS["ADD"].details,
+                ]
+            ),
         ),
         Command(
             "TRANSFER [id]", "make this member the leader; without an id: any follower", _transfer, (0, 1), changes=True
