@@ -83,7 +83,7 @@ def test_member_that_differs_stops_keeps_its_data_and_does_not_start_again(make_
     assert {path: path.read_bytes() for path in node.data_dir.iterdir()} == files
 
     command = line.split("`")[1].split()
-    assert "other value" in run([sys.executable, *command[1:]], cluster.directory).stdout
+    assert "other value" in run([sys.executable, "-m", *command], cluster.directory).stdout
     with cluster.client(TIMEOUT_S) as client:
         assert client.get("k") == b"first value"
 

@@ -250,5 +250,5 @@ def test_member_with_the_only_copy_of_a_lost_write_stops_and_names_the_command_t
     assert finished.status == 1
     assert "Traceback" not in finished.stderr
     command = finished.stderr.splitlines()[-1].split("`")[1]
-    shown = run([intact.command()[0], *command.split()[1:]], cluster.directory)
+    shown = run([intact.command()[0], "-m", *command.split()], cluster.directory)
     assert "SET k acknowledged" in shown.stdout
