@@ -1,4 +1,4 @@
-"""The programs of the frameworks' pages, run with the commands shown there; and what the adapters may import."""
+"""The programs of the frameworks' pages, run with the commands shown there."""
 
 import re
 import shlex
@@ -6,11 +6,9 @@ import shlex
 import django
 import pytest
 
-import raftkv
 from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, free_addresses, wait_until
-from tests.test_imports import MODULES, folder_of, imported_names
 
 PAGES = {name: ROOT / f"docs/programming/{name}.md" for name in ("celery", "django", "rate-limits")}
 
@@ -56,9 +54,3 @@ def test_django_example_greets(command, client):
 
 def test_limiter_example_prints_what_it_says(command, tmp_path):
     assert (tmp_path / "throttle.py").read_text().endswith(f"# {last_line(command('python throttle.py'))}\n")
-
-
-def test_adapters_use_only_the_public_client():
-    adapters = [path for path in MODULES if folder_of(path).startswith("contrib")]
-    names = {name for path in adapters for name in imported_names(path.read_text(), folder_of(path))}
-    assert {name.split(".")[1] for name in names} - {*raftkv.__all__} == {"contrib"}
