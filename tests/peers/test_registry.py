@@ -76,6 +76,9 @@ class Node:
     def latest(self) -> Configuration:
         return self.all[-1]
 
+    def measured_round_trip(self, peer: int, seconds: float) -> None:
+        self.round_trips[peer] = seconds
+
     def change_identity(self, identity: Identity) -> None:
         self.identity = identity
 
