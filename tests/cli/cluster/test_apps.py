@@ -11,7 +11,7 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, Delete, NotApplied, OutcomeUnknown, Put
 from raftkv.__main__ import main
-from raftkv.cli.cluster import folder, issuing
+from raftkv.cli.cluster import apps, folder, issuing
 from raftkv.client.users import Permission, Users
 from tests.contrib.conftest import start  # noqa: F401
 from tests.support.long_tests import long_test, slow_test
@@ -113,6 +113,7 @@ def test_it_completes_after_an_interruption_at_each_step(cluster, root, add, mon
         with monkeypatch.context() as patch:
             for owner, step in (
                 (Users, "_change"),
+                (apps, "call_leader"),
                 (Client, "set_quota"),
                 (folder, "write_file"),
                 (issuing, "write_file"),
