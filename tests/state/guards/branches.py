@@ -8,13 +8,17 @@ import ast
 import sys
 from pathlib import Path
 
+import raftkv
+
 
 class Branches:
     """Those of an effect, and of the functions in its module that it calls and none of the `trusted` effects does."""
 
     def __init__(self, effect, trusted):
         module = sys.modules[effect.__module__]
-        self._file = Path(module.__file__).with_name(module.__name__.rpartition(".")[2] + ".py")
+        self._file = Path(module.__file__)
+        if self._file.suffix != ".py":  # mypyc can give a module a `__file__` in a folder that does not exist
+            self._file = Path(raftkv.__file__).parents[1] / f"{module.__name__.replace('.', '/')}.py"
         tree = ast.parse(self._file.read_text("utf-8"))
         functions = {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
         shared = _called_by([each.__name__ for each in trusted if each.__module__ == module.__name__], functions)
