@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.cli.client import main
 from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
+from tests.support.certificates import LOCAL, Authority
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Node, free_addresses, unexpected_in, wait_until
@@ -143,8 +144,21 @@ def test_upgraded_node_refuses_an_older_leader_and_says_how_to_upgrade(older, tm
         cluster.wait_caught_up()
 
 
-def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_finished(tmp_path):
-    with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, cluster.client(timeout=60) as client:
+@pytest.fixture(params=["plain", "TLS"])
+def unstarted_cluster(request, tmp_path):
+    with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster:
+        if request.param == "TLS":
+            authority, name = Authority(tmp_path, "members"), "member.raftkv"
+            member, cluster.ca = authority.issue("member", names=(*LOCAL, name)), authority.ca
+            files = {"TLS_CERT": member.cert, "TLS_KEY": member.key, "TLS_CA": authority.ca}
+            cluster.configure(files | {"PEER_TLS_NAME": name})
+        yield cluster
+
+
+def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_finished(unstarted_cluster, tmp_path):
+    cluster = unstarted_cluster
+    doctor = [*cluster.addresses, *([f"--cacert={cluster.ca}"] if cluster.ca else []), "-c", "DOCTOR"]
+    with cluster.client(timeout=60) as client:
         now, cluster.program = cluster.program, [str(program_of(BEFORE_DEADLINES, tmp_path / "released"))]
         cluster.start()
         assert client.incr("n") == 1
@@ -154,7 +168,7 @@ def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_fini
         first.start()
         wait_until(lambda: TOO_OLD in first.log and TOO_OLD in second.log, "both sides log the refusal", 60)
         assert client.incr("n") == 2
-        assert TOO_OLD in " ".join(run_main(main, *cluster.addresses, "-c", "DOCTOR").out.decode().split())
+        assert TOO_OLD in " ".join(run_main(main, *doctor).out.decode().split())
 
         second.kill()
         wait_until(lambda: f"at {last.address} {TOO_OLD}" in first.log, "the old member's vote is ignored", 60)
