@@ -9,7 +9,6 @@ import pytest
 from raftkv.config import NodeConfig
 from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import ClockReading, ExaminedCluster, ExaminedMember
-from raftkv.version import __version__
 from raftkv.wire.raft_pb2 import Examination, Member, StatusReply
 
 NOW = 1_800_000_000.0
@@ -73,7 +72,7 @@ def test_nothing_is_wrong_with_a_healthy_cluster():
 
 def test_members_that_are_too_old_are_named_before_the_symptoms():
     seen = cluster()
-    seen[1].reply.version = __version__
+    seen[1].reply.version = "1.4.0"  # the first release that refuses them, whichever release DOCTOR has
     seen[0].reply.examination.metrics['raftkv_peer_reachable{peer="2"}'] = 0
     assert findings(seen) == [("warning", "versions", [1, 3]), ("warning", "cut_off", [2])]
     assert all("upgrade" in each.mend for each in report_on(ExaminedCluster(seen)).findings)
