@@ -17,7 +17,7 @@ from tests.support.processes import run
 pytestmark = [needs_linux, slow_test]
 
 WORKFLOWS = ROOT / ".github/workflows"
-TOOLS = "bash basename cat cksum cp dirname git id mkdir mktemp rm sed tar touch"
+TOOLS = "bash basename cat cksum cp dirname git id ln mkdir mktemp rm sed tar touch"
 RECORD = """
 line="$("$PYTHON" -c print) ${RAFTKV_LONG_TESTS:+long }${0##*/} $*"
 echo "$line" >>"$HOME/commands"
@@ -165,6 +165,14 @@ def test_the_weekly_workflow_and_the_help_have_all_parts(machine):
 def test_either_half_fails_the_part_of_another_python(machine, failing):
     done = machine.run("oldest", failing=failing)
     assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: slow tests and packages on Python 3.10")
+
+
+@pytest.mark.parametrize("part", ["oldest", "newest"])
+def test_the_part_of_another_python_has_the_installed_programs(machine, part):
+    script(machine.clone / ".venv-clients/etcd", "")
+    script(machine.clone / "scripts/test.sh", ".venv-clients/etcd")
+    assert machine.run(part).status == 0
+    assert (machine.clone / ".venv-clients/etcd").exists()
 
 
 @pytest.mark.parametrize("word", ["mutant", "long faults", "--all"])
