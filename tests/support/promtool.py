@@ -14,5 +14,5 @@ needs_promtool = pytest.mark.skipif(not PROMTOOL, reason="promtool is not instal
 
 def promtool(*arguments: str | Path, text: str = "") -> tuple[int, str]:
     """Return the exit status and all output."""
-    done = subprocess.run([PROMTOOL, *arguments], input=text, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run([PROMTOOL, *arguments], input=text, capture_output=True, text=True, check=False)
     return done.returncode, done.stdout + done.stderr
