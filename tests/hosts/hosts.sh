@@ -55,9 +55,12 @@ admin() {
 }
 
 # on N COMMAND...
+#   --no-fork   nsenter would stop itself when systemd's shutdown stops its child, and never reap it. The host's PID
+#               namespace could then not end. So a shell is the parent.
 on() {
     init=$(head -n 1 "$cgroup/$1/payload/init.scope/cgroup.procs")
-    exec nsenter --all --target "$init" env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin HOME=/root "${@:2}"
+    exec nsenter --all --no-fork --target "$init" /bin/sh -c '"$@"; exit' sh \
+        env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin HOME=/root "${@:2}"
 }
 
 # supervise N LAYERS FLAG...: runs the host until its power is cut. nspawn exits with 133 when its host reboots.

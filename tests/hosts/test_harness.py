@@ -15,6 +15,14 @@ def test_host_is_reached_by_ssh_and_has_no_route_out(network):
     assert {options[:2] for options in host.run("findmnt -Rno OPTIONS /proc/sys").split()} == {"ro"}
 
 
+def test_host_reboots_while_a_command_runs_in_it(network):
+    host = network.host(1).boot()
+    # systemd's shutdown stops all processes for a moment. This one is stopped for certain.
+    reboot = "until grep -q stopped /proc/$$/status; do :; done; systemctl reboot"
+    host.attempt(f"touch /run/before-reboot; ({reboot}) & kill -STOP $$")
+    wait_until(lambda: host.succeeds("test ! -e /run/before-reboot"), "the host boots again", 180)
+
+
 def test_killed_run_leaves_nothing_and_spares_another(network):
     host = network.host(1).boot()
     program = """from tests.hosts.hosts import Network
