@@ -1,13 +1,14 @@
 """The relay of clients' calls, as a program with its own stubs sees it."""
 
-from contextlib import closing
+import threading
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from queue import SimpleQueue
 
 import grpc
 import pytest
 
-from raftkv.api.relay import follower
+from raftkv.api.relay import follower, leader
 from raftkv.protocol.relay import HEADER
 from raftkv.server.access.callers import proof_of_membership
 from raftkv.wire import raft_pb2 as wire
@@ -108,3 +109,57 @@ def test_relay_counts_at_both_members_and_ends_with_the_leader(tmp_path):
             list(relayed)
         assert relayed.code() is grpc.StatusCode.UNAVAILABLE
         wait_until(lambda: not any(each.streams.count for each in members.listeners.values()), "no stream counts")
+
+
+@contextmanager
+def late_response(directory, monkeypatch, method, request, call_timeout):
+    """Yields a call that member 2 has relayed to member 1, once member 2 has noticed that 1 no longer leads. The
+    response is held back until the event, which is also yielded, is set."""
+    may_respond, respond = threading.Event(), leader._RelayedCall.respond
+
+    def respond_late(call, data):
+        may_respond.wait()
+        respond(call, data)
+
+    monkeypatch.setattr(leader._RelayedCall, "respond", respond_late)
+    with closing(Members(directory, 3, replace(STEADY, call_timeout=60.0))) as members:
+        members.start(1, 3)
+        members.config = replace(STEADY, call_timeout=call_timeout)
+        members.start(2)
+        members.elect(1)
+        witness = open_stream(members, 2, [RELAY])
+        assert next(witness).code == 0
+        try:
+            call = getattr(stub(members, 2), method).future(request, 60, [RELAY])
+            with pytest.raises(grpc.RpcError, match="the leader has changed"):
+                list(witness)
+            yield call, may_respond
+        finally:
+            may_respond.set()
+
+
+replacing_the_leader = pytest.mark.parametrize(
+    ("method", "message"),
+    [
+        ("TransferLeadership", wire.TransferLeadershipRequest(target=3)),
+        ("TransferLeadership", wire.TransferLeadershipRequest(target=2)),
+        ("ChangeMembership", wire.ChangeMembershipRequest(remove=1)),
+    ],
+    ids=["transfer", "transfer to the relaying member", "removal"],
+)
+
+
+@slow_test
+@replacing_the_leader
+def test_call_that_replaces_the_leader_gets_its_response(tmp_path, monkeypatch, method, message):
+    with late_response(tmp_path, monkeypatch, method, message, call_timeout=60.0) as (call, may_respond):
+        may_respond.set()
+        assert call.result().success
+
+
+@slow_test
+@replacing_the_leader
+def test_call_that_replaces_the_leader_ends_if_the_former_leader_is_silent(tmp_path, monkeypatch, method, message):
+    with late_response(tmp_path, monkeypatch, method, message, call_timeout=0.5) as (call, _):
+        assert call.code() is grpc.StatusCode.UNAVAILABLE
+        assert call.details().endswith("the leader has changed")

@@ -34,6 +34,8 @@ from raftkv.wire import raft_pb2 as wire
 _HEADER: Final = HEADER.encode()
 _STREAM: Final = "/RaftNode/ServeClientStream"
 _STATUS: Final = "/RaftNode/Status"
+_MAY_REPLACE_LEADER: Final = frozenset(["/RaftNode/TransferLeadership", "/RaftNode/ChangeMembership"])
+"""This member may learn of the effect of these calls before their response arrives, so it waits for the response."""
 _CODES: Final = {code.value[0]: code for code in StatusCode}
 _KEEPALIVE_S: Final = 2.0
 
@@ -59,8 +61,11 @@ class Relays:
     def tick(self) -> None:
         """Called several times a second. A paused or partitioned leader would not end its relays."""
         leader, capacity = self._server.host.status().leader_id, self._listener.spare_connections
+        now = time.monotonic()
         for position, relay in enumerate([*self._open]):
-            if relay.leader != leader:
+            if relay.leader == leader:
+                relay.leader_seen_at = now
+            if relay.leader != leader and now >= relay.leader_seen_at + relay.grace_period:
                 relay.abort("the leader has changed")
             elif position >= capacity:  # the remaining file descriptors are for the disk and the peers
                 relay.abort(TOO_MANY_CLIENTS)
@@ -103,6 +108,9 @@ class _OutgoingRelay:
     ) -> None:
         """`addresses`: where the leader may listen. The relay is in `registry` while it is open. Raises RpcError."""
         self.leader = leader
+        self.leader_seen_at = time.monotonic()
+        self.grace_period = server.limits.call_timeout if call.path in _MAY_REPLACE_LEADER else 0.0
+        """Seconds for which the relay outlasts its leader's leadership."""
         self.account = call.account
         self._server = server
         self._call = call
