@@ -60,8 +60,7 @@ async function useElections() {
   await first.wait();
   assert.deepStrictEqual(await changed, ['first']);
   const second = other.election('npm-job').campaign('second');
-  await first.resign();
-  await second.wait();
+  await Promise.all([second.wait(), first.resign()]); // wait() misses an election that precedes it
   assert.strictEqual(await client.election('npm-job').leader(), 'second');
   await second.resign();
   await observer.cancel();
@@ -77,7 +76,10 @@ async function main() {
   other.close();
 }
 
-main().catch(error => {
+// If the response to a keep-alive arrives after the revocation, etcd3 restarts a timer that keeps the process alive for
+// the lease's TTL. And Node exits by itself if main() waits for a promise that nothing can settle.
+process.exitCode = 1;
+main().then(() => process.exit(0), error => {
   console.error(error);
   process.exit(1);
 });
