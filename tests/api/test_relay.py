@@ -163,3 +163,16 @@ def test_call_that_replaces_the_leader_ends_if_the_former_leader_is_silent(tmp_p
     with late_response(tmp_path, monkeypatch, method, message, call_timeout=0.5) as (call, _):
         assert call.code() is grpc.StatusCode.UNAVAILABLE
         assert call.details().endswith("the leader has changed")
+
+
+@slow_test
+def test_follower_does_not_wait_for_a_former_leader_that_has_not_accepted_the_relay(tmp_path, monkeypatch):
+    has_arrived = threading.Event()
+    monkeypatch.setattr(leader.IncomingRelay, "received", lambda *_: has_arrived.set())
+    with closing(Members(tmp_path, 3, replace(STEADY, call_timeout=3600.0))) as members:
+        members.start()
+        members.elect(1)
+        call = stub(members, 2).ChangeMembership.future(wire.ChangeMembershipRequest(remove=1), 60, [RELAY])
+        assert has_arrived.wait(60)
+        stub(members, 1).TransferLeadership(wire.TransferLeadershipRequest(target=3), 60)
+        assert not call.result().success

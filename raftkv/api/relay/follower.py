@@ -109,8 +109,6 @@ class _OutgoingRelay:
         """`addresses`: where the leader may listen. The relay is in `registry` while it is open. Raises RpcError."""
         self.leader = leader
         self.leader_seen_at = time.monotonic()
-        self.grace_period = server.limits.call_timeout if call.path in _MAY_REPLACE_LEADER else 0.0
-        """Seconds for which the relay outlasts its leader's leadership."""
         self.account = call.account
         self._server = server
         self._call = call
@@ -148,6 +146,12 @@ class _OutgoingRelay:
         upstream = member_streams(server.host)(self._addresses.pop(0), PATH, self._take_reply, ended, CONNECT_S)
         upstream.send(wire.RelayRequest(begin=begin).SerializeToString())
         return upstream
+
+    @property
+    def grace_period(self) -> float:
+        """Seconds for which the relay stays open after the leader has changed."""
+        may_be_the_cause = self._is_accepted and self._call.path in _MAY_REPLACE_LEADER
+        return self._server.limits.call_timeout if may_be_the_cause else 0.0
 
     def abort(self, reason: str) -> None:
         self._in_loop(self._fail, RpcError(StatusCode.UNAVAILABLE, reason))
