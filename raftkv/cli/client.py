@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import logging
 import os
+import select
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
@@ -236,6 +237,9 @@ def _run_prompt(shell: Shell, timeout: float) -> None:
 def _confirm(effect: str) -> bool:
     try:
         print(f"{effect}. Go on? [y/N] ", end="", flush=True)
+        # Python handles a Ctrl-C that arrives just before a blocking read only after it. Windows selects only sockets.
+        while sys.platform != "win32" and not select.select([sys.stdin], [], [], 0.1)[0]:
+            pass
         return sys.stdin.buffer.readline().strip().lower() in (b"y", b"yes")
     except KeyboardInterrupt:
         print()

@@ -268,6 +268,30 @@ def test_only_the_prompt_asks(run, node, client, tmp_path):
     assert client.keys() == []
 
 
+SIGNALS_GO_TO_ANOTHER_THREAD = """
+import signal, threading
+from raftkv.cli.client import main
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+main()
+"""
+
+
+@slow_test
+def test_ctrl_c_ends_the_question_even_if_it_interrupts_no_read(node, client, tmp_path):
+    """A signal that arrives just before a read interrupts it as little as one that another thread gets."""
+    fill(client, 20)
+    (program := tmp_path / "program.py").write_text(SIGNALS_GO_TO_ANOTHER_THREAD)
+    command = [sys.executable, str(program), *node.addresses]
+    with Terminal(command, {"XDG_STATE_HOME": str(tmp_path)}, str(tmp_path)) as terminal:
+        terminal.expect("raftkv>")
+        terminal.type("DELPREFIX app/" + ENTER)
+        terminal.expect("Go on? [y/N]")
+        terminal.type(CTRL_C)
+        terminal.expect("nothing was done")
+    assert len(client.keys()) == 20
+
+
 def test_deletion_beyond_the_history_says_that_only_a_backup_helps(tmp_path):
     with Cluster(tmp_path, 1, {"MAX_HISTORY_BYTES": 4096}, is_forked=True) as node:
         node.start()
