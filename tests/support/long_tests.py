@@ -20,5 +20,6 @@ IS_QUICK = _ASKED_FOR == "quick"
 """scripts/test.sh runs everything."""
 LONG = _ASKED_FOR not in ("", "0", "quick")
 
+merge_test = pytest.mark.merge
 long_test, slow_test, slow_variants = pytest.mark.long, pytest.mark.slow, pytest.mark.slow_variants
 """tests/conftest.py leaves these tests out."""
