@@ -483,16 +483,18 @@ class ClientReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ..., refusal_codes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("examine", "view", "tokens_used_within_ms", "certificates")
+    __slots__ = ("examine", "view", "tokens_used_within_ms", "certificates", "backup_stored")
     EXAMINE_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TOKENS_USED_WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_STORED_FIELD_NUMBER: _ClassVar[int]
     examine: bool
     view: ViewRequest
     tokens_used_within_ms: int
     certificates: bool
-    def __init__(self, examine: bool = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ..., certificates: bool = ...) -> None: ...
+    backup_stored: bool
+    def __init__(self, examine: bool = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ..., certificates: bool = ..., backup_stored: bool = ...) -> None: ...
 
 class TokenUse(_message.Message):
     __slots__ = ("digest", "age_ms")
@@ -511,7 +513,7 @@ class ViewRequest(_message.Message):
     def __init__(self, run: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class Examination(_message.Message):
-    __slots__ = ("metrics", "time_us", "steady_us", "settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment")
+    __slots__ = ("metrics", "time_us", "steady_us", "settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment", "missing_packages")
     class MetricsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -538,6 +540,7 @@ class Examination(_message.Message):
     IGNORED_FORCE_FIELD_NUMBER: _ClassVar[int]
     AWAITS_USERS_FIELD_NUMBER: _ClassVar[int]
     DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
+    MISSING_PACKAGES_FIELD_NUMBER: _ClassVar[int]
     metrics: _containers.ScalarMap[str, float]
     time_us: int
     steady_us: int
@@ -550,7 +553,8 @@ class Examination(_message.Message):
     ignored_force: str
     awaits_users: bool
     deployment: Deployment
-    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ...) -> None: ...
+    missing_packages: str
+    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ...) -> None: ...
 
 class Deployment(_message.Message):
     __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "memory_bytes", "backup_time")
@@ -928,8 +932,10 @@ class CompareStateReply(_message.Message):
     def __init__(self, index: _Optional[int] = ..., hash: _Optional[bytes] = ..., is_busy: bool = ...) -> None: ...
 
 class BackupRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("will_confirm",)
+    WILL_CONFIRM_FIELD_NUMBER: _ClassVar[int]
+    will_confirm: bool
+    def __init__(self, will_confirm: bool = ...) -> None: ...
 
 class BackupReply(_message.Message):
     __slots__ = ("size", "offset", "data", "data_checksum", "saved_bytes", "expected_bytes")
