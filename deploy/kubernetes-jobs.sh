@@ -1,1 +1,1 @@
-../raftkv/cli/cluster/jobs.sh
+../raftkv/cli/cluster/scripts/jobs.sh

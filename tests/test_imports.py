@@ -27,6 +27,7 @@ LAYERS = {
     ),
     "api": ("http", "standard", "relay", "native", "etcd"),
     "cli": ("cluster", "shell", "top", "commands", "etcd", "daemon"),
+    "cli/cluster": ("members", "editing", "texts"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),

@@ -17,7 +17,7 @@ from raftkv.api.admission import KINDS
 from raftkv.api.http.gateway import PATHS
 from raftkv.cli.cluster import init as command
 from raftkv.cli.cluster.folder import read_ca, read_description, write_certificate, write_description
-from raftkv.cli.cluster.survey import Surveyor
+from raftkv.cli.cluster.members.survey import Surveyor
 from raftkv.config import load_config
 from raftkv.node.joining import RemotePeers
 from raftkv.node.tls import server_tls

@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
-from raftkv.cli.cluster.app_settings import prefixes_of, settings_for
+from raftkv.cli.cluster.editing.inventory import profile_leaf, remembered
+from raftkv.cli.cluster.editing.issuing import Issuer
 from raftkv.cli.cluster.folder import (
     ADMIN_USER,
     AT_ONCE,
@@ -26,8 +27,7 @@ from raftkv.cli.cluster.folder import (
     read_key,
     write_description,
 )
-from raftkv.cli.cluster.inventory import profile_leaf, remembered
-from raftkv.cli.cluster.issuing import Issuer
+from raftkv.cli.cluster.texts.app_settings import prefixes_of, settings_for
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.layout import ADMIN, PROFILE_KEY, is_app_name
 from raftkv.client.access.profile import VARIABLE

@@ -48,6 +48,7 @@ REPLACED: Final = "replaced"
 REVOCATION_LISTS: Final = {CLIENT_CA: CLIENT_CRL, PEER_CA: PEER_CRL}
 CA_STEPS: Final = ("trust", "clients", "servers", "drop")
 AT_ONCE: Final = "now"
+CLIENT_PORT: Final = 2379
 DOMAIN: Final = "cluster.local"
 DAYS: Final = 5 * 365
 CA_DAYS: Final = 10 * 365

@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 
 from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
 from raftkv.cli.cluster.folder import ADMIN_USER, locked, read_description, write_description
-from raftkv.cli.cluster.survey import NoResponse, Survey, Surveyor
+from raftkv.cli.cluster.members.survey import NoResponse, Survey, Surveyor
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.access import make_access
 from raftkv.client.access.layout import ADMIN, BACKUP_USER, DESCRIPTION

@@ -15,12 +15,17 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, whole_number
-from raftkv.cli.cluster import safety
+from raftkv.cli.cluster.editing.inventory import remembered, unrevoked_machines, with_revoked
+from raftkv.cli.cluster.editing.issuing import KINDS
+from raftkv.cli.cluster.editing.next_steps import Report
+from raftkv.cli.cluster.editing.options import DEFAULT_MEMORY, LABEL, find_machine, find_removed, plan
+from raftkv.cli.cluster.editing.writing import write_folder
 from raftkv.cli.cluster.folder import (
     ADMIN_USER,
     AT_ONCE,
     CA_DAYS,
     CA_STEPS,
+    CLIENT_PORT,
     DAYS,
     FORMS,
     Description,
@@ -29,12 +34,8 @@ from raftkv.cli.cluster.folder import (
     read_certificates,
     read_description,
 )
-from raftkv.cli.cluster.inventory import remembered, unrevoked_machines, with_revoked
-from raftkv.cli.cluster.issuing import KINDS
-from raftkv.cli.cluster.next_steps import Report
-from raftkv.cli.cluster.node_settings import MAX_MEMORY, MIN_MEMORY
-from raftkv.cli.cluster.plan import CLIENT_PORT, DEFAULT_MEMORY, LABEL, find_machine, find_removed, plan
-from raftkv.cli.cluster.writing import write_folder
+from raftkv.cli.cluster.members import safety
+from raftkv.cli.cluster.texts.node_settings import MAX_MEMORY, MIN_MEMORY
 from raftkv.cli.program import exit_status, print_result
 from raftkv.client.access.layout import ADMIN, DESCRIPTION
 from raftkv.protocol.units import parse_bytes, show_bytes

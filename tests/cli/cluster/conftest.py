@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.cli.cluster import safety
-from raftkv.cli.cluster.survey import NoResponse
+from raftkv.cli.cluster.members import safety
+from raftkv.cli.cluster.members.survey import NoResponse
 
 
 @pytest.fixture

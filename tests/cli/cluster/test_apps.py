@@ -11,7 +11,8 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, Delete, NotApplied, OutcomeUnknown, Put
 from raftkv.__main__ import main
-from raftkv.cli.cluster import apps, folder, issuing
+from raftkv.cli.cluster import apps, folder
+from raftkv.cli.cluster.editing import issuing
 from raftkv.client.users import Permission, Users
 from tests.contrib.conftest import start  # noqa: F401
 from tests.support.long_tests import long_test, slow_test

@@ -15,7 +15,6 @@ from unittest.mock import MagicMock, Mock
 import pytest
 import yaml
 
-from raftkv.cli.cluster import safety
 from raftkv.cli.cluster.folder import (
     CA_STEPS,
     FORMS,
@@ -26,8 +25,9 @@ from raftkv.cli.cluster.folder import (
     write_certificate,
     write_description,
 )
+from raftkv.cli.cluster.members import safety
+from raftkv.cli.cluster.members.survey import NoResponse, Survey
 from raftkv.cli.cluster.setup import main
-from raftkv.cli.cluster.survey import NoResponse, Survey
 from raftkv.node.certificates import as_pem, hosts_of, new_ca, new_certificate, new_revocation_list
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError

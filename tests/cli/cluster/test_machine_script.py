@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from raftkv.cli.cluster.templates import script
+from raftkv.cli.cluster.texts.templates import script
 from raftkv.cli.daemon.node_log import JsonLog, TextLog
 from raftkv.cli.node import _ReplayProgress
 from raftkv.cli.responses import JsonPrinter

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.__main__ import main
 from raftkv.cli.cluster import folder
-from raftkv.cli.cluster.node_settings import MIN_MEMORY, limits_for
+from raftkv.cli.cluster.texts.node_settings import MIN_MEMORY, limits_for
 from raftkv.doctor.diagnosis import production_report_on, report_on
 from raftkv.doctor.production_checks import check_backups
 from raftkv.doctor.view import ExaminedCluster

@@ -13,7 +13,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftkv.cli.cluster import kubernetes
+from raftkv.cli.cluster.editing.options import in_domain
 from raftkv.cli.cluster.folder import (
     ADMIN_USER,
     CA_DAYS,
@@ -30,8 +30,8 @@ from raftkv.cli.cluster.folder import (
     read_file,
     read_revocation_lists,
 )
-from raftkv.cli.cluster.node_settings import TLS_FILES
-from raftkv.cli.cluster.plan import in_domain
+from raftkv.cli.cluster.texts import kubernetes
+from raftkv.cli.cluster.texts.node_settings import TLS_FILES
 from raftkv.client.access.layout import ADMIN, BACKUP_PROFILE, BACKUP_USER, KUBERNETES, PROFILE_CERT, app_profiles
 from raftkv.doctor.certificates import is_issued_by
 from raftkv.node.certificates import as_pem, hosts_of, key_id

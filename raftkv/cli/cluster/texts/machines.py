@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.cluster.folder import Description, Machine
-from raftkv.cli.cluster.node_settings import INSTALLED, common_settings
-from raftkv.cli.cluster.templates import as_yaml, documents_in, script, template
+from raftkv.cli.cluster.texts.node_settings import INSTALLED, common_settings
+from raftkv.cli.cluster.texts.templates import as_yaml, documents_in, script, template
 from raftkv.client.access.layout import BACKUP_PROFILE
 from raftkv.protocol.addresses import is_numeric
 

@@ -9,11 +9,19 @@ from pathlib import Path
 from shlex import join, quote
 from typing import Final
 
-from raftkv.cli.cluster.folder import ADMIN_USER, AT_ONCE, REPLACED, Description, Machine, read_certificates
-from raftkv.cli.cluster.inventory import all_leaves, app_folders, unrevoked_machines
-from raftkv.cli.cluster.machines import KEPT_BACKUPS
-from raftkv.cli.cluster.node_settings import limits_for
-from raftkv.cli.cluster.plan import CLIENT_PORT, find_machine, find_removed, next_step
+from raftkv.cli.cluster.editing.inventory import all_leaves, app_folders, unrevoked_machines
+from raftkv.cli.cluster.editing.options import find_machine, find_removed, next_step
+from raftkv.cli.cluster.folder import (
+    ADMIN_USER,
+    AT_ONCE,
+    CLIENT_PORT,
+    REPLACED,
+    Description,
+    Machine,
+    read_certificates,
+)
+from raftkv.cli.cluster.texts.machines import KEPT_BACKUPS
+from raftkv.cli.cluster.texts.node_settings import limits_for
 from raftkv.client.access.layout import ADMIN, APPS, KUBERNETES
 from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.units import show_bytes

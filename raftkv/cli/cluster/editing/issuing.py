@@ -14,6 +14,7 @@ from typing import Final
 
 from cryptography import x509
 
+from raftkv.cli.cluster.editing.inventory import Leaf
 from raftkv.cli.cluster.folder import (
     AT_ONCE,
     CA_DAYS,
@@ -33,7 +34,6 @@ from raftkv.cli.cluster.folder import (
     write_file,
     write_pair,
 )
-from raftkv.cli.cluster.inventory import Leaf
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import PROFILE_CA, PROFILE_CERT
 from raftkv.doctor.certificates import is_issued_by

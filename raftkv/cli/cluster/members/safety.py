@@ -10,9 +10,9 @@ from typing import Final
 
 from cryptography import x509
 
+from raftkv.cli.cluster.editing.issuing import KINDS, prepare_cas, read_next_ca
 from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA, Description, Machine, read_certificates
-from raftkv.cli.cluster.issuing import KINDS, prepare_cas, read_next_ca
-from raftkv.cli.cluster.survey import NoResponse, Survey, Surveyor
+from raftkv.cli.cluster.members.survey import NoResponse, Survey, Surveyor
 from raftkv.cli.program import Failed
 from raftkv.client.access.access import make_access
 from raftkv.client.access.layout import BACKUP_USER

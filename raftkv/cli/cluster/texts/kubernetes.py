@@ -11,10 +11,9 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.cli.cluster.folder import Description, read_file
-from raftkv.cli.cluster.node_settings import INSTALLED, TLS_FILES, common_settings
-from raftkv.cli.cluster.plan import CLIENT_PORT
-from raftkv.cli.cluster.templates import as_yaml, documents_in, template
+from raftkv.cli.cluster.folder import CLIENT_PORT, Description, read_file
+from raftkv.cli.cluster.texts.node_settings import INSTALLED, TLS_FILES, common_settings
+from raftkv.cli.cluster.texts.templates import as_yaml, documents_in, script
 from raftkv.client.access.layout import (
     ADMIN,
     BACKUP_PROFILE,
@@ -50,14 +49,14 @@ def files(cluster: Description) -> dict[str, str]:
         f"{KUBERNETES}/nodes.yaml": _nodes(cluster),
         f"{KUBERNETES}/backup.yaml": _backup(cluster),
         f"{ADMIN}/recover.yaml": _recover(cluster),
-        f"{ADMIN}/forward.sh": template("forward.sh") + shlex.join(["forward", cluster.namespace, *forwards]) + "\n",
+        f"{ADMIN}/forward.sh": script("forward.sh") + shlex.join(["forward", cluster.namespace, *forwards]) + "\n",
         f"{ADMIN}/backups": _job_script(cluster, "backups"),
         f"{ADMIN}/recover": _job_script(cluster, "recover"),
     }
 
 
 def _job_script(cluster: Description, command: str) -> str:
-    functions = template("jobs.sh").rpartition("\nmain ")[0]
+    functions = script("jobs.sh").rpartition("\nmain ")[0]
     return f'{functions}\nmain {cluster.namespace} recover.yaml {command} "$@"\n'
 
 

@@ -12,7 +12,15 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.cluster import kubernetes
+from raftkv.cli.cluster.editing.inventory import (
+    NodeLeaves,
+    app_folders,
+    node_leaves,
+    other_owners,
+    profile_leaf,
+    remembered,
+)
+from raftkv.cli.cluster.editing.issuing import KINDS, Issuer, clear_next_cas, prepare_cas, write_cas
 from raftkv.cli.cluster.folder import (
     ADMIN_USER,
     AT_ONCE,
@@ -26,9 +34,8 @@ from raftkv.cli.cluster.folder import (
     write_description,
     write_file,
 )
-from raftkv.cli.cluster.inventory import NodeLeaves, app_folders, node_leaves, other_owners, profile_leaf, remembered
-from raftkv.cli.cluster.issuing import KINDS, Issuer, clear_next_cas, prepare_cas, write_cas
-from raftkv.cli.cluster.texts import Texts
+from raftkv.cli.cluster.texts import kubernetes
+from raftkv.cli.cluster.texts.updating import Texts
 from raftkv.client.access.layout import ADMIN
 from raftkv.node.certificates import as_pem, hosts_of
 from raftkv.storage.disk import OS_DISK

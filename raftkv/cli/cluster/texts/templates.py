@@ -1,4 +1,4 @@
-"""Reads the files from which `raftkv setup` starts. In the repository, `deploy` beside this module is a link."""
+"""Reads the files from which `raftkv setup` starts. In the repository, `../deploy` is a link."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftkv.cli.cluster.folder import file_errors
 
 
 def template(name: str) -> str:
-    with file_errors(path := Path(__file__).parent / name, "install raftkv again"):
+    with file_errors(path := Path(__file__).parents[1] / name, "install raftkv again"):
         return path.read_text(encoding="utf-8")
 
 
@@ -24,7 +24,7 @@ def script(name: str) -> str:
     def included(line: re.Match[str]) -> str:
         return textwrap.indent(script(line[2]).partition("\n")[2], line[1])
 
-    return re.sub(r"^( *)\. \./(\S+)\n", included, template(name), flags=re.MULTILINE)
+    return re.sub(r"^( *)\. \./(\S+)\n", included, template(f"scripts/{name}"), flags=re.MULTILINE)
 
 
 def documents_in(name: str) -> list[Any]:

@@ -14,13 +14,12 @@ from ipaddress import ip_address
 from typing import Final
 
 from raftkv.cli.arguments import WrongUsage
-from raftkv.cli.cluster.folder import AT_ONCE, CA_STEPS, DAYS, Description, Machine
-from raftkv.cli.cluster.node_settings import limits_for
+from raftkv.cli.cluster.folder import AT_ONCE, CA_STEPS, CLIENT_PORT, DAYS, Description, Machine
+from raftkv.cli.cluster.texts.node_settings import limits_for
 from raftkv.client.access.layout import ADMIN, APPS
 from raftkv.protocol.addresses import canonical, is_loopback
 
 DEFAULT_MEMORY: Final = 4 << 30
-CLIENT_PORT: Final = 2379
 LABEL: Final = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _FIRST_FORWARDED_PORT: Final = 23790
 _MAX_HOST_LENGTH: Final = 240

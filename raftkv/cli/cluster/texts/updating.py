@@ -17,10 +17,10 @@ from typing import Final
 
 import yaml
 
-from raftkv.cli.cluster import kubernetes, machines
-from raftkv.cli.cluster.first_texts import common_part, first_text
 from raftkv.cli.cluster.folder import Description, read_file, write_file
-from raftkv.cli.cluster.merge import merge
+from raftkv.cli.cluster.texts import kubernetes, machines
+from raftkv.cli.cluster.texts.first_texts import common_part, first_text
+from raftkv.cli.cluster.texts.merge import merge
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 

@@ -1,0 +1,1 @@
+"""Changes the folder: its description, its certificates, and the files that follow from them."""

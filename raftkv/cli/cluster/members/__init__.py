@@ -1,0 +1,1 @@
+"""Asks the running members, with the administrator's profile."""

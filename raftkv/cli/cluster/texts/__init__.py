@@ -1,0 +1,1 @@
+"""Generates settings, units, manifests and scripts, and merges them with the operator's edits."""
