@@ -52,6 +52,20 @@ generate() {
             --python_out="$1" --pyi_out="$1" --grpc_python_out="$1" --mypy_grpc_out=quiet:"$1" raftkv/wire/raft.proto &&
             "$environment/bin/python" -m grpc_tools.protoc -I. --python_out="$1" --pyi_out="$1" "${sources[@]:1}"
     ) || die "the .proto files do not compile"
+    use_own_pool "$1/raftkv/wire/raft_pb2.py"
+}
+
+# use_own_pool FILE: protoc has no option for another pool than the default one. See raftkv/wire/pool.py.
+use_own_pool() {
+    sed -e 's/^DESCRIPTOR = _descriptor_pool.Default()/DESCRIPTOR = _pool/' \
+        -e 's/^_builder.BuildTopDescriptorsAndMessages/_define_classes/' \
+        -e '/protoc_insertion_point(imports)/i\
+try:\
+\  from raftkv.wire.pool import POOL as _pool, define_classes as _define_classes\
+except ImportError:  # this file is used without the package\
+\  _pool, _define_classes = _descriptor_pool.Default(), _builder.BuildTopDescriptorsAndMessages
+' "$1" >"$1.new"
+    mv -- "$1.new" "$1"
 }
 
 # Checksums, in the form of sha256sum, of the .proto files and of the code in raftkv/wire.
