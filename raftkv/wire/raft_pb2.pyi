@@ -559,20 +559,22 @@ class Examination(_message.Message):
     def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ...) -> None: ...
 
 class Deployment(_message.Message):
-    __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "memory_bytes", "backup_time")
+    __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "correct_port", "memory_bytes", "backup_time")
     MAY_FOUND_FIELD_NUMBER: _ClassVar[int]
     HAS_MEMBER_PORT_FIELD_NUMBER: _ClassVar[int]
     REQUIRES_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    CORRECT_PORT_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     BACKUP_TIME_FIELD_NUMBER: _ClassVar[int]
     may_found: bool
     has_member_port: bool
     requires_certificates: bool
     member_address: str
+    correct_port: int
     memory_bytes: int
     backup_time: float
-    def __init__(self, may_found: bool = ..., has_member_port: bool = ..., requires_certificates: bool = ..., member_address: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., backup_time: _Optional[float] = ...) -> None: ...
+    def __init__(self, may_found: bool = ..., has_member_port: bool = ..., requires_certificates: bool = ..., member_address: _Optional[str] = ..., correct_port: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., backup_time: _Optional[float] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("id", "address", "is_learner", "is_wiped", "joined", "disk", "former_addresses", "member_address")
