@@ -308,10 +308,12 @@ class Wakeup(_message.Message):
     def __init__(self, token: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class RenewLeasesRequest(_message.Message):
-    __slots__ = ("ids",)
+    __slots__ = ("ids", "elections")
     IDS_FIELD_NUMBER: _ClassVar[int]
+    ELECTIONS_FIELD_NUMBER: _ClassVar[int]
     ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    elections: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, ids: _Optional[_Iterable[int]] = ..., elections: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RenewLeasesResponse(_message.Message):
     __slots__ = ("ttls", "cluster_id")
@@ -322,31 +324,85 @@ class RenewLeasesResponse(_message.Message):
     def __init__(self, ttls: _Optional[_Iterable[int]] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class QueuesRequest(_message.Message):
-    __slots__ = ("name",)
+    __slots__ = ("name", "holds")
     NAME_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
     name: bytes
-    def __init__(self, name: _Optional[bytes] = ...) -> None: ...
+    holds: int
+    def __init__(self, name: _Optional[bytes] = ..., holds: _Optional[int] = ...) -> None: ...
 
 class QueuesResponse(_message.Message):
     __slots__ = ("queues",)
     class Queue(_message.Message):
-        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms")
+        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms", "health")
         NAME_FIELD_NUMBER: _ClassVar[int]
         WAITING_FIELD_NUMBER: _ClassVar[int]
         RUNNING_FIELD_NUMBER: _ClassVar[int]
         DELAYED_FIELD_NUMBER: _ClassVar[int]
         FAILED_FIELD_NUMBER: _ClassVar[int]
         OLDEST_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+        HEALTH_FIELD_NUMBER: _ClassVar[int]
         name: bytes
         waiting: int
         running: int
         delayed: int
         failed: int
         oldest_age_ms: int
-        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ...) -> None: ...
+        health: QueueHealth
+        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ...) -> None: ...
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     queues: _containers.RepeatedCompositeFieldContainer[QueuesResponse.Queue]
     def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
+
+class QueueHealth(_message.Message):
+    __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired")
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_MS_FIELD_NUMBER: _ClassVar[int]
+    UNSERVED_MS_FIELD_NUMBER: _ClassVar[int]
+    RETRIED_FIELD_NUMBER: _ClassVar[int]
+    MOST_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    MOST_ATTEMPTED_FIELD_NUMBER: _ClassVar[int]
+    RETRIED_BY_FIELD_NUMBER: _ClassVar[int]
+    EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    holds: _containers.RepeatedCompositeFieldContainer[Hold]
+    overdue_ms: int
+    unserved_ms: int
+    retried: int
+    most_attempts: int
+    most_attempted: bytes
+    retried_by: bytes
+    expired: int
+    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., overdue_ms: _Optional[int] = ..., unserved_ms: _Optional[int] = ..., retried: _Optional[int] = ..., most_attempts: _Optional[int] = ..., most_attempted: _Optional[bytes] = ..., retried_by: _Optional[bytes] = ..., expired: _Optional[int] = ...) -> None: ...
+
+class Hold(_message.Message):
+    __slots__ = ("name", "process", "program", "held_ms", "is_at_least", "attempts", "waiting")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    PROGRAM_FIELD_NUMBER: _ClassVar[int]
+    HELD_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    process: bytes
+    program: str
+    held_ms: int
+    is_at_least: bool
+    attempts: int
+    waiting: int
+    def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: bool = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ...) -> None: ...
+
+class LocksRequest(_message.Message):
+    __slots__ = ("tickets",)
+    TICKETS_FIELD_NUMBER: _ClassVar[int]
+    tickets: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, tickets: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class LocksResponse(_message.Message):
+    __slots__ = ("holds",)
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    holds: _containers.RepeatedCompositeFieldContainer[Hold]
+    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ...) -> None: ...
 
 class UsageRequest(_message.Message):
     __slots__ = ("prefix", "only_quotas")
@@ -485,18 +541,20 @@ class ClientReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ..., refusal_codes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("examine", "view", "tokens_used_within_ms", "certificates", "backup_stored")
+    __slots__ = ("examine", "view", "tokens_used_within_ms", "certificates", "clients", "backup_stored")
     EXAMINE_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TOKENS_USED_WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    CLIENTS_FIELD_NUMBER: _ClassVar[int]
     BACKUP_STORED_FIELD_NUMBER: _ClassVar[int]
     examine: bool
     view: ViewRequest
     tokens_used_within_ms: int
     certificates: bool
+    clients: int
     backup_stored: bool
-    def __init__(self, examine: bool = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ..., certificates: bool = ..., backup_stored: bool = ...) -> None: ...
+    def __init__(self, examine: bool = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ..., certificates: bool = ..., clients: _Optional[int] = ..., backup_stored: bool = ...) -> None: ...
 
 class TokenUse(_message.Message):
     __slots__ = ("digest", "age_ms")
@@ -597,7 +655,7 @@ class Member(_message.Message):
     def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: bool = ..., is_wiped: bool = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ..., former_addresses: _Optional[_Iterable[str]] = ..., member_address: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init", "is_removed", "certificates")
+    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init", "is_removed", "certificates", "load")
     ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -636,6 +694,7 @@ class StatusReply(_message.Message):
     AWAITS_INIT_FIELD_NUMBER: _ClassVar[int]
     IS_REMOVED_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    LOAD_FIELD_NUMBER: _ClassVar[int]
     id: int
     role: str
     term: int
@@ -674,7 +733,54 @@ class StatusReply(_message.Message):
     awaits_init: bool
     is_removed: bool
     certificates: Certificates
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., is_removed: bool = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ...) -> None: ...
+    load: Load
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., is_removed: bool = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ..., load: _Optional[_Union[Load, _Mapping]] = ...) -> None: ...
+
+class Load(_message.Message):
+    __slots__ = ("clients", "more_clients", "keys")
+    class Client(_message.Message):
+        __slots__ = ("user", "address", "host", "pid", "program", "library", "reads", "writes", "errors", "denied", "last_denied", "denied_age_s")
+        USER_FIELD_NUMBER: _ClassVar[int]
+        ADDRESS_FIELD_NUMBER: _ClassVar[int]
+        HOST_FIELD_NUMBER: _ClassVar[int]
+        PID_FIELD_NUMBER: _ClassVar[int]
+        PROGRAM_FIELD_NUMBER: _ClassVar[int]
+        LIBRARY_FIELD_NUMBER: _ClassVar[int]
+        READS_FIELD_NUMBER: _ClassVar[int]
+        WRITES_FIELD_NUMBER: _ClassVar[int]
+        ERRORS_FIELD_NUMBER: _ClassVar[int]
+        DENIED_FIELD_NUMBER: _ClassVar[int]
+        LAST_DENIED_FIELD_NUMBER: _ClassVar[int]
+        DENIED_AGE_S_FIELD_NUMBER: _ClassVar[int]
+        user: str
+        address: str
+        host: str
+        pid: int
+        program: str
+        library: str
+        reads: float
+        writes: float
+        errors: float
+        denied: int
+        last_denied: str
+        denied_age_s: float
+        def __init__(self, user: _Optional[str] = ..., address: _Optional[str] = ..., host: _Optional[str] = ..., pid: _Optional[int] = ..., program: _Optional[str] = ..., library: _Optional[str] = ..., reads: _Optional[float] = ..., writes: _Optional[float] = ..., errors: _Optional[float] = ..., denied: _Optional[int] = ..., last_denied: _Optional[str] = ..., denied_age_s: _Optional[float] = ...) -> None: ...
+    class Key(_message.Message):
+        __slots__ = ("key", "rate", "client")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        RATE_FIELD_NUMBER: _ClassVar[int]
+        CLIENT_FIELD_NUMBER: _ClassVar[int]
+        key: bytes
+        rate: float
+        client: str
+        def __init__(self, key: _Optional[bytes] = ..., rate: _Optional[float] = ..., client: _Optional[str] = ...) -> None: ...
+    CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    MORE_CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    clients: _containers.RepeatedCompositeFieldContainer[Load.Client]
+    more_clients: int
+    keys: _containers.RepeatedCompositeFieldContainer[Load.Key]
+    def __init__(self, clients: _Optional[_Iterable[_Union[Load.Client, _Mapping]]] = ..., more_clients: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[Load.Key, _Mapping]]] = ...) -> None: ...
 
 class Certificates(_message.Message):
     __slots__ = ("is_denied", "for_clients", "for_members", "clients", "has_more_clients", "refusals")
@@ -758,16 +864,20 @@ class FoundReply(_message.Message):
 class RelayRequest(_message.Message):
     __slots__ = ("begin", "message", "half_close")
     class Begin(_message.Message):
-        __slots__ = ("path", "token", "common_name", "host")
+        __slots__ = ("path", "token", "common_name", "host", "client", "user_agent")
         PATH_FIELD_NUMBER: _ClassVar[int]
         TOKEN_FIELD_NUMBER: _ClassVar[int]
         COMMON_NAME_FIELD_NUMBER: _ClassVar[int]
         HOST_FIELD_NUMBER: _ClassVar[int]
+        CLIENT_FIELD_NUMBER: _ClassVar[int]
+        USER_AGENT_FIELD_NUMBER: _ClassVar[int]
         path: str
         token: bytes
         common_name: str
         host: str
-        def __init__(self, path: _Optional[str] = ..., token: _Optional[bytes] = ..., common_name: _Optional[str] = ..., host: _Optional[str] = ...) -> None: ...
+        client: bytes
+        user_agent: bytes
+        def __init__(self, path: _Optional[str] = ..., token: _Optional[bytes] = ..., common_name: _Optional[str] = ..., host: _Optional[str] = ..., client: _Optional[bytes] = ..., user_agent: _Optional[bytes] = ...) -> None: ...
     BEGIN_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     HALF_CLOSE_FIELD_NUMBER: _ClassVar[int]
