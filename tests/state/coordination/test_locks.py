@@ -32,6 +32,12 @@ def test_attempt_that_does_not_wait_leaves_nothing(machine, code):
     assert (machine.do(code, b" 1", lease=2), len(machine), [*machine.leases]) == (Result(Status.NOT_DONE), 1, [1])
 
 
+def test_ticket_that_a_plain_set_has_detached_from_its_lease_leaves_the_index(machine):
+    machine.do(Code.LOCK_SHARED, b" 1", lease=1)
+    machine.do(Code.SET, name=NAME + b"/holders/1")
+    assert holders(machine) == holders(machine.restored()) == []
+
+
 def test_new_lease_must_not_exist_and_an_old_one_must(machine):
     machine.do(Code.LOCK, lease=1)
     assert machine.do(Code.LOCK, lease=1, ttl=5) == Result(Status.FAILED, errors.LEASE_EXISTS.number)

@@ -33,6 +33,13 @@ def test_each_job_goes_to_one_worker_in_the_order_of_the_puts(machine):
     assert (machine.take(4), counts(machine), {*machine.leases}) == (None, (0, 3, 0, 0), {1, 2, 3})
 
 
+def test_job_that_a_plain_set_has_written_is_taken_in_its_turn(machine):
+    machine.put_jobs(b"a")
+    machine.run(*(Operation(Code.SET, NAME + b"/.jobs/" + id, b"plain") for id in (b"c", b"b")))
+    assert counts(machine) == (3, 0, 0, 0)
+    assert [machine.take(lease)[0].id for lease in (1, 2, 3)] == [b"a", b"c", b"b"]
+
+
 def test_id_is_queued_once_until_it_is_acknowledged(machine):
     assert machine.put_jobs(b"a", b"a") == [Status.DONE, Status.NOT_DONE]
     _, revision = machine.take(1)
