@@ -12,7 +12,7 @@ from raftkv.state.record import lease_of, mod_revision_of, size_of, value_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.state.guards.branches import Branches
 from tests.state.guards.samples import apply, samples_of
-from tests.state.guards.variants import Trial, lifetime_of, records_of, variants_of, with_same_key
+from tests.state.guards.variants import Trial, lifetime_of, records_of, variants_of, vary, with_same_key
 from tests.support.releases import FROZEN_MACHINES
 from tests.support.workers import NAME
 
@@ -41,6 +41,30 @@ PASSED_QUOTAS = {Code.PUT_JOB_WITH_OPTIONS: NAME + TAKEN, Code.RETURN_JOB: NAME 
 def needs(operation, right, key):
     ranges = [each for each in permissions_of_operation(operation) if isinstance(each, right)]
     return any(key == each.key or each.key <= key < each.end for each in ranges)
+
+
+def sample_has_its_expected_result(code):
+    for sample in samples_of(code):
+        trial = Trial(sample)
+        found = trial.result.status, trial.result.value, {key: trial.written.get(key) for key in trial.changed}
+        expected = sample.status, sample.returns, sample.changes
+        assert found == expected, f"{sample}: it gives {found}, but the sample expects {expected}"
+
+
+def only_an_upsert_ignores_whether_a_key_exists(code):
+    """An effect that lacks this condition has no branch for which another guard could ask for a sample."""
+    for sample in samples_of(code):
+        stated = Trial(sample)
+        upserts = [
+            f"{variant}: {key} is {'overwritten' if key in trial.before else 'created'}"
+            for variant, trial in ((each, Trial(each)) for each in vary(sample))
+            for key in sorted(stated.written.keys() & trial.written.keys())
+            if (key in trial.before) != (key in stated.before)
+        ]
+        if sample.upserts:
+            assert upserts, f"{sample}: it depends on whether its keys exist, but the sample has `upserts=True`"
+        else:
+            assert not upserts, f"{upserts[0]}; refuse that, or give the sample `upserts=True`"
 
 
 def changes_are_one_revision_within_the_rights(code):
@@ -213,6 +237,8 @@ def each_branch_has_a_sample(code):
 
 
 GUARDS = (
+    sample_has_its_expected_result,
+    only_an_upsert_ignores_whether_a_key_exists,
     changes_are_one_revision_within_the_rights,
     key_survives_if_it_is_named_twice,
     value_keeps_its_lifetime,

@@ -2,7 +2,16 @@
 
 from typing import NamedTuple
 
-from raftkv.protocol.operations import OPERATIONS, Code, Operation, arguments_of, encode_arguments, encode_operations
+from raftkv.protocol.operations import (
+    CHANGED,
+    OPERATIONS,
+    Code,
+    Operation,
+    Status,
+    arguments_of,
+    encode_arguments,
+    encode_operations,
+)
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.state.entries import UNCHECKED, proposal_of
@@ -12,6 +21,8 @@ from tests.support.workers import NAME, Workplace, operation
 HOLDER, NEWCOMER = 7, 8
 _TAKEN, _LOCKED, _SHARED = 5, 6, 7
 """The revisions at which HOLDER gets its job and its locks."""
+_NEXT = 8
+"""The revision of a sample without a setup."""
 
 
 def stored(key, value):
@@ -30,6 +41,13 @@ _SHARED_SETUP = (
 
 class Sample(NamedTuple):
     operation: Operation
+    changes: dict[bytes, bytes | None]
+    """The expected value of each key that it writes, and None for each that it deletes."""
+    status: Status = Status.DONE
+    returns: int = 0
+    """The expected `Result.value`."""
+    upserts: bool = False
+    """Whether it also overwrites the keys that it creates here, and creates those that it overwrites."""
     setup: tuple[Operation, ...] = ()
     """Applied first, to a store with the key `n`, two jobs and two locks."""
     elapsed_ms: int = 0
@@ -68,48 +86,82 @@ class Sample(NamedTuple):
 _TRANSACTION = rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"new"))])
 _WAITER = operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER, ttl=5, waits=1)
 _HOLDER_GONE = Operation(Code.DELETE, NAME + b"/holders/%x" % HOLDER)
+_FIRST_GONE = {b"q/.jobs/first": None, b"q/.taken/first": None}
+_SECOND_TAKEN = {b"q/.jobs/second": b"value of second", b"q/.taken/second": b""}
+_OF_FIRST = {"tail": b"first", "lease": HOLDER, "revision": _TAKEN}
 
 SAMPLES = [
-    Sample(Operation(Code.SET, b"n", b"1")),
-    Sample(Operation(Code.DELETE, b"n")),
-    Sample(Operation(Code.SET_IF_ABSENT, b"new", b"1")),
-    Sample(Operation(Code.COMPARE_AND_SET, b"n", b"1", b"7")),
-    Sample(Operation(Code.INCREMENT, b"n", b"1")),
-    Sample(put_operation(rpc.PutRequest(key=b"new"))),
-    Sample(request_operation(RequestKind.TXN, _TRANSACTION)),
-    Sample(operation(Code.SET_WITH_TTL, b"1", name=b"new", ttl=5)),
-    Sample(operation(Code.PUT_WITH_TTL, b"1", name=b"new", ttl=5)),
-    Sample(operation(Code.SET_IF_ABSENT_WITH_TTL, b"1", name=b"new", ttl=5)),
-    Sample(operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n", ttl=5)),
-    Sample(operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n")),
-    Sample(operation(Code.EXPIRE, name=b"n", ttl=5)),
-    Sample(operation(Code.INCREMENT_EXISTING, b"10", name=b"n")),
-    Sample(operation(Code.INCREMENT_EXISTING, b"10", b"[%d]", name=b"n"), (stored(b"n", b"[7]"),)),
-    Sample(operation(Code.COUNT_IN_WINDOW, b"1", name=b"n", ttl=5, now_ms=1000), (stored(b"n", b"7.0"),)),
-    Sample(operation(Code.SET_QUOTA, name=b"n", max_bytes=1, evicts=1)),
-    Sample(operation(Code.SET_QUOTA, name=b"n", max_bytes=-1)),
-    Sample(operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5)),
-    Sample(operation(Code.LOCK, lease=NEWCOMER, ttl=5)),
-    Sample(operation(Code.LOCK, lease=HOLDER)),
-    Sample(operation(Code.UNLOCK, lease=HOLDER, revision=_LOCKED)),
-    Sample(operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5)),
-    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER, ttl=5)),
-    Sample(operation(Code.LOCK_SHARED, b" 2", lease=HOLDER)),
-    Sample(operation(Code.LOCK_SHARED, b"no claim", lease=HOLDER)),
-    Sample(_WAITER),
-    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER), (_WAITER,)),
-    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER), (_WAITER, _HOLDER_GONE)),
-    Sample(operation(Code.UNLOCK_SHARED, lease=HOLDER, revision=_SHARED)),
-    Sample(operation(Code.MARK, b"1", b"done", lease=HOLDER, revision=_LOCKED)),
-    Sample(operation(Code.MARK, b"1", b"done", lease=NEWCOMER, revision=_LOCKED)),
-    Sample(operation(Code.PUT_JOB, b"1", b"third")),
-    Sample(operation(Code.TAKE_JOB, lease=NEWCOMER, ttl=5)),
-    Sample(operation(Code.PUT_JOB_WITH_OPTIONS, b"1", b"third", delay=1, priority=3, expires=5)),
-    Sample(operation(Code.TAKE_ANY_JOB, name=b"empty/.jobs/" + NAME, lease=NEWCOMER, ttl=5, turn=1)),
-    Sample(operation(Code.ACK_JOB, tail=b"first", lease=HOLDER, revision=_TAKEN)),
-    Sample(operation(Code.RETURN_JOB, tail=b"first", lease=HOLDER, revision=_TAKEN, delay=5, counts=1)),
-    Sample(operation(Code.RETURN_JOB, tail=b"first", lease=HOLDER, revision=_TAKEN, sets_aside=1)),
-    Sample(operation(Code.RETURN_JOB, lease=HOLDER)),
+    Sample(Operation(Code.SET, b"n", b"1"), {b"n": b"1"}, upserts=True),
+    Sample(Operation(Code.DELETE, b"n"), {b"n": None}),
+    Sample(Operation(Code.SET_IF_ABSENT, b"new", b"1"), {b"new": b"1"}),
+    Sample(Operation(Code.COMPARE_AND_SET, b"n", b"1", b"7"), {b"n": b"1"}),
+    Sample(Operation(Code.INCREMENT, b"n", b"1"), {b"n": b"8"}, returns=8, upserts=True),
+    # These two return the store's revision, which is one below etcd's.
+    Sample(put_operation(rpc.PutRequest(key=b"new")), {b"new": b""}, returns=_NEXT - 1, upserts=True),
+    Sample(request_operation(RequestKind.TXN, _TRANSACTION), {b"new": b""}, returns=_NEXT - 1 + CHANGED, upserts=True),
+    Sample(operation(Code.SET_WITH_TTL, b"1", name=b"new", ttl=5), {b"new": b"1"}, upserts=True),
+    Sample(operation(Code.PUT_WITH_TTL, b"1", name=b"new", ttl=5), {b"new": b"1"}, returns=_NEXT, upserts=True),
+    Sample(operation(Code.SET_IF_ABSENT_WITH_TTL, b"1", name=b"new", ttl=5), {b"new": b"1"}),
+    Sample(operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n", ttl=5), {b"n": b"8"}, returns=8, upserts=True),
+    Sample(operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n"), {b"n": b"8"}, returns=8, upserts=True),
+    Sample(operation(Code.EXPIRE, name=b"n", ttl=5), {b"n": b"7"}),
+    Sample(operation(Code.INCREMENT_EXISTING, b"10", name=b"n"), {b"n": b"17"}, returns=17),
+    Sample(
+        operation(Code.INCREMENT_EXISTING, b"10", b"[%d]", name=b"n"),
+        {b"n": b"[17]"},
+        returns=17,
+        setup=(stored(b"n", b"[7]"),),
+    ),
+    Sample(
+        operation(Code.COUNT_IN_WINDOW, b"1", name=b"n", ttl=5, now_ms=1000),
+        {b"n#count/7.0": b"1"},
+        returns=1,
+        upserts=True,
+        setup=(stored(b"n", b"7.0"),),
+    ),
+    Sample(operation(Code.SET_QUOTA, name=b"n", max_bytes=1, evicts=1), {b"n": None}),
+    Sample(operation(Code.SET_QUOTA, name=b"n", max_bytes=-1), {}, Status.MALFORMED),
+    Sample(operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5), {b"other/8": b""}, returns=_NEXT, upserts=True),
+    Sample(operation(Code.LOCK, lease=NEWCOMER, ttl=5), {}, Status.NOT_DONE),
+    Sample(operation(Code.LOCK, lease=HOLDER), {}, returns=_LOCKED),
+    Sample(operation(Code.UNLOCK, lease=HOLDER, revision=_LOCKED), {b"q/7": None}),
+    Sample(
+        operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5), {b"q/holders/8": b""}, returns=_NEXT, upserts=True
+    ),
+    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER, ttl=5), {}, Status.NOT_DONE),
+    Sample(operation(Code.LOCK_SHARED, b" 2", lease=HOLDER), {}, returns=_SHARED),
+    Sample(operation(Code.LOCK_SHARED, b"no claim", lease=HOLDER), {}, Status.MALFORMED),
+    Sample(_WAITER, {b"q/queue/8": b" 1"}, Status.NOT_DONE, returns=_NEXT, upserts=True),
+    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER), {}, Status.NOT_DONE, returns=_NEXT, setup=(_WAITER,)),
+    Sample(
+        operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER),
+        {b"q/holders/8": b"", b"q/queue/8": None},
+        returns=_NEXT + 2,
+        upserts=True,
+        setup=(_WAITER, _HOLDER_GONE),
+    ),
+    Sample(operation(Code.UNLOCK_SHARED, lease=HOLDER, revision=_SHARED), {b"q/holders/7": None}),
+    Sample(operation(Code.MARK, b"1", b"done", lease=HOLDER, revision=_LOCKED), {b"q/done": b"1"}, upserts=True),
+    Sample(operation(Code.MARK, b"1", b"done", lease=NEWCOMER, revision=_LOCKED), {}, Status.NOT_DONE),
+    Sample(operation(Code.PUT_JOB, b"1", b"third"), {b"q/.jobs/third": b"1"}),
+    Sample(operation(Code.TAKE_JOB, lease=NEWCOMER, ttl=5), _SECOND_TAKEN, returns=_NEXT),
+    Sample(
+        operation(Code.PUT_JOB_WITH_OPTIONS, b"1", b"third", delay=1, priority=3, expires=5),
+        {b"q/.jobs/third": b"1", b"q/.taken/.priority/third": b"3", b"q/.taken/third": b""},
+        upserts=True,
+    ),
+    Sample(operation(Code.PUT_JOB_WITH_OPTIONS, b"1", b"second", priority=3), {}, Status.NOT_DONE),
+    Sample(
+        operation(Code.TAKE_ANY_JOB, name=b"empty/.jobs/" + NAME, lease=NEWCOMER, ttl=5, turn=1),
+        _SECOND_TAKEN,
+        returns=_NEXT,
+    ),
+    Sample(operation(Code.ACK_JOB, **_OF_FIRST), _FIRST_GONE),
+    Sample(operation(Code.RETURN_JOB, **_OF_FIRST, delay=5, counts=1), {b"q/.taken/first": b""}),
+    Sample(
+        operation(Code.RETURN_JOB, **_OF_FIRST, sets_aside=1), {**_FIRST_GONE, b"q/.failed/first": b"value of first"}
+    ),
+    Sample(operation(Code.RETURN_JOB, lease=HOLDER), {b"q/.jobs/first": b"value of first", b"q/.taken/first": None}),
 ]
 """A row's first sample has to succeed and to change a key. Further ones reach the other branches of its effect."""
 

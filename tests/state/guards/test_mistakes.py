@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.protocol import operations as table
 from raftkv.protocol.layout import Layout
-from raftkv.protocol.operations import OPERATIONS, Code, Operation, Returns
+from raftkv.protocol.operations import OPERATIONS, Code, Operation, Returns, Status
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.state import operations as machine_table
 from tests.state import test_operation_table as parts
@@ -23,6 +23,12 @@ pytestmark = slow_test
 
 CODE = Code.PUT_WITH_TTL
 """The example takes the place of this row, since an enum takes no new member."""
+_OPERATION = Operation(CODE, b"n", b"m")
+SAMPLES = {
+    "rename": Sample(_OPERATION, {b"n": None, b"m": b"7"}, upserts=True),
+    "copy": Sample(_OPERATION, {b"m": b"7"}),
+    "swap": Sample(_OPERATION, {b"n": b"8", b"m": b"7"}, setup=(stored(b"m", b"8"),)),
+}
 
 
 @pytest.fixture
@@ -42,8 +48,7 @@ def install(monkeypatch, tmp_path):
         monkeypatch.setitem(machine_table._DECODERS, CODE, layout.decode)
         monkeypatch.setitem(machine_table._DURATIONS, CODE, [])
         monkeypatch.setitem(machine_table.EFFECTS, CODE, getattr(module, effect))
-        setup = (stored(b"m", b"8"),) if effect == "swap" else ()
-        monkeypatch.setattr(samples, "SAMPLES", [Sample(Operation(CODE, b"n", b"m"), setup)])
+        monkeypatch.setattr(samples, "SAMPLES", [SAMPLES[effect]])
 
     return install
 
@@ -67,8 +72,25 @@ _DELETE = "store.delete(op.key, old, store.revision)"
 _SAME, _FOUND = "op.key == op.other", "(old := store.find(op.key)) is None"
 _RARE = "    if op.other.endswith(b'/'):\n        return NOT_DONE\n"
 _REAP = "    store.reap(op.other)\n"
+_EXISTS = "store.find(op.other) is not None"
 
 MISTAKES = {
+    checks.sample_has_its_expected_result: {
+        "old key kept": ("rename", _DELETE, "pass", "but the sample expects"),
+        "wrong value": ("swap", "op.key, second)", "op.key, first)", "but the sample expects"),
+        "wrong status": ("copy", "return DONE", "return NOT_DONE", "but the sample expects"),
+    },
+    checks.only_an_upsert_ignores_whether_a_key_exists: {
+        "existing key overwritten": ("copy", f" or {_EXISTS}", "", "b'm' is overwritten; refuse that"),
+        "empty key overwritten": ("copy", _EXISTS, f"{_EXISTS} and value_of(store.find(op.other))", "is empty: b'm'"),
+        "missing key created": (
+            "swap",
+            "store.find(op.other)\n",
+            "store.find(op.other) or store.find(op.key)\n",
+            "is created",
+        ),
+        "existing key refused": ("rename", _FOUND, f"{_FOUND} or {_EXISTS}", "but the sample has `upserts=True`"),
+    },
     checks.value_keeps_its_lifetime: {
         "dropped ttl": ("rename", "value_of(record), ttl,", "value_of(record), 0,", "had a ttl of 1 s; keep"),
         "ttl rounded down": ("copy", " + 999", "", "the time left rounded up"),
@@ -129,7 +151,7 @@ def test_mistake_is_found_with_advice(install, guard, effect, right, wrong, advi
 
 def test_second_sample_reaches_a_rare_branch(install):
     install("rename", _REAP, _REAP + _RARE)
-    samples.SAMPLES.append(Sample(Operation(CODE, b"n", b"folder/")))
+    samples.SAMPLES.append(Sample(Operation(CODE, b"n", b"folder/"), {}, Status.NOT_DONE))
     checks.each_branch_has_a_sample(CODE)
 
 

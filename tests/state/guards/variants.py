@@ -51,10 +51,10 @@ def lifetime_of(machine, record):
 
 
 def variants_of(code):
-    return [variant for sample in samples_of(code) for variant in _vary(sample)]
+    return [variant for sample in samples_of(code) for variant in vary(sample)]
 
 
-def _vary(sample):
+def vary(sample):
     """The keys among the arguments take all combinations of states. Other keys that change vary one at a time."""
     yield sample
     trial, named = Trial(sample), [*dict.fromkeys(sample.named_keys)]
