@@ -18,7 +18,7 @@ from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, whole_number
 from raftkv.cli.cluster.editing.inventory import remembered, unrevoked_machines, with_revoked
 from raftkv.cli.cluster.editing.issuing import KINDS
 from raftkv.cli.cluster.editing.next_steps import Report
-from raftkv.cli.cluster.editing.options import DEFAULT_MEMORY, LABEL, find_machine, find_removed, plan
+from raftkv.cli.cluster.editing.options import DEFAULT_MEMORY, LABEL, find_machine, find_removed, plan, taken_back
 from raftkv.cli.cluster.editing.writing import write_folder
 from raftkv.cli.cluster.folder import (
     ADMIN_USER,
@@ -146,12 +146,33 @@ def _run(arguments: argparse.Namespace) -> int:
         with locked(directory / ADMIN):
             before = _described_in(directory)
             cluster, obstacles = plan(arguments, before), list[str]()
-            if before:
+            if before and arguments.add:
+                cluster, obstacles = _with_former_id(arguments, cluster, before)
+            elif before:
                 cluster, obstacles = _narrowed(arguments, cluster, before)
             renews = arguments.renew or bool(arguments.days and not arguments.replace_cas)
             cluster, notes = write_folder(directory, cluster, before, renews)
             lines = [*notes, *obstacles, *Report(directory, cluster, before or cluster).lines(arguments)]
     return print_result("\n".join(lines), f"{_PROGRAM}: done, but cannot say so")
+
+
+def _with_former_id(
+    arguments: argparse.Namespace, cluster: Description, before: Description
+) -> tuple[Description, list[str]]:
+    """Undo the removal of a machine that is still a member. Also returns what the user should know of that."""
+    added = cluster.members[-1]
+    candidates = [each for each in unrevoked_machines(before) if each.name == added.name]
+    if added in before.members or not candidates:
+        return cluster, []
+    reasons = safety.Members(arguments.dir / ADMIN, before, arguments.timeout).why_not_gone(candidates)
+    if former := next((each for each, why in reasons.items() if why == safety.STILL_A_MEMBER), None):
+        return taken_back(cluster, added, former), []
+    return cluster, [
+        f"Warning: no leader says whether {each.name} is still member {each.id}. If it is, give --remove and then "
+        "--add again while the cluster serves."
+        for each, why in reasons.items()
+        if why
+    ]
 
 
 def _narrowed(

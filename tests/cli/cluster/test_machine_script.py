@@ -1,9 +1,13 @@
 """The decisions of raftkv-machine, in states of a cluster that real hosts (tests/hosts) would take long to reach."""
 
+import io
+import json
+import socket
 import subprocess
 
 import pytest
 
+from raftkv.cli.cluster.scripts.ask_cluster import refusing_address, survey
 from raftkv.cli.cluster.texts.templates import script
 from raftkv.cli.daemon.node_log import JsonLog, TextLog
 from raftkv.cli.node import _ReplayProgress
@@ -21,7 +25,7 @@ pytestmark = slow_test
 
 # In place of systemd or Compose. Each pause takes ten seconds of a clock of its own.
 FORM = """
-name=kv id=1 form=test work=. target=. clock=0 phase=before
+name=kv machine=raftkv-machine id=1 form=test work=. target=. clock=0 phase=before
 seconds() { echo $clock; }
 sleep() { clock=$((clock + 10)); }
 node_state() { echo running $phase; }
@@ -34,7 +38,7 @@ data_folder() { echo none; }
 run_node() { :; }
 health() { :; }
 probe_node() { [ "$1" = --live ] || health; }
-run_client() { sed "s/7777/$clock/" "$phase-$4"; }
+ask_cluster() { sed "s/7777/$clock/" "$phase-$1"; }
 """
 ROWS = {
     "L": {"role": "leader", "leader_id": 9, "serving": True, "commit_index": 500},
@@ -48,19 +52,24 @@ ROWS = {
 }
 
 
+def as_json(rows):
+    JsonPrinter(text := io.TextIOWrapper(io.BytesIO())).value(rows)
+    return json.loads(text.buffer.getvalue())["value"]
+
+
 @pytest.fixture
 def run(tmp_path):
     """A cluster has a letter of ROWS for each member; the first is this machine's, unless it is a space."""
 
-    def run_script(command, before="", after=None, changes=""):
+    def run_script(command, before="", after=None, changes="", lists_members=True):
         for phase, letters in ("before", before), ("after", after or before):
             members = [(id, letter) for id, letter in enumerate(letters, 1) if letter != " "]
-            for name, rows in {
-                "STATUS": [NodeStatus(id, "h:1", **ROWS[letter]) for id, letter in members],
-                "MEMBERS": [ClusterMember(id, "h:1", each == "l", each == "L", each == "w") for id, each in members],
-            }.items():
-                with open(tmp_path / f"{phase}-{name}", "w") as file:
-                    JsonPrinter(file).value(rows)
+            statuses = [NodeStatus(id, "h:1", **ROWS[letter]) for id, letter in members]
+            listed = [ClusterMember(id, "h:1", each == "l", each == "L", each == "w") for id, each in members]
+            found = survey(1, as_json(statuses), as_json(listed) if lists_members else [])
+            (tmp_path / f"{phase}-survey").write_text(f"{found}\n")
+        (tmp_path / "backup").mkdir(exist_ok=True)
+        (tmp_path / "backup/addresses").write_text("h:1\n" * (len(before) or 3))
         (tmp_path / "node.env").write_text('RAFTKV_LISTEN=":2380"\r\nRAFTKV_CLIENT_ADVERTISE="kv:2379"\r\n')
         head, tail = script("machine.sh").split("\nfind_member\nselect_form\nprepare_commands\n")
         words = ["sh", "-c", f"{head}{FORM}{changes}\n{tail}", "raftkv-machine", *command.split()]
@@ -81,18 +90,43 @@ def test_restart_that_would_cost_the_majority_needs_force_but_stop_only_warns(cl
 
 @pytest.mark.parametrize(("cluster", "status"), [("fL-", 1), ("fLw", 1), ("fLf", 0)])
 def test_majority_is_spared_even_if_the_leader_fails_to_list_the_members(cluster, status, run):
-    assert run("restart", cluster, changes="rm before-MEMBERS")[0] == status
+    assert run("restart", cluster, lists_members=False)[0] == status
 
 
 @pytest.mark.parametrize("line", [" RAFTKV_ID = 1", "export RAFTKV_ID=1 # the first"])
 def test_majority_is_spared_however_the_id_is_spelled(line, run):
-    assert "add --force" in run("restart", "fL-", changes=f"echo '{line}' >node.env; id=$(setting ID .)")[1]
+    changes = f"echo '{line}' >node.env; id=$(setting ID .); ask_cluster() {{ [ $2 = 1 ] && cat before-survey; }}"
+    assert "first bring back member 3" in run("restart", "fL-", changes=changes)[1]
 
 
 @pytest.mark.parametrize("cluster", ["L", "Lf", "Lfl", "fLf", "fLs", "cLf", "lLf-", "fLff-", "c--", " Lf-", ""])
 def test_no_other_restart_is_refused(cluster, run):
-    status, said = run("restart", cluster)
+    status, said = run("restart", cluster, changes="" if "L" in cluster else "health() { [ $phase = after ]; }")
     assert (status, said.splitlines()[:2]) == (0, ["launched", "kv serves"])
+
+
+@pytest.mark.parametrize("fault", ["rm ./*-survey", "echo OCI runtime exec failed >before-survey"])
+def test_node_that_serves_is_not_restarted_if_the_members_cannot_be_asked(fault, run):
+    status, said = run("restart", "fLf", changes=fault)
+    assert (status, "can't be asked" in said, "launched" in said) == (1, True, False)
+    for command, cluster in ("restart --force", "fLf"), ("stop", "fLf"), ("start", "fLf"), ("restart", "fL"):
+        assert run(command, cluster, changes=fault)[0] == 0
+
+
+def test_restart_fails_if_the_node_refuses_its_clients(run):
+    status, said = run("restart", "fLf", changes="echo kv:2379 >after-port; launched_at=1")
+    assert (status, "refuses clients at kv:2379" in said, "serves" in said) == (1, True, False)
+
+
+def test_mistyped_port_for_clients_is_told_from_a_forwarded_one():
+    with socket.socket() as advertised:
+        advertised.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{(port := advertised.getsockname()[1])}"
+        settings = {"RAFTKV_CLIENT_ADVERTISE": address, "RAFTKV_CLIENT_LISTEN": ":2397"}
+        assert refusing_address(settings) == address
+        assert refusing_address(settings | {"RAFTKV_CLIENT_LISTEN": f":2397,https://:{port}"}) == ""
+        advertised.listen()
+        assert refusing_address(settings) == ""
 
 
 @pytest.mark.parametrize(

@@ -11,11 +11,12 @@ import pytest
 from cryptography import x509
 
 from raftkv.cli.cluster.folder import FORMS, read_ca, read_description, read_key, write_description
+from raftkv.cli.cluster.members.safety import STILL_A_MEMBER, Members
 from raftkv.cli.cluster.setup import main
 from raftkv.cli.daemon.arguments import parse_arguments
 from raftkv.config import NodeConfig, load_config, unusual
 from raftkv.protocol.units import parse_bytes
-from tests.support.long_tests import slow_test, slow_variants
+from tests.support.long_tests import merge_test, slow_test, slow_variants
 from tests.support.pods import IMAGE
 from tests.support.processes import ROOT
 from tests.support.programs import run_main
@@ -220,6 +221,50 @@ def test_replaced_machine_leaves_the_profiles_but_not_the_list_of_founders():
     assert variables_in(DIR / "kv-1/node.env")["RAFTKV_ID"] == "5"
     assert (DIR / "kv-1/peer.key").read_text() != key
     assert read_description(ADMIN).cluster_id == "ab" * 16
+
+
+@merge_test
+@pytest.mark.parametrize("has_got_another_id", [False, True])
+def test_removal_of_a_member_is_taken_back(has_got_another_id, monkeypatch):
+    set_up_with_app()
+    members, files = read_description(ADMIN).members, contents(DIR / "kv-0")
+    set_up(DIR, "--remove", "kv-0")
+    if has_got_another_id:
+        assert "whether kv-0 is still member 1" in set_up(DIR, "--add", "kv-0")
+        set_up(DIR, "--remove", "kv-0")
+    monkeypatch.setattr(Members, "why_not_gone", lambda _, asked: {m: STILL_A_MEMBER * (m.id == 1) for m in asked})
+    assert "kv-0 is member 1 again" in set_up(DIR, "--add", "kv-0")
+    assert (read_description(ADMIN).members, (DIR / "kv-0/node.env").read_bytes()) == (members, files["node.env"])
+    assert has_got_another_id or contents(DIR / "kv-0") == files
+    set_up(DIR, "--remove", "kv-0", "--force")
+    assert "kv-0 will be member" in set_up(DIR, "--add", "kv-0"), "a revoked machine stays removed"
+
+
+@merge_test
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_common_settings_reach_each_machine_and_its_own_override_them(encoding):
+    set_up(DIR, "a", "b")
+    with (DIR / "b/node.env").open("a") as file:
+        file.write("RAFTKV_LEASES=on\n")
+    (DIR / "common.env").write_text("# für uns\r\nexport RAFTKV_LEASES = off\r\nRAFTKV_MAX_STATE_BYTES=1GiB", encoding)
+    set_up(DIR, "--add", "c")
+    assert [config_of(each).leases for each in "abc"] == [False, True, False]
+    assert {config_of(each).max_state_bytes for each in "abc"} == {1 << 30}
+    for line, advice in ("LEASES off", "line 1 is no setting"), ("RAFTKV_ID=1", "differs between"):
+        (DIR / "common.env").write_text(line)
+        assert advice in refusal(DIR, status=1)
+    (DIR / "common.env").write_text("")
+    set_up(DIR)
+    assert (config_of("a").leases, contents(DIR, "*.old")) == (True, {})
+
+
+@merge_test
+def test_setting_that_only_the_new_machine_lacks_is_named():
+    set_up(DIR, "a", "b")
+    for name, own in ("a", "RAFTKV_LEADER_PRIORITY=1"), ("b", ""):
+        with (DIR / name / "node.env").open("a") as file:
+            file.write(f"RAFTKV_LEASES=off\nRAFTKV_HISTORY_RETENTION=1h\n{own}")
+    assert re.findall(r"lacks the RAFTKV_(\w+)", set_up(DIR, "--add", "c")) == ["HISTORY_RETENTION", "LEASES"]
 
 
 def test_edits_are_not_lost():

@@ -22,6 +22,7 @@ from raftkv.cli.cluster.folder import (
 )
 from raftkv.cli.cluster.texts.machines import KEPT_BACKUPS
 from raftkv.cli.cluster.texts.node_settings import limits_for
+from raftkv.cli.cluster.texts.variables import missing_settings
 from raftkv.client.access.layout import ADMIN, APPS, KUBERNETES
 from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.units import show_bytes
@@ -47,7 +48,12 @@ class Report:
             yield f"Warning: the former member {each.id} has valid certificates. Revoke them: {self._removal(each)}"
         if arguments.name or arguments.drop_name or (cluster.names and arguments.renew):
             yield f"The nodes' further names: {' '.join(cluster.names) or 'none'}"
-        if arguments.add and (added := find_machine(cluster.members, arguments.add)) and not added.is_founder:
+        added = find_machine(cluster.members, arguments.add) if arguments.add else None
+        if added and added in self._before.removed and added not in cluster.removed:
+            yield f"{added.name} is member {added.id} again. Install the folders:"
+            yield from self._install(cluster.members)
+            yield from self._copy_profiles()
+        elif added and not added.is_founder:
             yield from self._added(added)
         elif arguments.remove and (removed := find_removed(cluster, arguments.remove)):
             yield from self._removed(removed)
@@ -85,6 +91,7 @@ class Report:
             yield f"  raftkv init {self._profile}"
 
     def _added(self, machine: Machine) -> Iterator[str]:
+        yield from (f"Warning: {each}" for each in missing_settings(self._directory, self._cluster, machine))
         yield f"{machine.name} will be member {machine.id}. Add it, start it, and wait until it is a voter:"
         yield f"  raftkv {self._profile} MEMBER ADD {quote(f'{machine.id}={machine.peer_address}')}"
         yield from self._install([machine])

@@ -101,9 +101,17 @@ def find_removed(cluster: Description, text: str) -> Machine | None:
 def _with(cluster: Description, text: str) -> Description:
     if find_machine(cluster.members, text):
         return cluster
+    if (former := find_machine(cluster.removed, text)) and cluster.form != "kubernetes":
+        text = former.client_address  # a folder's name, such as kv-7000, is no host
     taken = cluster.members if cluster.form == "kubernetes" else (*cluster.members, *cluster.removed)
     machine = _machine(cluster, max(each.id for each in taken) + 1, text)
     return replace(cluster, members=(*cluster.members, replace(machine, is_founder=False)))
+
+
+def taken_back(cluster: Description, added: Machine, former: Machine) -> Description:
+    """Puts a removed machine in the place of the one that `plan` has added."""
+    members = sorted((former if each == added else each for each in cluster.members), key=lambda each: each.id)
+    return replace(cluster, members=tuple(members), removed=tuple(each for each in cluster.removed if each != former))
 
 
 def _without(cluster: Description, text: str) -> Description:

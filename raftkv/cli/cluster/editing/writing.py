@@ -48,11 +48,12 @@ def write_folder(
 ) -> tuple[Description, list[str]]:
     """Returns the description as it is recorded, and notes for the user."""
     admin = directory / ADMIN
-    texts = Texts(cluster, before and read_description(admin))  # without what only the certificates have told
+    # The recorded description lacks what only the certificates have told.
+    texts = Texts(directory, cluster, before and read_description(admin))
     if before is None:
         write_description(admin, before := cluster)  # so that a repeated command recognizes the folder
     prepare_cas(admin, cluster.ca_step, before.ca_step)
-    texts.record_former(directory)
+    texts.record_former()
     _rename_folders(directory, cluster, before)
     try:
         write_description(admin, cluster)
@@ -70,7 +71,7 @@ def write_folder(
     issuer.write_revocation_lists()
     for node in node_leaves(directory, cluster):
         _write_node(admin, cluster, issuer, node)
-    notes = texts.write(directory) + [
+    notes = texts.write() + [
         f"Warning: {folder} is left as it is, since it is a profile of {owner}."
         for folder, owner in other_owners(directory, cluster).items()
         if owner

@@ -24,6 +24,7 @@ from raftkv.protocol.addresses import canonical
 from raftkv.protocol.cluster_ids import is_marked_as_copy, share_origin
 from raftkv.wire.raft_pb2 import StatusReply
 
+STILL_A_MEMBER: Final = "it is still a member"
 _PAUSE_S: Final = 0.3
 _MAX_NAMED: Final = 10
 _Check = Callable[[Machine, StatusReply, Survey], str]
@@ -103,7 +104,7 @@ class Members:
 
 def _why_not_gone(machine: Machine, leader: StatusReply, found: Survey) -> str:
     is_member = machine.id in (*leader.committed_members, *(each.id for each in leader.members))
-    return "it is still a member" if is_member else ""
+    return STILL_A_MEMBER if is_member else ""
 
 
 def _why_not_arrived(machine: Machine, leader: StatusReply, found: Survey) -> str:

@@ -120,7 +120,7 @@ fi
 certificates="server.pem peer.pem backup/client.pem ca.pem peer-ca.pem"
 # node.env follows the files that it names.
 files="ca.pem peer-ca.pem backup/ca.pem server.key server.pem peer.key peer.pem backup/client.key backup/client.pem
-    backup/addresses backup.env node.env $services raftkv-machine"
+    backup/addresses backup.env node.env $services ask_cluster.py raftkv-machine"
 for file in crl.pem peer-crl.pem dropped-cas.pem; do
     [ ! -e "$here/$file" ] || files="$file $files"
 done

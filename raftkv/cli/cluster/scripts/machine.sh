@@ -12,7 +12,7 @@ usage: raftkv-machine [--member NAME] COMMAND
   start              start the node, and wait until it works
   stop               stop the node
   restart [--force]  check the settings, restart the node, and wait until it works;
-                     --force: even if the cluster loses its majority meanwhile
+                     --force: even if the cluster may lose its majority meanwhile
   backup             make a backup now
   backups            list this machine's backups, the latest last
   recover [OPTIONS]  run `raftkv recover` for the stopped node; it only reports, until you add --confirm TOKEN;
@@ -57,7 +57,7 @@ list_backups() {
 do_status() {
     status=1
     case $(node_state) in
-    running*) if probe_node --health; then status=0; fi ;;
+    running*) if ! accepts_clients; then echo "$name $outcome"; elif probe_node --health; then status=0; fi ;;
     stopped) echo "$name is stopped" ;;
     *) echo "$name has ended, and is started again and again; \`$machine logs\` says why" ;;
     esac
@@ -77,11 +77,20 @@ do_start() {
 }
 
 do_stop() {
-    if is_running && survey && is_needed; then
+    if is_running && survey && $is_needed; then
         warn "without $name, the cluster has no majority, and does not serve"
     fi
     stop_node
     echo "$name is stopped"
+}
+
+# With one or two members, every restart interrupts the cluster.
+refuse_blind_restart() {
+    doubt="the members can't be asked, so it is not known whether the cluster needs $name"
+    case $force:$(grep -cs : "$target/backup/addresses") in
+    true:* | *:[12]) warn "$doubt" ;;
+    *) fail "$doubt; look at \`$machine status\` and run install.sh again, or add --force" ;;
+    esac
 }
 
 do_restart() {
@@ -89,16 +98,15 @@ do_restart() {
     check_node
     if is_running; then
         survey
-        if $serves; then
-            [ -z "$applied" ] || must_serve=true
-        elif probe_node --health >/dev/null 2>&1; then
+        if ! $serves && probe_node --health >/dev/null 2>&1; then
             must_serve=true
-            warn "the profile of the backups reaches no leader, so it is not known whether the other members run"
+            survey # an election may just have ended
+            $serves || refuse_blind_restart
         fi
-        if is_needed; then
-            # With one or two voters, every restart interrupts the cluster.
-            $force || [ "$voters" -le 2 ] ||
-                fail "without $name, the cluster would have no majority; first bring back member$absent, or add --force"
+        if $serves && $is_member; then must_serve=true; fi
+        if $is_needed; then
+            $force || [ -z "$awaited" ] ||
+                fail "without $name, the cluster would have no majority; first bring back member $awaited, or add --force"
             warn "the cluster does not serve until $name is back"
         fi
     fi

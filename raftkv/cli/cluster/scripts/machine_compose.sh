@@ -111,6 +111,11 @@ probe_node() {
     timeout 60 docker exec "$(container node)" raftkv-node "$1"
 }
 
+ask_cluster() {
+    if is_running; then service=node; else service=backup; fi
+    timeout 60 docker exec --interactive "$(container $service)" python3 - "$@" <"$target/ask_cluster.py"
+}
+
 run_client() {
     if [ "$(inspect backup '{{.State.Status}}')" = running ]; then service=backup; else service=node; fi
     timeout 60 docker exec "$(container $service)" raftkv --profile /etc/raftkv/backup "$@"

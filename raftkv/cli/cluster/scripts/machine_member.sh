@@ -81,49 +81,19 @@ check_node() {
     fail "the node could not start like this, so no file was replaced and nothing was stopped"
 }
 
-# rows COMMAND FIELD...: a line for each member in the response to this command of the client; none if it fails.
-rows() {
-    run_client --json --timeout 5 "$1" 2>/dev/null | awk '{ gsub(/[{]"id"/, "\n\"id\""); print }' |
-        awk -v names="$*" '/^"id": [1-9]/ {
-        count = split(names, name, " ")
-        for (i = 2; i <= count; i++) {
-            value = match($0, "\"" name[i] "\": [^,}]*") ? substr($0, RSTART, RLENGTH) : ""
-            gsub(/^[^ ]* |[" ]/, "", value)
-            printf "%s%s", value == "" ? "-" : value, i < count ? " " : "\n"
-        }
-    }'
-}
-
-# Asks all members. $absent gets the ids of those that don't help to form a majority; $applied stays empty for a
-# node that is no member.
+# Asks all members; ask_cluster.py explains the variables. If it can't run, the cluster seems not to serve.
 survey() {
-    serves=false absent='' applied='' committed=0
-    rows STATUS id serving leader_id lacks_vote seen_by error applied_index commit_index >"$work/status"
-    while read -r member is_serving leader lacks_vote seen_by error its_applied its_committed; do
-        [ "$is_serving" = false ] || serves=true committed=$its_committed
-        [ "$member" != "$id" ] || applied=$its_applied
-        # For a moment, the others still count a member that has stopped as seen.
-        [ "$error" != connectionrefused ] || seen_by=0
-        [ "$leader$seen_by" != 00 ] && [ "$lacks_vote" = false ] || absent="$absent $member"
-    done <"$work/status"
+    ask_cluster survey "$id" >"$work/survey" 2>/dev/null || :
+    grep -qE '^(true|false) ' "$work/survey" || echo false false 0 0 false >"$work/survey"
+    read -r serves is_member applied committed is_needed awaited <"$work/survey"
 }
 
-# After `survey`: succeeds if the cluster serves now, but would not without this member. Sets $voters.
-is_needed() {
-    $serves || return 1
-    voters=0 others=0 has_vote=false
-    rows MEMBERS id is_learner is_wiped >"$work/members"
-    # If the leader has not responded this time, all members count as voters.
-    [ -s "$work/members" ] || sed 's/ .*/ false false/' "$work/status" >"$work/members"
-    while read -r member is_learner is_wiped; do
-        [ "$is_learner" = false ] || continue
-        voters=$((voters + 1))
-        case "$is_wiped $absent " in
-        true* | *" $member "*) ;;
-        *) if [ "$member" = "$id" ]; then has_vote=true; else others=$((others + 1)); fi ;;
-        esac
-    done <"$work/members"
-    $has_vote && [ $others -le $((voters / 2)) ]
+# The health check uses the port for monitoring, so it passes with a wrong one for clients. Sets $outcome.
+accepts_clients() {
+    outcome=serves
+    refusing=$(ask_cluster port 2>/dev/null) && [ -n "$refusing" ] || return 0
+    outcome="runs, but refuses clients at $refusing; correct RAFTKV_CLIENT_LISTEN, and restart it"
+    return 1
 }
 
 is_running() {
@@ -173,7 +143,7 @@ seconds() {
 find_missing() {
     if $serves; then
         live_since=$(seconds)
-        [ -n "$applied" ] || outcome=$(awaits_addition)
+        $is_member || outcome=$(awaits_addition)
     elif grep -q 'waits for its cluster' "$work/health"; then
         outcome="waits for the administrator's init, or for a leader of its cluster"
     elif [ $(($(seconds) - ${live_since:=$(seconds)})) -ge $election_time ]; then
@@ -194,8 +164,10 @@ await_node() {
         if probe_node --health >"$work/health" 2>&1; then
             # Another process may have responded, at a port that this one is about to find in use.
             sleep 0.5
-            [ "$(node_state)" = "$process" ] && outcome=serves
-            return
+            [ "$(node_state)" = "$process" ] || return 1
+            # For a node that was running already, install.sh may just have brought the correction.
+            accepts_clients || [ -z "${launched_at-}" ] || fail "$name $outcome"
+            return 0
         fi
         is_live=false committed_before=$committed
         if probe_node --live >/dev/null 2>&1; then

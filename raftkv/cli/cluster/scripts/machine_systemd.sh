@@ -146,12 +146,36 @@ run_node() {
         "$(node_command "$1")" "$2"
 }
 
-# probe_node OPTION: with the settings of the running process, since node.env may name other ports by now.
+running_variables() {
+    tr '\0' '\n' 2>/dev/null <"/proc/$(node_pid)/environ" | grep -a ^RAFTKV_
+}
+
+# run_beside_node COMMAND...: with the settings of the running process, since node.env may name other ports by now.
+run_beside_node() {
+    variables=$(running_variables | quote_lines | tr '\n' ' ')
+    run_unit "$unit_folder/raftkv.service" "$(printf 'EnvironmentFile=\nEnvironment=%s' "$variables")" "$@"
+}
+
+# probe_node OPTION
 probe_node() {
-    variables=$(tr '\0' '\n' 2>/dev/null <"/proc/$(node_pid)/environ" | grep -a ^RAFTKV_ | quote_lines | tr '\n' ' ')
-    [ -n "$variables" ] || { echo "its process has not begun" && return 1; }
-    run_unit "$unit_folder/raftkv.service" "$(printf 'EnvironmentFile=\nEnvironment=%s' "$variables")" \
-        "$(node_command "$unit_folder/raftkv.service")" "$1"
+    [ -n "$(running_variables)" ] || { echo "its process has not begun" && return 1; }
+    run_beside_node "$(node_command "$unit_folder/raftkv.service")" "$1"
+}
+
+node_program() {
+    command=$(node_command "$unit_folder/raftkv.service")
+    command=${command:-/opt/raftkv/bin/raftkv-node}
+    echo "${command%raftkv-node*}raftkv-node" | sed 's/.* //'
+}
+
+# The program may be a link to another installation, whose Python only its first line names.
+node_python() {
+    program=$(readlink -f "$(node_program)") || :
+    sed -n '1s/^#!\(.*python.*\)/\1/p' "$program" 2>/dev/null | grep . || echo "${program%/*}/python3"
+}
+
+ask_cluster() {
+    run_beside_node "$(node_python)" "$target/ask_cluster.py" "$@"
 }
 
 run_client() {
@@ -167,12 +191,8 @@ run_recover() {
         "+${command%raftkv-node*}raftkv recover${command##*raftkv-node}" ${backup:+"--backup=$backup"} "$@"
 }
 
-# The program may be a link to another installation, whose Python only its first line names.
 run_set_addresses() {
-    command=$(node_command "$unit_folder/raftkv.service")
-    program=$(readlink -f "${command%raftkv-node*}raftkv-node")
-    python=$(sed -n '1s/^#!\(.*python.*\)/\1/p' "$program")
-    run_unit "$unit_folder/raftkv.service" TimeoutStartSec=infinity "${python:-${program%/*}/python3}" \
+    run_unit "$unit_folder/raftkv.service" TimeoutStartSec=infinity "$(node_python)" \
         -m raftkv.admin set-addresses "$(data_folder)" "$@"
 }
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv.cli.cluster.folder import Description, Machine
 from raftkv.cli.cluster.texts.node_settings import INSTALLED, common_settings
 from raftkv.cli.cluster.texts.templates import as_yaml, documents_in, script, template
+from raftkv.cli.cluster.texts.variables import COMMON
 from raftkv.client.access.layout import BACKUP_PROFILE
 from raftkv.protocol.addresses import is_numeric
 
@@ -17,20 +19,21 @@ KEPT_BACKUPS: Final = 8
 """Fewer than in deploy/, since they may share a disk with the node's data."""
 
 
-def files(cluster: Description) -> dict[str, str]:
-    """Path in DIR -> text."""
+def files(cluster: Description, common: Sequence[str]) -> dict[str, str]:
+    """Path in DIR -> text. `common` has the lines of the operator's settings for all machines."""
     found: dict[str, str] = {}
     for machine in cluster.members:
         own = _units() if cluster.form == "systemd" else {"compose.yaml": _compose(cluster, machine)}
-        own["node.env"] = _node_env(cluster, machine)
+        own["node.env"] = _node_env(cluster, machine, common)
         own["backup.env"] = f"RAFTKV_PROFILE={INSTALLED}/{BACKUP_PROFILE}\n"
         own["install.sh"] = script("install.sh").replace("form=systemd", f"form={cluster.form}")
         own["raftkv-machine"] = script("machine.sh")
+        own["ask_cluster.py"] = script("ask_cluster.py")
         found |= {f"{machine.name}/{name}": text for name, text in own.items()}
     return found
 
 
-def _node_env(cluster: Description, machine: Machine) -> str:
+def _node_env(cluster: Description, machine: Machine, common: Sequence[str]) -> str:
     others = [each for each in cluster.members if each != machine] or [machine]
     key, listed = ("MEMBERS", cluster.founders) if machine.is_founder and not cluster.has_moved else ("JOIN", others)
     settings = {
@@ -44,7 +47,8 @@ def _node_env(cluster: Description, machine: Machine) -> str:
         **common_settings(cluster.memory_bytes),
     }
     head = f"# Written by `raftkv setup` for {cluster.memory_bytes >> 20} MiB of memory."
-    return "\n".join([head, *(f'RAFTKV_{key}="{value}"' for key, value in settings.items()), OWN_SETTINGS, ""])
+    shared = [f"# From {COMMON}:", *common] if common else []
+    return "\n".join([head, *(f'RAFTKV_{key}="{value}"' for key, value in settings.items()), *shared, OWN_SETTINGS, ""])
 
 
 def _listen(address: str) -> str:

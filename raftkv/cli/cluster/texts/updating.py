@@ -10,10 +10,10 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import yaml
 
@@ -21,6 +21,7 @@ from raftkv.cli.cluster.folder import Description, read_file, write_file
 from raftkv.cli.cluster.texts import kubernetes, machines
 from raftkv.cli.cluster.texts.first_texts import common_part, first_text
 from raftkv.cli.cluster.texts.merge import merge
+from raftkv.cli.cluster.texts.variables import COMMON, EMPTY_COMMON, common_lines, read_text
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 
@@ -30,30 +31,44 @@ _REPEAT: Final = "Repeat any changes of your own."
 _GENERATED_SETTING: Final = re.compile(r"(?m)^(?:(\w+)=| *- name: (RAFTKV_\w+)\n).*\n")
 
 
+class Write(Protocol):
+    def __call__(self, path: Path, content: bytes, mode: int = ...) -> None: ...
+
+
 class Texts:
-    def __init__(self, cluster: Description, before: Description | None) -> None:
-        self._cluster, self._new = cluster, _texts(cluster)
-        before = before or cluster
-        former = _texts(before)
-        self._former = {_key(name, before): text for name, text in former.items()}
-        self._first = {_key(name, before): first_text(name, text) for name, text in former.items()}
+    def __init__(self, directory: Path, cluster: Description, before: Description | None) -> None:
+        common, before = [*common_lines(directory)], before or cluster
+        self._directory, self._cluster, self._new = directory, cluster, _texts(cluster, common)
+        self._former = {_key(name, before): text for name, text in _texts(before, common).items()}
+        self._first = {_key(name, before): first_text(name, text) for name, text in _texts(before, ()).items()}
 
-    def record_former(self, directory: Path) -> None:
+    def record_former(self) -> None:
         """Call this before the description changes: in a folder of 1.3.0, only that tells what was written."""
-        _write_record(directory, _read_record(directory) or self._first)
+        written = _read_record(self._directory) or self._first
+        for key in {_key(name, self._cluster) for name in self._new}.intersection(written).difference(self._former):
+            # The machine is taken back, and its folder has the texts of the last one with its name.
+            id, _, file = key.partition("/")
+            name = next(each.name for each in self._cluster.members if str(each.id) == id)
+            last = max([int(id), *(each.id for each in self._cluster.removed if each.name == name)])
+            written[key] = written.get(f"{last}/{file}", "")
+        _write_record(self._directory, written, write_file)
 
-    def write(self, directory: Path) -> list[str]:
-        """Returns notes for the user."""
+    def write(self, write: Write = write_file) -> list[str]:
+        """Returns notes for the user. With another function than the default, it changes no file."""
+        directory = self._directory
         written, notes = _read_record(directory) or {**self._first}, list[str]()
         for name, text in self._new.items():
             path, key, is_script = directory / name, _key(name, self._cluster), text.startswith("#!")
             base, written[key] = written.get(key, ""), _digest(text) if is_script else text
             if not path.exists():
-                write_file(path, text.encode(), 0o755 if is_script else 0o644)
+                write(path, text.encode(), 0o755 if is_script else 0o644)
+            elif base != written[key] and is_script:
+                notes += _replace_script(path, text, base, write)
             elif base != written[key]:
-                former = self._former.get(key, base)
-                notes += _replace_script(path, text, base) if is_script else _update(path, text, base, former)
-        _write_record(directory, written)
+                notes += _update(path, text, base, self._former.get(key, base), write)
+        if self._cluster.form != "kubernetes" and not (directory / COMMON).exists():
+            write(directory / COMMON, EMPTY_COMMON.encode())
+        _write_record(directory, written, write)
         return notes
 
 
@@ -74,20 +89,13 @@ def _read_record(directory: Path) -> dict[str, str]:
     raise Failed(f"{path}: it is damaged, or from a later version; restore it from your copy of this folder")
 
 
-def _write_record(directory: Path, texts: dict[str, str]) -> None:
+def _write_record(directory: Path, texts: dict[str, str], write: Write) -> None:
     content = json.dumps({"format": _FORMAT, "texts": texts}, indent=2, sort_keys=True)
-    write_file(directory / ADMIN / RECORD, f"{content}\n".encode())
+    write(directory / ADMIN / RECORD, f"{content}\n".encode())
 
 
-def _texts(cluster: Description) -> dict[str, str]:
-    return kubernetes.files(cluster) if cluster.form == "kubernetes" else machines.files(cluster)
-
-
-def _read(path: Path) -> str:
-    content = read_file(path)
-    if content.startswith((b"\xff\xfe", b"\xfe\xff")):
-        content = content.decode("utf-16", "replace").encode()
-    return content.decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
+def _texts(cluster: Description, common: Sequence[str]) -> dict[str, str]:
+    return kubernetes.files(cluster) if cluster.form == "kubernetes" else machines.files(cluster, common)
 
 
 def _encoded(text: str) -> bytes:
@@ -98,31 +106,31 @@ def _digest(script: str) -> str:
     return hashlib.sha256(_encoded(script)).hexdigest()
 
 
-def _keep_old(path: Path, advice: str) -> str:
-    write_file(path.with_name(f"{path.name}.old"), read_file(path))
+def _keep_old(path: Path, advice: str, write: Write) -> str:
+    write(path.with_name(f"{path.name}.old"), read_file(path))
     return f"{path} had other contents, which are now in {path.name}.old. {advice}"
 
 
-def _replace_script(path: Path, text: str, digest: str) -> Iterator[str]:
-    found = _read(path)
+def _replace_script(path: Path, text: str, digest: str, write: Write) -> Iterator[str]:
+    found = read_text(path)
     if found != text and digest not in (_digest(found), _digest(common_part(found))):
-        yield _keep_old(path, _REPEAT)
-    write_file(path, text.encode(), 0o755)
+        yield _keep_old(path, _REPEAT, write)
+    write(path, text.encode(), 0o755)
 
 
-def _update(path: Path, text: str, base: str, former: str) -> Iterator[str]:
+def _update(path: Path, text: str, base: str, former: str, write: Write) -> Iterator[str]:
     """`base` differs from `former` by a newer template, and that from `text` by the description. Yields notes."""
-    generated, line, own = _read(path).partition(f"{machines.OWN_SETTINGS}\n")
+    generated, line, own = read_text(path).partition(f"{machines.OWN_SETTINGS}\n")
     edited, merged = generated + line, text
     if edited not in (base, text):
         merged, lacks_template = _merged(path, base, edited, former, edit_wins=True)
         merged, lacks_edit = _merged(path, former, merged, text, edit_wins=False)
         if merged != edited:
-            yield _keep_old(path, _REPEAT if lacks_edit else "Your changes are kept; check them.")
+            yield _keep_old(path, _REPEAT if lacks_edit else "Your changes are kept; check them.", write)
         if lacks_template:
-            write_file(path.with_name(f"{path.name}.new"), text.encode())
+            write(path.with_name(f"{path.name}.new"), text.encode())
             yield f"{path} keeps your changes in place of some that this version makes; compare {path.name}.new."
-    write_file(path, _encoded(merged + own))
+    write(path, _encoded(merged + own))
 
 
 def _merged(path: Path, base: str, edited: str, text: str, edit_wins: bool) -> tuple[str, bool]:

@@ -1,0 +1,101 @@
+#!/usr/bin/env python3
+"""Asks the cluster for raftkv-machine and install.sh, which run this file with the node's Python.
+
+    ask_cluster.py survey ID   prints the fields of `Survey` in one line
+    ask_cluster.py port        prints the node's address for clients if it refuses them; needs the node's environment
+
+The installed raftkv may be older or newer than this file, which therefore imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+PROFILE = "/etc/raftkv/backup"
+TIMEOUT_S = 5
+Row = Mapping[str, Any]
+
+
+class Survey(NamedTuple):
+    serves: bool
+    is_member: bool
+    applied: int
+    """By this member."""
+    committed: int
+    is_needed: bool
+    """Whether the cluster serves now, but would not without this member."""
+    awaited: str
+    """If so, the ids of the voters with which it would. With one or two voters there are none."""
+
+    def __str__(self) -> str:
+        return " ".join(str(each).lower() for each in self)
+
+
+def survey(own_id: int, statuses: Sequence[Row], members: Sequence[Row]) -> Survey:
+    """Takes the responses to STATUS and MEMBERS. Without the second, all members count as voters."""
+    leader = next((row for row in statuses if row["serving"]), None)
+    own = next((row for row in statuses if row["id"] == own_id), None)
+    voters = {row["id"] for row in members or statuses if not row.get("is_learner")}
+    voting = voters & {row["id"] for row in statuses if _votes(row)} - {row["id"] for row in members if row["is_wiped"]}
+    is_needed = leader is not None and own_id in voting and len(voting) - 1 <= len(voters) // 2
+    return Survey(
+        serves=leader is not None,
+        is_member=own is not None,
+        applied=own["applied_index"] if own else 0,
+        committed=leader["commit_index"] if leader else 0,
+        is_needed=is_needed,
+        awaited=" ".join(map(str, sorted(voters - voting))) if is_needed and len(voters) > 2 else "",
+    )
+
+
+def _votes(status: Row) -> bool:
+    # For a moment, the others still count a member that has stopped as seen.
+    is_seen = status["seen_by"] and status["error"] != "connection refused"
+    return bool(status["leader_id"] or is_seen) and not status["lacks_vote"]
+
+
+def _ask(command: str) -> list[Row]:
+    """Empty if the command fails. The client must not take the node's settings for its own."""
+    words = [sys.executable, "-m", "raftkv", "--profile", PROFILE, "--json", "--timeout", str(TIMEOUT_S), command]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
+    try:
+        done = subprocess.run(words, env=environment, stdout=subprocess.PIPE, timeout=5 * TIMEOUT_S, check=False)
+        return [row for row in json.loads(done.stdout)["value"] if row["id"]]
+    except (OSError, subprocess.TimeoutExpired, ValueError, KeyError):
+        return []
+
+
+def refusing_address(environment: Mapping[str, str]) -> str:
+    """A node that listens on all addresses at the right port is not tried: behind NAT, it may not reach itself."""
+    advertised, listened = (
+        [word.rpartition("://")[2] for word in environment.get(f"RAFTKV_CLIENT_{key}", "").replace(",", " ").split()]
+        for key in ("ADVERTISE", "LISTEN")
+    )
+    for address in advertised:
+        host, _, port = address.rpartition(":")
+        if port.isdigit() and not any(f"{each}:{port}" in listened for each in (host, "", "0.0.0.0", "[::]")):
+            try:
+                socket.create_connection((host.strip("[]"), int(port)), TIMEOUT_S).close()
+            except ConnectionRefusedError:
+                return address
+            except OSError:
+                continue  # silence proves nothing
+    return ""
+
+
+def main(verb: str, own_id: str = "") -> None:
+    if verb == "port":
+        print(refusing_address(os.environ))
+    else:
+        statuses = _ask("STATUS")
+        print(survey(int(own_id), statuses, _ask("MEMBERS") if any(row["serving"] for row in statuses) else []))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

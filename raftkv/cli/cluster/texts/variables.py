@@ -1,0 +1,57 @@
+"""Reads the operator's settings: those of one machine, and those that all share. All functions raise Failed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from raftkv.cli.cluster.folder import Description, Machine, read_file
+from raftkv.cli.program import Failed
+
+COMMON: Final = "common.env"
+EMPTY_COMMON: Final = """\
+# Settings for all machines, one on each line, as in RAFTKV_LEASES=off.
+# They are copied into each node.env, above the machine's own.
+"""
+PEER_LISTS: Final = ("RAFTKV_MEMBERS", "RAFTKV_JOIN")
+"""A node has one of these, and needs it only at its start."""
+_ASSIGNMENT: Final = re.compile(r"(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=[ \t]*(.*?)[ \t]*$", re.ASCII)
+
+
+def decoded(content: bytes) -> str:
+    if content.startswith((b"\xff\xfe", b"\xfe\xff")):
+        content = content.decode("utf-16", "replace").encode()
+    return content.decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
+
+
+def read_text(path: Path) -> str:
+    return decoded(read_file(path))
+
+
+def common_lines(directory: Path) -> Iterator[str]:
+    """In the spelling that both systemd and Compose accept."""
+    path = directory / COMMON
+    for number, line in enumerate(read_text(path).splitlines() if path.is_file() else (), 1):
+        if not line.strip() or line.lstrip().startswith(("#", ";")):
+            continue
+        if not (found := _ASSIGNMENT.fullmatch(line)) or not found[2].expandtabs().isprintable():
+            raise Failed(f"{path}: line {number} is no setting; write RAFTKV_KEY=value, in UTF-8")
+        if found[1] in ("RAFTKV_ID", "RAFTKV_NAME", *PEER_LISTS):
+            raise Failed(f"{path}: {found[1]} differs between the machines; delete line {number}")
+        yield f"{found[1]}={found[2]}"
+
+
+def missing_settings(directory: Path, cluster: Description, machine: Machine) -> Iterator[str]:
+    """A sentence for each setting that all earlier machines have. One that overrides a generated line counts too."""
+
+    def counted(each: Machine) -> set[tuple[str, int]]:
+        path = directory / each.name / "node.env"
+        keys = [key for key, _ in _ASSIGNMENT.findall(read_text(path))] if path.exists() else []
+        return {(key, keys[:at].count(key)) for at, key in enumerate(keys) if key not in PEER_LISTS}
+
+    others = [counted(each) for each in cluster.members if each.id < machine.id]
+    shared = {key for key, _ in set.intersection(*others) - counted(machine)} if others else set()
+    for key in sorted(shared - {line.partition("=")[0] for line in common_lines(directory)}):
+        yield f"{machine.name} lacks the {key} that all other machines have. To share it, put it into {COMMON}."
