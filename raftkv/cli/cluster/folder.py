@@ -28,6 +28,7 @@ from raftkv.client.access.layout import (
     PROFILE_ADDRESSES,
     PROFILE_CA,
     PROFILE_CERT,
+    member_holder,
 )
 from raftkv.node.certificates import (
     CertifiedKey,
@@ -86,8 +87,7 @@ class Machine:
 
     @property
     def holder(self) -> str:
-        """No application's name has a dot, so a certificate with this name logs in as nobody."""
-        return f"raftkv.member-{self.id}"
+        return member_holder(self.id)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ import os
 import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +26,7 @@ from raftkv.client.access.access import make_access
 from raftkv.client.access.layout import ADMIN, BACKUP_USER, DESCRIPTION
 from raftkv.client.access.profile import VARIABLE, choose_target
 from raftkv.client.errors import WrongValue
+from raftkv.doctor.folder_checks import differences
 from raftkv.protocol.addresses import check_address
 from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
 from raftkv.protocol.errors import USER_EXISTS, USER_NOT_FOUND
@@ -130,9 +131,11 @@ class _Founding:
         elif self._adds_backup_user:
             self._done.append(f"added the user {BACKUP_USER}, which makes the hourly backups")
         silent = [each.id for each in leader.status.members if each.id in found.errors]
+        members = {each.id: each.address for each in leader.status.members}
         return [
             *(self._done or [f"cluster {leader.status.cluster_id.hex()} serves with users; there is nothing to do"]),
             *(f"warning: {self._name(member)} does not respond: {found.errors[member]}" for member in silent),
+            *(f"warning: {each.problem}. {each.mend}" for each in differences(asdict(self._description), members)),
         ]
 
     def _survey(self) -> Survey:

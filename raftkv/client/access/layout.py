@@ -29,6 +29,11 @@ PEER_CRL: Final = "peer-crl.pem"
 BACKUP_USER: Final = "raftkv.backup"
 
 
+def member_holder(id: int) -> str:
+    """The name in a member's certificates. No application's name has a dot, so they log in as nobody."""
+    return f"raftkv.member-{id}"
+
+
 def is_app_name(name: str) -> bool:
     """The name becomes a certificate's common name, which has at most 64 characters."""
     return re.fullmatch("[a-z0-9-]{1,64}", name) is not None
