@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the programs with which tests/clients and tests/etcd call a node as others do: gRPC's clients for Go and Node,
-# nghttp and h2load, etcd with its clients and its unit, kubeadm, Prometheus' promtool, the proxy Traefik, and for
+# nghttp and h2load, etcd with its clients and its unit, kubeadm, Prometheus' promtool, three proxies, and for
 # tests/browser Chromium and the accessibility checker axe. Compose and systemd-analyze check the files of `raftkv setup`.
 # They go to .venv-clients, except for the system's packages.
 # Prints one line that names what could not be installed; the tests that need it are skipped. Later runs install only
@@ -31,6 +31,8 @@ system_packages() {
     command -v etcdctl >/dev/null || echo etcd-client
     command -v chromium >/dev/null || echo chromium
     command -v systemd-analyze >/dev/null || echo systemd
+    [ "${RAFTKV_LONG_TESTS:-0}" != 1 ] || "$place/haproxy" -v >/dev/null 2>&1 ||
+        { apt-get update >/dev/null 2>&1; LC_ALL=C apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }'; }
 }
 
 # python_client NAME PACKAGE...: each has an environment of its own, since their dependencies exclude each other.
@@ -50,11 +52,11 @@ go_client() {
         go build -o "$place/$1" "$root/$2" >/dev/null 2>&1 || missing+=("$1")
 }
 
-# packaged_program NAME PACKAGE: only this program of Debian's package, which would also start a server.
+# packaged_program NAME PACKAGE [FOLDER]: only this program of Debian's package, which would also start a server.
 packaged_program() {
     command -v "$1" >/dev/null || [ -x "$place/$1" ] && return
     (cd "$place" && { apt-get download "$2" || { apt-get update && apt-get download "$2"; }; } &&
-        dpkg-deb --fsys-tarfile "$2"_*.deb | tar -x --strip-components=3 "./usr/bin/$1") >/dev/null 2>&1
+        dpkg-deb --fsys-tarfile "$2"_*.deb | tar -x --strip-components=3 "./usr/${3:-bin}/$1") >/dev/null 2>&1
     rm -f "$place/$2"_*.deb
     [ -x "$place/$1" ] || missing+=("$1")
 }
@@ -124,7 +126,11 @@ packaged_program promtool prometheus
 packaged_program etcd etcd-server
 etcd_service
 conda_program kubeadm kubeadm --no-deps 'kubernetes-node=1.34'
-[ "${RAFTKV_LONG_TESTS:-0}" != 1 ] || conda_program traefik traefik traefik
+if [ "${RAFTKV_LONG_TESTS:-0}" = 1 ]; then
+    conda_program traefik traefik traefik
+    packaged_program nginx nginx sbin
+    packaged_program haproxy haproxy sbin
+fi
 conda_program compose docker-compose docker-compose
 python_client etcd3 'etcd3==0.12.0' 'protobuf<3.21' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'
