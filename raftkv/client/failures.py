@@ -15,6 +15,7 @@ from raftkv.protocol.capacity import TOO_MANY_WATCHES
 from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import reason_and_advice
+from raftkv.rpc.headers import PROXY_ERROR
 
 CERTAIN: Final = 3
 """If a member ends this many connections in a row during the TLS handshake, no node with TLS is there. A single one
@@ -52,6 +53,8 @@ class FailureKind(Enum):
     NO_SUCH_USER_OR_ROLE = (plain(errors.USER_NOT_FOUND.details), plain(errors.ROLE_NOT_FOUND.details))
     MESSAGE_TOO_LARGE = ("larger than max",)
     """gRPC or a proxy has refused a message."""
+    STREAM_TOO_LARGE = (f"{PROXY_ERROR} 413",)
+    """The messages of a stream together exceed a proxy's limit."""
     UNKNOWN_OPERATION = ("of the batch is unknown",)
     """The leader is too old for the operation."""
     OUTDATED_MEMBER = ("a member of the cluster is ",)  # `OUTDATED`, which each release ends with other words
@@ -90,6 +93,7 @@ _ADVICE: Final = {
     "responds in plain text": "check the port; if it does not speak TLS at all, "
     "leave out ca, cert, key (--cacert, --cert, --key) and https://",
     "speak TLS correctly": _CHECK_THE_PATH,
+    f"{PROXY_ERROR} 413": "lift its limit on the size of a request (nginx: client_max_body_size 0)",
     "permission denied: user": "none of the user's roles allows this",
     "who is no user": "root can add this user (USER ADD), or give a name and a password (user and password, --user)",
     "permission denied": "the cluster has no such user, or none of the user's roles allows this",
@@ -133,7 +137,7 @@ def split_details(details: str) -> tuple[str, str]:
 
 
 def _with_advice(details: str) -> MemberFailure | None:
-    """Add advice to a failed call's details. Returns None if they are not about TLS or users."""
+    """Add advice to a failed call's details. Returns None if they are not about TLS, users or a proxy."""
     advice = next((advice for part, advice in _ADVICE.items() if part in details), "")
     return MemberFailure(without_advice(details), advice) if advice else None
 
@@ -144,6 +148,8 @@ def without_advice(text: str) -> str:
 
 
 def member_failure(address: str, code: StatusCode, details: str) -> MemberFailure:
+    if details.startswith(PROXY_ERROR):
+        return MemberFailure(details)
     if code in (StatusCode.OK, StatusCode.INTERNAL, StatusCode.UNIMPLEMENTED):
         return MemberFailure("not a raftkv node")
     if advised := _with_advice(details):

@@ -72,7 +72,7 @@ class HashSender:
         stream = stream_type(membership.transport)(
             address, COMPARE_STATE, messages.append, end, timeout, _MAX_REPLY_BYTES, timeout, membership.tls
         )
-        stream.send(message.SerializeToString())
+        stream.send(message.SerializeToString(), is_last=True)
 
     def wait(self) -> None:
         """Wait until all calls have ended, at most for the timeout."""

@@ -62,4 +62,5 @@ def identify(
         done(process)
 
     open_stream = stream_type(transport)
-    open_stream(address, "/RaftNode/Identify", replies.append, ended, timeout, silence_s=timeout, tls=tls).send(b"")
+    stream = open_stream(address, "/RaftNode/Identify", replies.append, ended, timeout, silence_s=timeout, tls=tls)
+    stream.send(b"", is_last=True)

@@ -84,4 +84,4 @@ class StatusPoll:
         stream = self._streams[peer] = stream_type(membership.transport)(
             address, "/RaftNode/Status", messages.append, end, timeout, _MAX_REPLY_BYTES, timeout, tls, _METADATA
         )
-        stream.send(b"")
+        stream.send(b"", is_last=True)

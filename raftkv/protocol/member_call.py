@@ -76,7 +76,7 @@ class MemberCall:
 
     def _begin(self) -> None:
         stream = self._stream = self._open()
-        stream.send(self._request)
+        stream.send(self._request, is_last=True)
         if self._is_cancelled:  # while the stream was being opened
             stream.cancel()
 

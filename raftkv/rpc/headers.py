@@ -246,6 +246,7 @@ def begin_call(
 
 # ---- received responses ----------------------------------------------------------------------------------------------
 
+PROXY_ERROR: Final = "a proxy or web server responds with HTTP status"
 _BY_HTTP_STATUS: Final = {
     "400": StatusCode.INTERNAL,
     "401": StatusCode.UNAUTHENTICATED,
@@ -273,7 +274,12 @@ def status_in(pairs: Iterable[Field]) -> RpcError | None:
     status, kind = fields.get(":status", "200"), fields.get("content-type", _GRPC)
     if status.startswith("1") or (status == "200" and kind.startswith(_GRPC)):
         return None
-    # The response comes from a proxy, or from another kind of server.
-    code = _BY_HTTP_STATUS.get(status, StatusCode.UNKNOWN)
-    details = f"not a gRPC server: HTTP status {status}, content type {fields.get('content-type', 'unknown')}"
-    return RpcError(code, details)
+    if status == "200":
+        return RpcError(StatusCode.UNKNOWN, f"not a gRPC server: HTTP status 200, content type {kind}")
+    return proxy_error(status, fields.get("content-type", ""))
+
+
+def proxy_error(status: str, content_type: str = "") -> RpcError:
+    """A node responds to every gRPC call with 200. This error says nothing about the effect of earlier messages."""
+    kind = content_type and f", content type {content_type.partition(';')[0]}"
+    return RpcError(_BY_HTTP_STATUS.get(status, StatusCode.UNKNOWN), f"{PROXY_ERROR} {status}{kind}")

@@ -35,6 +35,11 @@ _NO_TABLE: Final = b"\x20"
 _BOTH_HEADS: Final = frames.HEAD_BYTES + messages.HEAD_BYTES
 _MAX_LONG_STREAMS: Final = 10_000
 """The most streams of a connection that may stay open for long. Some clients have one for each watch."""
+_OWN_SETTINGS: Final = (
+    (frames.MAX_FRAME_SIZE, MAX_FRAME_BYTES),
+    (frames.MAX_HEADER_LIST_SIZE, messages.MAX_HEADER_BYTES),
+)
+"""Every release of this server begins with these."""
 
 
 class Http2Stream:
@@ -134,6 +139,10 @@ class Http2(Generic[S]):
         self._headers: tuple[int, int, bytearray] | None = None
         """Stream id, flags and the beginning of a header block that continues in further frames."""
         self._has_settings = False
+        self.is_foreign = False
+        """The peer's first settings are not those of this package's server."""
+        self.granted = 0
+        """The sum of the peer's window updates for open streams."""
         self._pending_window_update = 0
         self.send_window = frames.DEFAULT_WINDOW
         """Bytes that this side may send now on all streams together."""
@@ -319,7 +328,8 @@ class Http2(Generic[S]):
         """End the stream with these trailers, or without any if `block` is empty."""
         end = self._header_frame(stream.id, END_STREAM, block) if block else frame(frames.DATA, END_STREAM, stream.id)
         # The reset tells the client that it need not send the rest of its request (section 8.1).
-        return end if stream.has_ended else end + frames.reset(stream.id, frames.NO_ERROR)
+        is_early_response = not stream.has_ended and self._new_stream is not None
+        return end + frames.reset(stream.id, frames.NO_ERROR) if is_early_response else end
 
     def _wait(self, stream: S, piece: _Piece) -> None:
         if stream.waiting is None:
@@ -386,6 +396,10 @@ class Http2(Generic[S]):
         except ProtocolError as error:
             events.append((ERROR, None, error, True))
         return events
+
+    @property
+    def is_mid_frame(self) -> bool:
+        return bool(self._parts)
 
     def receive_message(self, stream: S, data: bytes) -> bytes | None:
         """Like `receive`, if `data` is exactly one frame with one message of this open stream: return the message.
@@ -489,8 +503,11 @@ class Http2(Generic[S]):
             last, code = frames.number_in(payload[:4]) & frames.LARGEST_WINDOW, frames.number_in(payload[4:8])
             events.append((frames.GOAWAY, None, (last, code, payload[8:].decode(errors="replace")), False))
         elif not flags & frames.ACK:
+            settings = frames.settings_in(payload)
+            if not self._has_settings:
+                self.is_foreign = not set(settings).issuperset(_OWN_SETTINGS)
             self._has_settings = True
-            self._set(frames.settings_in(payload))
+            self._set(settings)
         elif payload:
             raise ProtocolError("the acknowledgement of SETTINGS is not empty", frames.FRAME_SIZE_ERROR)
 
@@ -597,6 +614,7 @@ class Http2(Generic[S]):
                 self._fail(events, stream, frames.FLOW_CONTROL_ERROR)
             else:
                 stream.send_window += increment
+                self.granted += increment
                 if not self._is_widened:  # else `receive` advances all streams at its end
                     self._advance(stream)
             return

@@ -59,6 +59,8 @@ _MAX_READS: Final = 16
 _CUT_S: Final = 3.0
 _CUT_ROUND_TRIPS: Final = 8
 """The connection is closed if the other machine's TCP does not acknowledge data for these seconds and round trips."""
+_HUNG_S: Final = 1.0
+"""A server that accepts a connection and sends nothing for this long is avoided, if its name has other addresses."""
 _PING_INTERVAL_S: Final = 300.0
 """The shortest time between two pings without a message in between. Servers and proxies close connections that ping
 more often."""
@@ -129,6 +131,8 @@ class Stream(Channel):
         because it may be too busy to respond to them in time."""
         super().__init__(_NOT_CONNECTED, threading.RLock())
         self.silence_s = silence_s
+        self.proxy_silence_s = math.inf
+        """How long a response may be late if the stream `is_proxied`."""
         if silence_s is not None:
             self._listen_s = silence_s / math.ceil(silence_s)
         self._address = address
@@ -163,7 +167,8 @@ class Stream(Channel):
         """The socket beneath TLS."""
         self._successor: Callable[[], object] | None = None
         self._has_heard = self._has_response = self._is_finished = self._probes = self._is_pinged = False
-        self._silences = 0
+        self._silences = self._arrivals = 0
+        self._peer, self._connected_at = "", math.inf
         self._silent_since = 0.0
         self.out.is_blocked = True  # all data waits until there is a connection
         self._http2 = Http2[http2.Http2Stream](self.out, Decoder().decode, None, _WINDOW, _WINDOW)
@@ -178,13 +183,14 @@ class Stream(Channel):
             self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
             self.finish()
 
-    def send(self, data: bytes) -> None:
-        """Send a message, after those that wait. If the call has ended, the message is dropped."""
+    def send(self, data: bytes, is_last: bool = False) -> None:
+        """Send a message, after those that wait. If the call has ended, the message is dropped. `is_last` ends the
+        request, as gRPC requires of a unary call: some proxies hold the response back until then."""
         if self.is_broken:
             return
         try:
             with self.lock:
-                self._http2.send(self._call, data)
+                self._http2.send(self._call, data, b"" if is_last else None)
                 if self._response_count >= self._sent:
                     self._asked_at = monotonic()
                 self._sent += 1
@@ -201,6 +207,17 @@ class Stream(Channel):
                 self.out.write(frame(frames.PING, 0, 0, b"alive ? "))
             self.push()
         return self._is_pinged
+
+    @property
+    def is_proxied(self) -> bool:
+        """Whether a proxy or grpcio's own threads respond to pings, so that these do not prove that the node lives."""
+        return self._http2.is_foreign
+
+    @property
+    def progress(self) -> int:
+        """Grows while a long message moves in either direction. A proxy also extends the window for the small requests
+        that it merely buffers, so only whole frames count."""
+        return self._arrivals + self._http2.granted // frames.DEFAULT_FRAME
 
     def cancel(self) -> None:
         """End the call. `ended` will be called."""
@@ -301,6 +318,7 @@ class Stream(Channel):
             data = self.socket.recv(_READ_BYTES)
         except Incomplete:
             self._is_pinged, self._silent_since = False, 0.0
+            self._arrivals += 1
             return None
         except BlockingIOError:
             return None
@@ -402,6 +420,8 @@ class Stream(Channel):
         _HANDED_OVER.discard(self._plain)
         if was_finished:
             return
+        if not self._has_heard and monotonic() - self._connected_at >= 0.9 * _HUNG_S:
+            connecting.avoid(self._address, self._peer)
         status = self._status or RpcError(StatusCode.UNKNOWN, "")
         self.ended(RpcError(StatusCode.CANCELLED, "cancelled") if self._is_cancelled else status)
 
@@ -459,6 +479,7 @@ class Stream(Channel):
             raise ConnectionLost(error.strerror or "no response in time") from None
         self.socket = connected  # from now on `close` closes it
         try:
+            self._peer, self._connected_at = connected.getpeername()[0], monotonic()
             if not is_green(connected):
                 connecting.close_after_fork(connected)
             if needs_polling(connected):
@@ -489,6 +510,7 @@ class Stream(Channel):
             self._unread = None
         except Incomplete:
             self._is_pinged = False
+            self._arrivals += 1
             return 1
         except BlockingIOError:
             return 0
@@ -506,6 +528,8 @@ class Stream(Channel):
             self._set_probes(False)
         with self.lock:
             events = self._http2.receive(data)
+        if events or self._http2.is_mid_frame:
+            self._arrivals += 1
         if self.out.parts:
             self.push()
         for kind, _, value, is_end in events:
@@ -532,6 +556,8 @@ class Stream(Channel):
         self._set_probes(is_late or self._responds_late)
         if not is_late:
             return 0
+        if self.is_proxied and now - self._asked_at >= 0.9 * self.proxy_silence_s:
+            raise ConnectionLost("no response through the proxy in time")
         if not silences and self.silence_s is None and not self.ping():
             return 0
         if silences + 1 >= self._silent_periods:
@@ -549,7 +575,8 @@ class Stream(Channel):
             if status is not None:
                 self._abort(status)
         elif kind == frames.RST_STREAM:
-            self._abort(_REASONS.get(value, RpcError(StatusCode.INTERNAL, f"the server ended the call: error {value}")))
+            who = "a proxy or the server" if self.is_proxied else "the server"
+            self._abort(_REASONS.get(value, RpcError(StatusCode.INTERNAL, f"{who} ended the call: error {value}")))
         elif kind == frames.GOAWAY and value[0] < self._call.id:
             reason = value[2] or "the server takes no more calls"
             self._abort(no_effect(StatusCode.UNAVAILABLE, reason))

@@ -12,8 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from raftkv.client.failures import FailureKind, is_token_refused, kind_of
 from raftkv.client.interrupts import call_locked
@@ -22,7 +21,7 @@ from raftkv.protocol.member_call import MemberCall, OpenedStream
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
-from raftkv.rpc.stream import Ended
+from raftkv.rpc.stream import Ended, Stream
 from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 _AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
@@ -33,6 +32,8 @@ _TOKEN_WAIT_S: Final = 0.3
 """How long to wait for another refused stream to ask for a token."""
 _LOGIN_WAIT_S: Final = 3.0
 """How long to wait for that token. Its member has just responded, so it is more likely busy than gone."""
+_PROXY_SILENCE_S: Final = 2.0
+"""How long a login may take behind a proxy, where a hung member looks like a busy one. Each such failure doubles it."""
 _NEW_PASSWORD_S: Final = 120.0
 """How long after a change of the password its file may follow. Kubernetes takes a minute or more to update a secret."""
 
@@ -57,6 +58,7 @@ class Login:
         self._asks_until = 0.0
         """Until this time (time.monotonic), refused streams wait for the token that the first of them asks for."""
         self._has_logged_in = False
+        self._proxy_silence_s = _PROXY_SILENCE_S
         self._fails_since: float | None = None
         """Since when the password is wrong, or its file can't be read."""
         self._responded = threading.Event()
@@ -125,6 +127,15 @@ class Login:
     ) -> MemberCall | None:
         """Ask the member at `address` for a token that is good for `method`. `done` gets it (empty: the cluster needs
         none), or None with the status of the failure."""
+        began, proxy_silence_s = monotonic(), self._proxy_silence_s
+
+        def open_stream(*arguments: Any, **options: Any) -> OpenedStream:
+            if method == _STATUS:
+                options["metadata"] = ((status_login.HEADER, "1"),)
+            stream = self._open(*arguments, **options)
+            if isinstance(stream, Stream):
+                stream.proxy_silence_s = proxy_silence_s
+            return stream
 
         def on_response(message: bytes, status: RpcError) -> None:
             token = None
@@ -142,6 +153,9 @@ class Login:
             if token is not None:
                 self._refused.clear()
                 self._has_logged_in, self._fails_since = True, None
+                self._proxy_silence_s = _PROXY_SILENCE_S
+            elif monotonic() - began > proxy_silence_s / 2:
+                self._proxy_silence_s = 2 * proxy_silence_s
             self.asked.discard(address)
             self._asks_until = 0.0
             self._responded.set()
@@ -157,7 +171,6 @@ class Login:
         self.asked.add(address)
         self._asks_until = monotonic() + _LOGIN_WAIT_S
         request = AuthenticateRequest(name=self._user, password=password).SerializeToString()
-        open_stream = partial(self._open, metadata=((status_login.HEADER, "1"),)) if method == _STATUS else self._open
         return MemberCall(address, _AUTHENTICATE, request, on_response, open_stream=open_stream)
 
 
@@ -170,13 +183,14 @@ class _StreamAfterLogin:
         self._open = open_with
         self._ended = ended
         self._lock = threading.RLock()
-        self._waiting: list[bytes] = []
+        self._waiting: list[tuple[bytes, bool]] = []
         self._is_cancelled = False
         self.opened: OpenedStream | None = None
         self._call = login.authenticate(address, method, self._authenticated)
 
-    def send(self, data: bytes) -> None:
-        call_locked(self._lock, lambda: self.opened.send(data) if self.opened else self._waiting.append(data))
+    def send(self, data: bytes, is_last: bool = False) -> None:
+        message = data, is_last
+        call_locked(self._lock, lambda: self.opened.send(*message) if self.opened else self._waiting.append(message))
 
     def cancel(self) -> None:
         self._is_cancelled = True
@@ -188,8 +202,8 @@ class _StreamAfterLogin:
             with self._lock:
                 if not self._is_cancelled:
                     self.opened = self._open(token)
-                    for data in self._waiting:
-                        self.opened.send(data)
+                    for message in self._waiting:
+                        self.opened.send(*message)
                     self._cancel_if_asked(self.opened)
                     return
             status = RpcError(StatusCode.CANCELLED, "cancelled")

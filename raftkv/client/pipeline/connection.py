@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final
 
-from raftkv.client.known_member import KnownMember
+from raftkv.client.known_member import KnownMember, Route
 from raftkv.client.pipeline.session import ClientSession
 from raftkv.client.search import Search
 from raftkv.client.waiting import NEVER
@@ -19,6 +19,9 @@ _SERVING_S: Final = SLOW_S
 """It does not ask for this long after a successful response of the leader."""
 _SILENCE_S: Final = 2.0
 """How long a ping may go unanswered while the leader responds on other connections; at most a fifth of the timeout."""
+_REPLACEMENT_SHARE: Final = 1 / 8
+"""The part of that time in which a dead connection's replacement has to respond, if it leads through a proxy. That may
+have chosen the same hung member again."""
 _MEMBERS_INTERVAL_S: Final = 30.0
 """How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
 members on the stream."""
@@ -44,6 +47,8 @@ class Connection:
     state: ConnectionState = ConnectionState.STANDBY
     silent_since: float = NEVER
     """Since when a ping is unanswered although the leader is known to respond on other connections."""
+    progress: int = 0
+    """`Stream.progress` at the last check."""
 
     @property
     def transport(self) -> Any:
@@ -95,13 +100,28 @@ class HealthCheck:
     def _is_silent(self, connection: Connection, is_reachable: bool, now: float) -> bool:
         """A slow leader still responds to a ping, and a slow link still carries bytes. grpcio shows neither."""
         stream, session = connection.transport, self._session
-        if not (stream.ping() if hasattr(stream, "ping") else session.is_probing()):
+        allowed_s = min(_SILENCE_S, self._timeout / 5)
+        # On the direct route, the search's status calls show whether this very member lives.
+        if connection.leader.route is not Route.DIRECT and getattr(stream, "is_proxied", False):
+            is_unanswered = self._probe(connection, now)
+            if self._backoff > 1:
+                allowed_s *= _REPLACEMENT_SHARE
+        else:
+            is_unanswered = stream.ping() if hasattr(stream, "ping") else session.is_probing()
+        if not is_unanswered:
             connection.silent_since = NEVER
         elif is_reachable:
             connection.silent_since = min(connection.silent_since, now)
-        allowed_s = min(_SILENCE_S, self._timeout / 5) + connection.leader.response_s + session.upload_s()
-        allowed_s += connection.leader.backoff_s
+        allowed_s += connection.leader.response_s + session.upload_s() + connection.leader.backoff_s
         return now - connection.silent_since > self._backoff * allowed_s
+
+    def _probe(self, connection: Connection, now: float) -> bool:
+        """Like `Stream.ping`, but with a request, since a proxy responds to pings itself."""
+        stream, session = connection.transport, self._session
+        if not session.is_probing() and now - self.responded_at > SLOW_S:
+            stream.send(session.probe(now))
+        before, connection.progress = connection.progress, stream.progress
+        return session.is_probing() and connection.progress == before
 
     def _status_interval_s(self) -> float:
         if not self._session.etcd_api_enabled or self._session.state_version >= STATE_VERSION:

@@ -632,6 +632,10 @@ class Driver(ABC):
         is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
         if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:
             self._session.request_was_too_large(text)
+        elif kind_of(details) is FailureKind.STREAM_TOO_LARGE:
+            self._session.stream_was_cut(text)
+        elif code is StatusCode.INTERNAL:  # once the response has begun, nginx can only reset the stream
+            self._session.stream_was_cut()
         # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server may
         # have processed the others.
         self._disconnect(was_refused=is_exhausted and status.had_no_effect)

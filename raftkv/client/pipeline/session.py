@@ -220,6 +220,8 @@ class ClientSession:
         """The numbers of writes that have ended, but may still arrive."""
         self._max_calls, self._max_bytes, self._max_span = MAX_CALLS, MAX_BYTES, MAX_SPAN
         """Lowered when the servers refuse a request because it exceeds their limits."""
+        self._suspect_kind: int | None = None
+        """After `stream_was_cut`, a stream carries only one request of this kind until its first response."""
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 
@@ -357,6 +359,19 @@ class ClientSession:
             else:
                 self._max_bytes = largest.size // 2
 
+    def stream_was_cut(self, refusal: str = "") -> None:
+        """A proxy may have ended the stream because of its total size. `refusal` is set if it has said so, which it
+        can only before the first response. Any request may have passed it, so all stay in doubt."""
+        if (stream := self._stream) is None or not (sent := [each for each in stream.in_flight.values() if each.calls]):
+            return
+        largest = max(sent, key=lambda request: request.size)
+        self._suspect_kind = largest.kind
+        if refusal and len(sent) == 1 and stream.responded_at == inf:
+            if len(largest.calls) == 1:
+                self.fail(largest.calls[0], "INVALID_ARGUMENT", refusal)
+            else:
+                self._max_bytes = (largest.size - 1) // 2
+
     def drain(self) -> None:
         """Send nothing more on this stream, so that it can end without leaving a call in doubt."""
         if self._stream is not None:
@@ -385,6 +400,13 @@ class ClientSession:
 
     def is_probing(self) -> bool:
         return self._stream is not None and self._stream.probe_id in self._stream.in_flight
+
+    def probe(self, now: float) -> bytes:
+        """Return a request to which the leader responds without waiting for earlier ones."""
+        assert self._stream is not None
+        request = self._probe(self._stream, now)
+        request.id = self._stream.probe_id
+        return request.SerializeToString()
 
     def upload_s(self) -> float:
         """How long the link may need for the requests in flight, behind which a ping has to wait. A node reports
@@ -479,7 +501,12 @@ class ClientSession:
         if stream is None or stream.is_draining:
             return None
         request = None
-        if now >= stream.reads_paused_until:
+        if self._suspect_kind is not None:
+            if stream.in_flight:
+                return None
+            by_kind = {WRITE: self._next_writes, READ: self._next_reads, METHOD: self._next_method}
+            request = by_kind[self._suspect_kind](stream, now)
+        if request is None and now >= stream.reads_paused_until:
             if methods and self.etcd_api_enabled and len(stream.requests(METHOD)) < MAX_METHODS:
                 request = self._next_method(stream, now)
             if request is None and reads and self._may_send(stream, READ, now):
@@ -593,6 +620,7 @@ class ClientSession:
         if stream is None or (request := stream.in_flight.get(reply.id)) is None:
             return True
         stream.responded_at, still_leads = now, True
+        self._suspect_kind = None
         if reply.id == stream.probe_id:
             pass  # even a refusal proves the connection
         elif reply.code:

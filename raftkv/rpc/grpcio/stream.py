@@ -18,6 +18,7 @@ from raftkv.rpc import StatusCode, stream
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
+from raftkv.rpc.headers import proxy_error
 from raftkv.rpc.sockets.portable import start_thread
 from raftkv.rpc.stream import Ended
 from raftkv.rpc.tls.client import ClientTls
@@ -75,7 +76,7 @@ class GrpcioStream:
             "grpc.keepalive_timeout_ms": ping_timeout,
             "grpc.http2.ping_timeout_ms": ping_timeout,
         }
-        self._unsent: SimpleQueue[bytes | None] = SimpleQueue()
+        self._unsent: SimpleQueue[tuple[bytes, bool] | None] = SimpleQueue()
         self._call: Any = None
         self._status: RpcError | None = None
         """Set if this side has ended the call."""
@@ -86,10 +87,10 @@ class GrpcioStream:
         except RuntimeError as error:  # the system cannot start another thread
             ended(RpcError(StatusCode.UNAVAILABLE, str(error)))
 
-    def send(self, data: bytes) -> None:
+    def send(self, data: bytes, is_last: bool = False) -> None:
         """Send a message, after those that wait. If the call has ended, the message is dropped."""
         if self._status is None:
-            self._unsent.put(data)
+            self._unsent.put((data, is_last))
 
     def cancel(self) -> None:
         """End the call. `ended` will be called."""
@@ -147,6 +148,18 @@ class GrpcioStream:
             self._received(message)
 
     def _requests(self) -> Iterator[bytes]:
+        """grpcio ends the request when this ends. From then on another thread has to notice a late response."""
+        for data, is_last in (messages := self._messages()):
+            yield data
+            if is_last:
+                if self.silence_s is not None:
+                    try:
+                        start_thread("silence", list, messages)
+                    except RuntimeError as error:  # the system cannot start another thread
+                        self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
+                return
+
+    def _messages(self) -> Iterator[tuple[bytes, bool]]:
         """Yield the messages to send. Between them, this thread has the time to notice that a response is late."""
         sent, asked_at, sizes = 0, 0.0, deque[int]()
         while self._status is None:
@@ -160,15 +173,15 @@ class GrpcioStream:
                     self.break_off()
                     return
             try:
-                data = self._unsent.get(timeout=seconds)
+                message = self._unsent.get(timeout=seconds)
             except Empty:
                 continue
-            if data is not None:
+            if message is not None:
                 if self._response_count >= sent:
                     sent, asked_at = self._response_count, monotonic()
                 sent += 1
-                sizes.append(len(data))
-                yield data
+                sizes.append(len(message[0]))
+                yield message
 
 
 def _status_of(call: grpc.Call) -> RpcError:
@@ -177,5 +190,7 @@ def _status_of(call: grpc.Call) -> RpcError:
         for pattern, known, text in _FAILURES:
             if re.search(pattern, details):
                 return RpcError(known, text)
+    if found := re.search(r"Received http2 header with status: (\d+)", details):
+        return proxy_error(found[1])
     trailers: Any = call.trailing_metadata() or ()
     return RpcError(code, details, had_no_effect=dict(trailers).get(TRAILER) == "none")

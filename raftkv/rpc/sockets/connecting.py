@@ -51,12 +51,13 @@ def connect(place: tuple[str, int], seconds: float) -> socket.socket:
     return connected
 
 
-def avoid(address: str) -> None:
+def avoid(address: str, peer: str = "") -> None:
     """Call this if the last connection to `host:port` led to a wrong server, such as a node of another cluster. If the
-    name has several addresses, the next connection begins with the address after the wrong one."""
+    name has several addresses, the next connection begins with the address after the wrong one. `peer` is the IP
+    address of that server, if a later connection may have found another one."""
     host, _, port = address.rpartition(":")
     latest, _ = _names.latest.get((host, int(port)), ("", False))
-    if latest:
+    if latest and peer in ("", latest):
         _names.latest[host, int(port)] = latest, False
 
 

@@ -171,7 +171,7 @@ def test_refused_call_is_repeated_only_if_the_client_can_get_another_token(needs
 
     def open_stream(address, path, received, ended, connect_s, silence_s):
         opened.append(path)
-        return SimpleNamespace(send=lambda data: ended(refusal))
+        return SimpleNamespace(send=lambda data, is_last: ended(refusal))
 
     MemberCall("h:1", "Status", b"", lambda *end: ends.append(end), open_stream=open_stream, needs_login=needs_login)
     assert opened == ["/RaftNode/Status"] * calls

@@ -135,7 +135,7 @@ class SimulatedStream:
         if silence_s is not None:
             self._process.after(silence_s, self._end_if_silent)
 
-    def send(self, data: bytes) -> None:
+    def send(self, data: bytes, is_last: bool = False) -> None:
         if not self._is_over:
             self._call.send(data)
 
