@@ -5,8 +5,8 @@ Each operation is one line. Most writes of a single key are printed as commands 
 is written as in Python (`\\n`, `\\xff`).
 
 The directory is read with the same code as when a node starts, but is not changed: an unfinished batch at the end of
-the log is reported, not removed. If the log is damaged, everything before the damage is printed. The node must be
-stopped, since a running node would change the log meanwhile.
+the log is reported, not removed. If the log is damaged, everything before the damage is printed. The node may be
+running (live_directory.py).
 """
 
 from __future__ import annotations
@@ -15,24 +15,22 @@ import argparse
 import io
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
 from typing import Final
 
 from raftkv.cli.arguments import Parser, path
+from raftkv.cli.live_directory import read_directory, read_entries
 from raftkv.cli.program import Failed, exit_status
 from raftkv.cli.startup import give_up_output
 from raftkv.cli.words import QUOTES, printable, quoted
 from raftkv.protocol.operations import OPERATIONS, Code, Operation, arguments_of
 from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
-from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
+from raftkv.raft.types import Entry, EntryKind, HardState
 from raftkv.state.deadlines.clock import decode_clock_entry
 from raftkv.state.entries import decode_writes, parts_of
 from raftkv.state.etcd.leases import decode_renewals
-from raftkv.state.snapshot_format import decode
-from raftkv.storage.data_directory import DataDirectory, stopped_node
+from raftkv.state.snapshot_format import Contents
 from raftkv.storage.interface import Identity, StorageError
-from raftkv.storage.metadata import Metadata
 from raftkv.storage.segmented_log import SegmentedLog
 from raftkv.storage.snapshot_file import snapshot_name
 
@@ -49,7 +47,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def add_dump_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("directory", type=path, metavar="DIR", help="the data directory of a node that is not running")
+    parser.add_argument("directory", type=path, metavar="DIR", help="the data directory of a running or stopped node")
     parser.add_argument("--full", action="store_true", help=f"show values of more than {SHOWN_BYTES} bytes in full")
 
 
@@ -72,25 +70,17 @@ def print_directory(program: str, arguments: argparse.Namespace) -> int:
 
 def dump(directory: str, full: bool = False) -> Iterator[str]:
     """Yield the lines that describe a data directory. Raises StorageError after the last line that can be read."""
-    with stopped_node(directory) as node:
-        identity = node.read_identity()
-        yield from _identity_lines(identity)
-        metadata = node.read_metadata()
-        yield _metadata_line(metadata.hard_state)
-        damage = None
-        if metadata.snapshot:
-            try:
-                yield _snapshot_line(node, metadata.snapshot)
-            except StorageError as error:
-                damage = error
-                yield "snapshot  damaged, see below"
-        with closing(node.open_log(identity)) as log:
-            try:
-                yield from _log_lines(log, metadata, node.read_commit_mark(identity).index, full)
-            except StorageError as error:
-                raise StorageError(f"{damage}; {error}") if damage else error from None
-        if damage:
-            raise damage
+    found = read_directory(directory)
+    if found.identity:
+        yield from _identity_lines(found.identity)
+    if found.metadata:
+        yield _metadata_line(found.metadata.hard_state)
+        if found.metadata.snapshot:
+            yield _snapshot_line(found.snapshot) if found.snapshot else "snapshot  damaged, see below"
+    if found.log:
+        yield from _log_lines(directory, found.log, found.commit_mark, full)
+    if found.errors:
+        raise StorageError("; ".join(found.errors))
 
 
 def _identity_lines(identity: Identity) -> Iterator[str]:
@@ -109,32 +99,26 @@ def _metadata_line(state: HardState) -> str:
     return f"metadata  term {state.term}, {vote}, longest promise {state.longest_promise_ms} ms (for a leader's lease)"
 
 
-def _snapshot_line(node: DataDirectory, snapshot: SnapshotMeta) -> str:
-    last, name = snapshot.last, snapshot_name(snapshot.last.index)
-    with closing(node.open_snapshot(snapshot)) as file:
-        _, state = decode(file)
-    content = f"keys: {len(state.records)}, sessions: {len(state.sessions)}, bytes: {file.size}"
+def _snapshot_line(snapshot: Contents) -> str:
+    last, name = snapshot.meta.last, snapshot_name(snapshot.meta.last.index)
+    content = f"keys: {snapshot.keys}, sessions: {snapshot.sessions}, bytes: {snapshot.size}"
     return f"snapshot  {name}, up to entry {last.index} of term {last.term}; {content}"
 
 
-def _log_lines(log: SegmentedLog, metadata: Metadata, commit_mark: int, full: bool) -> Iterator[str]:
-    damage = None
-    try:
-        log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
-    except StorageError as error:
-        damage = error
+def _log_lines(directory: str, log: SegmentedLog, commit_mark: int, full: bool) -> Iterator[str]:
     first, last = log.index.previous.index + 1, log.index.last_index
     size = f"entries: {last - first + 1}, batches: {log.index.batches}, segments: {log.segment_count}"
     yield f"log       {size}, committed at least up to: {max(log.commit_index, commit_mark)}"
     if log.torn_tail:
-        yield f"          {log.torn_tail}, which the node will cut off when it starts"
+        yield f"          {log.torn_tail}, which the node will cut off when it starts, unless it is writing it now"
     yield ""
     yield f"{'INDEX':>10} {'TERM':>8}  OPERATION"
-    for entry in log.read(first, last):
+    for entry in read_entries(directory, log):
+        if isinstance(entry, range):
+            yield f"{'':>19}  (a snapshot has replaced the entries {entry[0]} to {entry[-1]} meanwhile)"
+            continue
         for operation in describe(entry, full):
             yield f"{entry.index:>10} {entry.term:>8}  {operation}"
-    if damage:
-        raise damage
 
 
 def describe(entry: Entry, full: bool = False) -> list[str]:

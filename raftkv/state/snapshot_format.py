@@ -255,18 +255,21 @@ class Contents:
     keys: int
     size: int
     """The size of the file in bytes."""
+    sessions: int
 
 
 def check(source: SnapshotContent) -> Contents:
     """Check a whole snapshot without keeping its records in memory. Raises StorageError like `decode`."""
     header: dict[str, Any] = {}
-    keys = 0
+    keys = sessions = 0
     for kind, offset, body in _read_frames(source):
         try:
             if kind == _HEADER:
                 header = _decode_header(body, source.name)
             elif kind == _RECORDS:
                 keys += _COUNT.unpack_from(body)[0]
+            elif kind == _SESSIONS:
+                sessions += len([*_decode_sessions(body)])
             elif kind == _TRAILER and json.loads(body)["records"] != keys:
                 raise ValueError
         except MALFORMED:
@@ -274,7 +277,7 @@ def check(source: SnapshotContent) -> Contents:
     state = header["state"]
     last = LogPosition(state["applied_term"], state["applied_index"])
     meta = SnapshotMeta(last, state["time_ms"], header["configuration"])
-    return Contents(meta, state["cluster_id"], keys, source.size)
+    return Contents(meta, state["cluster_id"], keys, source.size, sessions)
 
 
 def _check_start(source: SnapshotContent) -> None:

@@ -265,21 +265,30 @@ def stopped_node(directory: str) -> Iterator[DataDirectory]:
 
     Raises NoStoppedNode if there is no data directory, or its node is running, and StorageError if the disk fails.
     """
-    directory = files_of(directory)
+    node = existing_directory(directory)
+    directory = node.path
     with ExitStack() as held:
-        with disk_errors(directory):
-            try:
-                names = OS_DISK.names(directory)
-                _refuse_interrupted_recovery(directory, names)
-                if IDENTITY not in names:
-                    raise NoStoppedNode(f"{directory}: holds no identity of a node; name a node's data directory")
-                if LOCK in names:  # a copy may lack this file; then nothing is locked
+        if LOCK in node.names():  # a copy may lack this file; then nothing is locked
+            with disk_errors(directory):
+                try:
                     held.callback(OS_DISK.lock(os.path.join(directory, LOCK), shared=True).release)
-            except FileNotFoundError:
-                raise NoStoppedNode(f"{directory}: there is no such directory; name a node's data directory") from None
-            except BlockingIOError:
-                raise NoStoppedNode(f"{directory}: its node is running; stop it first") from None
-        yield DataDirectory(directory)
+                except BlockingIOError:
+                    raise NoStoppedNode(f"{directory}: its node is running; stop it first") from None
+        yield node
+
+
+def existing_directory(directory: str) -> DataDirectory:
+    """Like `stopped_node`, but it takes no lock: a node may change the files at any time."""
+    directory = files_of(directory)
+    with disk_errors(directory):
+        try:
+            names = OS_DISK.names(directory)
+        except FileNotFoundError:
+            raise NoStoppedNode(f"{directory}: there is no such directory; name a node's data directory") from None
+    _refuse_interrupted_recovery(directory, names)
+    if IDENTITY not in names:
+        raise NoStoppedNode(f"{directory}: holds no identity of a node; name a node's data directory")
+    return DataDirectory(directory)
 
 
 def make_directories(disk: Disk, path: str) -> None:

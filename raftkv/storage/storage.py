@@ -57,7 +57,8 @@ PIECE_BYTES: Final = 4 * 2**20
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Storage:
-    """Implements `LogStorage` with files. The interface says which methods raise StorageError."""
+    """Implements `LogStorage` with files. The interface says which methods raise StorageError. The end of a `with`
+    block closes it."""
 
     def __init__(
         self,
@@ -355,6 +356,12 @@ class Storage:
         """Close the files and release the lock. Later reads and writes of the files raise StorageError."""
         self._unusable = self._unusable or "closed"
         self._opened.close()
+
+    def __enter__(self) -> Storage:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def _refuse_if_unusable(self) -> None:
         if self._unusable:

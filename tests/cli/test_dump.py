@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.dump import describe, main
+from raftkv.cli.dump import describe, dump, main
 from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, parse
 from raftkv.protocol import operations
 from raftkv.protocol.operations import Batch, Code, Operation
@@ -18,7 +18,8 @@ from raftkv.protocol.requests import RequestKind, put_operation, request_operati
 from raftkv.raft.types import Entry, EntryKind, HardState
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import encode, meta_of
-from raftkv.storage import Storage
+from raftkv.storage import Storage, StorageError
+from raftkv.storage.data_directory import DataDirectory
 from raftkv.storage.segment_format import HEADER_BYTES
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.auth_requests import auth_entry
@@ -227,11 +228,78 @@ def test_damaged_identity_or_metadata_is_named(node: Path, name: str):
     assert err.count("\n") == 1
 
 
-def test_directory_of_a_running_node_is_refused(node: Path):
-    storage = Storage(node, member_id=1, members=MEMBERS)
-    assert run(node) == (1, "", f"storage.py: {node}: its node is running; stop it first\n")
-    storage.close()
-    assert run(node)[0] == 0
+def test_directory_of_a_running_node_is_read_and_not_changed(node: Path):
+    stopped = run(node)
+    with Storage(node, member_id=1, members=MEMBERS):
+        before = contents(node)
+        assert run(node) == stopped == (0, stopped[1], "")
+        assert contents(node) == before
+
+
+def test_node_can_start_during_a_dump(node: Path):
+    whole, lines = [*dump(str(node))], dump(str(node))
+    first = next(lines)
+    with Storage(node, member_id=1, members=MEMBERS):
+        assert [first, *lines] == whole
+
+
+@pytest.fixture
+def running(tmp_path: Path):
+    with Storage(tmp_path, member_id=1, members=MEMBERS, segment_bytes=1) as storage:
+        append(storage, *([entry] for entry in entries(1, 5)), commit_index=4)
+        yield storage
+
+
+def take_snapshot(storage: Storage, index: int):
+    machine = StateMachine()
+    for entry in entries(1, index):
+        machine.apply(entry)
+    state = machine.freeze()
+    storage.adopt_snapshot(meta_of(state, b""), save_snapshot(storage, b"".join(encode(state, b""))), index + 1)
+    remove_leftovers(storage)
+
+
+def before_each_pass(monkeypatch, change):
+    """Call `change` when the metadata have been read, and the log not yet."""
+
+    def open_log(*arguments, original=DataDirectory.open_log):
+        change()
+        return original(*arguments)
+
+    monkeypatch.setattr(DataDirectory, "open_log", open_log)
+    monkeypatch.setattr("raftkv.cli.live_directory._PAUSE_S", 0)
+
+
+def test_files_that_the_node_replaces_are_read_again(running, tmp_path: Path, monkeypatch):
+    snapshots = [4, 2]
+    before_each_pass(monkeypatch, lambda: snapshots and take_snapshot(running, snapshots.pop()))
+    status, out, err = run(tmp_path)
+    assert (status, err, out.count("identity"), out.count(" SET "), "snapshot-4" in out) == (0, "", 1, 1, True)
+
+
+def test_slow_reader_is_told_which_entries_a_snapshot_has_replaced(running, tmp_path: Path):
+    lines = dump(str(tmp_path))
+    next(line for line in lines if "SET key-1" in line)
+    take_snapshot(running, 4)
+    append(running, entries(6, 7))
+    gap, last = lines
+    assert "a snapshot has replaced the entries 2 to 4" in gap
+    assert "SET key-5" in last
+
+
+def test_lasting_damage_is_reported_while_the_node_writes(running, tmp_path: Path, monkeypatch):
+    (tmp_path / "log-3").unlink()
+    before_each_pass(monkeypatch, lambda: append(running, entries(running.last_index() + 1, running.last_index() + 1)))
+    status, out, err = run(tmp_path)
+    assert (status, "SET key-1" in out, "log-3: missing" in err) == (1, True, True)
+
+
+def test_damage_during_the_output_does_not_pass_for_a_snapshot(running, tmp_path: Path):
+    lines = dump(str(tmp_path))
+    next(lines)
+    (tmp_path / "log-3").unlink()
+    with pytest.raises(StorageError, match="log-3"):
+        list(lines)
 
 
 def test_lock_file_may_be_missing(node: Path):

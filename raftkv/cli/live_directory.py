@@ -1,0 +1,88 @@
+"""Reads a data directory whose node may be running. It takes no lock, and changes nothing.
+
+The node appends to its log, and deletes old files after a snapshot. To a reader, either can look like damage. But the
+node has moved on a moment later, while damage stays where it is. So an error counts only if it repeats.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftkv.raft.types import Entry
+from raftkv.state.snapshot_format import Contents, check
+from raftkv.storage.data_directory import existing_directory
+from raftkv.storage.interface import Identity, StorageError
+from raftkv.storage.metadata import Metadata
+from raftkv.storage.segmented_log import SegmentedLog
+
+_ATTEMPTS: Final = 20
+_PAUSE_S: Final = 0.05
+
+
+@dataclass(slots=True)
+class Reading:
+    """One pass over all files. What could not be read is None, and the log ends before its damage."""
+
+    identity: Identity | None = None
+    metadata: Metadata | None = None
+    snapshot: Contents | None = None
+    commit_mark: int = 0
+    log: SegmentedLog | None = None
+    errors: list[str] = field(default_factory=list)
+
+
+def read_directory(path: str) -> Reading:
+    """The errors of the result are lasting ones. Raises StorageError if there is no data directory, or no result."""
+    earlier: list[str] = []
+    for _ in range(_ATTEMPTS):
+        reading = _read_once(path)
+        if reading.errors in ([], earlier):
+            return reading
+        earlier = reading.errors
+        time.sleep(_PAUSE_S)
+    raise StorageError(f"{path}: its files change faster than they can be read", "try again, or stop the node")
+
+
+def _read_once(path: str) -> Reading:
+    directory, reading = existing_directory(path), Reading()
+    try:
+        reading.identity = identity = directory.read_identity()
+        # Before the log, which then has the marked entry.
+        reading.commit_mark = directory.read_commit_mark(identity).index
+        reading.metadata = metadata = directory.read_metadata()
+        if metadata.snapshot:
+            try:
+                with closing(directory.open_snapshot(metadata.snapshot)) as file:
+                    reading.snapshot = check(file)  # the machine may lack the memory for a second copy of the state
+            except StorageError as error:
+                reading.errors.append(str(error))
+        reading.log = directory.open_log(identity)
+        reading.log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
+    except StorageError as error:
+        reading.errors.append(str(error))
+    return reading
+
+
+def read_entries(path: str, log: SegmentedLog) -> Iterator[Entry | range]:
+    """Yield the entries of a reading's log. The caller may be as slow as a pager: in place of entries that a snapshot
+    has replaced meanwhile, it gets the range of their indexes. Raises StorageError."""
+    done, last = log.index.previous.index, log.index.last_index
+    while done < last:
+        try:
+            with closing(log):
+                for entry in log.read(done + 1, last):
+                    yield entry
+                    done = entry.index
+            return
+        except StorageError:
+            later = read_directory(path)
+            if later.errors or later.log is None or later.log.first_segment <= log.last_read:
+                raise
+            log = later.log
+        if replaced := range(done + 1, min(log.index.previous.index, last) + 1):
+            yield replaced
+        done, last = done + len(replaced), min(last, log.index.last_index)
