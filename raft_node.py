@@ -5,10 +5,9 @@ them with threads, the network and the disk. A program runs a node in its own pr
 docs/learning/paper.md leads from each rule of the Raft paper to its function.
 """
 
-from __future__ import annotations
-
 import sys
 
+import raftkv.front_door  # noqa: F401  first, to check the version of Python and its packages
 from raftkv.cli.node import main
 from raftkv.node.embedded import RaftNode
 

@@ -9,8 +9,6 @@ state machine, the storage) can be imported without it, and a node does not load
 name is entered three times below: for type checkers, in `__all__`, and in `_NAMES`.
 """
 
-from __future__ import annotations
-
 import importlib
 
 from raftkv.version import __version__
@@ -130,5 +128,5 @@ if not TYPE_CHECKING:  # a type checker that saw this function would accept any 
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
-def __dir__() -> list[str]:
+def __dir__() -> "list[str]":  # in quotes for an old Python, to which front_door.py explains what it needs
     return __all__

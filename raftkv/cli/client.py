@@ -11,7 +11,7 @@ import logging
 import os
 import select
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from subprocess import DEVNULL
 from typing import Final, TextIO
@@ -29,8 +29,10 @@ from raftkv.cli.arguments import (
 from raftkv.cli.commands.options import is_option
 from raftkv.cli.commands.programs import Terminated, disable_fork_handlers
 from raftkv.cli.commands.users import ask_password
+from raftkv.cli.responses import Value
 from raftkv.cli.shell.command_line import HELP, is_address, may_be_address, split_freely, split_literally
 from raftkv.cli.shell.command_table import (
+    ParsedCommand,
     advice,
     can_begin,
     find,
@@ -44,6 +46,7 @@ from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus
+from raftkv.protocol.packages import describe_fallbacks, falls_back
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
@@ -209,23 +212,43 @@ def _lines_of(source: TextIO, program: str) -> Iterator[str]:
 
 
 def _run_prompt(shell: Shell, timeout: float) -> None:
-    from raftkv.cli.shell.prompt import CompletionWords, make_prompt
-
     rows = shell.call(Client.status)
     print(_greeting(rows, timeout), flush=True)
+    if fallbacks := describe_fallbacks("prompt_toolkit", "rich"):
+        print(fallbacks, flush=True)
+    if falls_back("prompt_toolkit"):
+        _run_typed_lines(shell, _plain_prompt, lambda request, value: None)
+        return
+    from raftkv.cli.shell.prompt import CompletionWords, make_prompt
+
     known = CompletionWords()
     known.remember_members(rows)
-    prompt = make_prompt(known)
+    _run_typed_lines(shell, make_prompt(known).prompt, known.learn)
+
+
+def _plain_prompt(text: str) -> str:
+    with suppress(ImportError):
+        import readline  # noqa: F401  gives `input` the arrow keys
+    try:
+        return input(text)
+    except UnicodeDecodeError as error:  # a value may have any bytes
+        return words.to_text(error.object)
+    except (KeyboardInterrupt, EOFError):
+        print()
+        raise
+
+
+def _run_typed_lines(shell: Shell, prompt: Callable[[str], str], learn: Callable[[ParsedCommand, Value], None]) -> None:
     while True:
         try:
-            text = prompt.prompt("raftkv> ")
+            text = prompt("raftkv> ")
         except KeyboardInterrupt:
             continue  # Ctrl-C has cleared the line
         except EOFError:
             return
         for line in pasted(text):
             try:
-                request = shell.run(line, known.learn, confirm=_confirm)
+                request = shell.run(line, learn, confirm=_confirm)
             except Terminated:
                 raise
             except KeyboardInterrupt:

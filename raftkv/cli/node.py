@@ -37,7 +37,7 @@ from raftkv.cli.startup import STOP_SIGNALS, missing_package, require_packages_o
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_address, find_id
 from raftkv.node.node import NodeRuntime
-from raftkv.node.opening import Start, build_node, locate
+from raftkv.node.opening import Start, build_node, check_fallbacks, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
 from raftkv.peers.belonging.start import is_former_list
 from raftkv.peers.belonging.types import CannotJoin, Misplaced, NotAMember, State
@@ -50,6 +50,7 @@ from raftkv.protocol.addresses import (
     is_wildcard,
     parse_members,
 )
+from raftkv.protocol.packages import refuse_fallbacks
 from raftkv.raft.log import InvariantBroken
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.storage.data_directory import files_of, read_identity
@@ -130,8 +131,10 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         members = _members_given(arguments, known)
         if members is None or len(members) > 1:
             check_members_can_connect(config, tls)
+        check_fallbacks(config, tls)
         require_packages_of_node(has_tls=tls is not None)
         if is_check:
+            refuse_fallbacks()
             members = members and _as_known(members, known, directory)
             return _check(program, Start(arguments.id, directory, found, members, given.values(), config, tls))
     except (AddressError, ConfigError, WrongUsage, StorageError) as error:

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from itertools import zip_longest
 from shutil import get_terminal_size
 from typing import Any, Final, NamedTuple, TextIO
 
@@ -24,6 +25,7 @@ from raftkv.client.keys.space import Quota, Usage, UsagePart
 from raftkv.client.watches.feed import Event
 from raftkv.doctor.report import Report, lease_wait_text
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.protocol.packages import falls_back
 from raftkv.protocol.units import show_bytes
 from raftkv.view.moment import Moment
 
@@ -163,6 +165,9 @@ class TextPrinter:
         """Draw a table. Each row has its words and its style."""
         if not rows:
             return
+        if falls_back("rich"):
+            self._write(_plain_table([headings, *(words for words, _ in rows)]).encode())
+            return
         from rich.box import SIMPLE_HEAD
         from rich.console import Console
         from rich.table import Table
@@ -175,12 +180,24 @@ class TextPrinter:
         box, padding = (SIMPLE_HEAD, 0) if is_terminal else (None, 1)
         table = Table(box=box, show_edge=False, pad_edge=False, padding=(0, padding))
         for heading in headings:
-            is_text = heading in ("address", "role")
+            is_text = heading in _TEXT_COLUMNS
             table.add_column(heading, justify="left" if is_text else "right", overflow="fold", no_wrap=True)
         for words, style in rows:
             table.add_row(*words, style=style if is_terminal else None)
         console.print(table)
         self._out.flush()
+
+
+_TEXT_COLUMNS: Final = ("address", "role")
+
+
+def _plain_table(rows: Sequence[Sequence[str]]) -> str:
+    """The first row has the headings."""
+    columns = []
+    for column in zip_longest(*rows, fillvalue=""):
+        align, width = str.ljust if column[0] in _TEXT_COLUMNS else str.rjust, max(map(len, column))
+        columns.append([align(word, width) for word in column])
+    return "".join("  ".join(row) + "\n" for row in zip(*columns, strict=True))
 
 
 class JsonPrinter:

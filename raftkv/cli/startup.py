@@ -17,6 +17,7 @@ import os
 import signal
 import sys
 
+from raftkv.protocol.packages import OF_NODE, ROOT, falls_back, install_command
 from raftkv.protocol.platforms import Unsupported, require_posix
 
 TYPE_CHECKING = False
@@ -30,7 +31,6 @@ PACKAGES: Final = {
     **{"grpc": "grpcio", "google": "protobuf", "yaml": "PyYAML"},
 }
 """The packages that `pip install .` installs: import name -> name at PyPI."""
-ROOT: Final = os.path.realpath(f"{__file__}/../../..")
 SCRIPTS: Final = [os.path.join(ROOT, name) for name in ("client.py", "raft_node.py", "storage.py")]
 ADMIN: Final = os.path.join(ROOT, "raftkv", "admin.py")
 MAIN: Final = os.path.join(ROOT, "raftkv", "__main__.py")
@@ -79,26 +79,9 @@ def require_packages_of_node(has_tls: bool = False) -> None:
     from importlib.util import find_spec
 
     require_posix()
-    for name in ("google.protobuf", "fastcrc", "h11", "bcrypt", *["cryptography"] * has_tls):
-        if find_spec(name) is None:
+    for name in ("google.protobuf", *OF_NODE, *["cryptography"] * has_tls):
+        if not falls_back(name) and find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
-
-
-def install_command(*requirements: str) -> str:
-    """The shell command that installs packages for this interpreter. The environments of pipx and uv have no pip."""
-    from shlex import join
-
-    if os.path.exists(f"{sys.prefix}/pipx_metadata.json"):
-        return join(["pipx", "runpip", os.path.basename(sys.prefix), "install", *requirements])
-    try:
-        with open(f"{sys.prefix}/pyvenv.cfg", "rb") as file:
-            is_uv = any(line.startswith(b"uv =") for line in file)
-    except OSError:
-        is_uv = False
-    installer = (
-        ["uv", "pip", "install", "--python", sys.executable] if is_uv else [sys.executable, "-m", "pip", "install"]
-    )
-    return join([*installer, *requirements])
 
 
 def _end(*_: Any) -> None:

@@ -7,6 +7,7 @@ from importlib import import_module
 from typing import Final, NamedTuple
 
 from raftkv.cli import startup
+from raftkv.protocol.packages import refuse_fallbacks
 
 
 class Tool(NamedTuple):
@@ -41,7 +42,7 @@ TOOLS_BY_TASK: Final = {
         Tool("cert", "make certificates for TLS, if you do not use setup", "raftkv.cli.cert"),
     ),
     "work on the data directory of a stopped node": (
-        Tool("dump", "print a member's identity, metadata and log", _ADMIN, ("--full",)),
+        Tool("dump", "print a member's identity, metadata and log, also while it runs", _ADMIN, ("--full",)),
         Tool(
             "restore",
             "make a member of a new cluster out of a backup, or a snapshot of etcd",
@@ -70,6 +71,8 @@ def run_tool(name: str, arguments: Sequence[str]) -> int:
     """Returns the exit status."""
     if name != "cert":
         startup.require_packages_of_node()
+    if name == "serve":  # its nodes do not start through a front door
+        refuse_fallbacks()
     module = TOOLS[name].module
     status: int = import_module(module).main([name, *arguments] if module == _ADMIN else arguments)
     return status

@@ -6,6 +6,7 @@ from typing import Final
 
 from raftkv.config.fields import MIB, TIB, other_unit
 from raftkv.config.node_config import FIELDS, NodeConfig
+from raftkv.protocol.packages import OF_NODE, describe_fallbacks
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE, has_pure_python_protobuf
 from raftkv.protocol.units import show_seconds
 
@@ -40,4 +41,6 @@ def unusual(config: NodeConfig) -> list[str]:
         )
     if has_pure_python_protobuf():
         lines.append(f"{PURE_PYTHON}; {PURE_PYTHON_ADVICE}")
+    if fallbacks := describe_fallbacks(*OF_NODE):
+        lines.append(fallbacks)
     return lines

@@ -44,6 +44,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     cluster_checks.check_progress,
     member_checks.check_history,
     member_checks.check_protobuf,
+    member_checks.check_packages,
     speed_checks.check_processors,
     speed_checks.check_disk_speed,
     speed_checks.check_response_times,

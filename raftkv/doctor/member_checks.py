@@ -149,6 +149,14 @@ def check_protobuf(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding(WARNING, "pure_python", problem, sentence(PURE_PYTHON_ADVICE), [member.id])
 
 
+def check_packages(view: ExaminedCluster) -> Iterator[Finding]:
+    for member in view.responding:
+        effects, _, fix = member.reply.examination.missing_packages.partition("; ")
+        if effects:
+            advice = sentence(f"{fix} and restart the node")
+            yield Finding(WARNING, "missing_packages", f"{member.name}: {effects}", advice, [member.id])
+
+
 def check_exposure(view: ExaminedCluster) -> Iterator[Finding]:
     """Check whether others can read and change data in transit, or pretend to be a member."""
     for member in view.responding:

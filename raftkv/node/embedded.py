@@ -21,16 +21,21 @@ from raftkv.config import unusual
 from raftkv.config.sources import parse_config
 from raftkv.node import node
 from raftkv.node.log_queue import QueuedLogger
-from raftkv.node.opening import Start, build_node, locate, reserved
+from raftkv.node.opening import Start, build_node, check_fallbacks, locate, reserved
 from raftkv.node.tls import check_members_can_connect, server_tls
 from raftkv.peers.belonging.types import CannotJoin, Misplaced
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
+from raftkv.replica.inputs import LocalQuery, Served
 from raftkv.rpc.sockets.listening import CannotListen
+from raftkv.server.host import BlockingCaller
+from raftkv.state.machine import StateMachine
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.interface import StorageError
 from raftkv.storage.replacement import complete_replacement
+from raftkv.version import __version__
 
 if TYPE_CHECKING:
+    from raftkv.client.administration import NodeStatus
     from raftkv.client.client import Client  # raft_node.py imports this module, and needs no client
 
 log = logging.getLogger("raftkv")
@@ -41,6 +46,7 @@ _RELOADERS: Final = {
     "RUN_MAIN": ("Django", "--noreload"),
 }
 _RESTART_PAUSE_S: Final = 0.5
+_STATUS_WAIT_S: Final = 1.0
 
 
 class RaftNode:
@@ -84,6 +90,7 @@ class RaftNode:
         if id not in members:
             raise ValueError(f"node {id!r} is not one of the members that are given ({', '.join(map(str, members))})")
         tls = server_tls(config)
+        check_fallbacks(config, tls)
         if len(members) > 1 or join is not None:
             check_reachable(members)
             check_members_can_connect(config, tls)
@@ -129,6 +136,35 @@ class RaftNode:
         """Whether this node is the Raft leader, as far as it knows. A leader that is cut off or paused learns late that
         another one was elected, so this is no lock: `Client.election` is."""
         return self._runs_here and self._node.is_leader
+
+    def status(self) -> NodeStatus:
+        """This node's own view, even without a majority. A stopped node has the role "unreachable"."""
+        from raftkv.client.administration import NodeStatus
+
+        if not self._runs_here:
+            return NodeStatus(self.id, self.address, "unreachable", error="stopped")
+        runtime, caller = self._node, BlockingCaller()
+
+        def read(machine: StateMachine) -> NodeStatus:
+            found = runtime.status()
+            return NodeStatus(
+                self.id,
+                self.address,
+                **{name: getattr(found, name) for name in NodeStatus.__dataclass_fields__ if hasattr(found, name)},
+                keys=len(machine),
+                revision=machine.revision,
+                state_bytes=machine.state_bytes,
+                quota_bytes=machine.max_state_bytes,
+                version=__version__,
+                lacks_vote=self.id in found.configuration.voters and not found.has_vote,
+                awaits_init=runtime.awaits_init,
+            )
+
+        # With the replica's lock, so that role, term and leader belong together; without it only if the disk hangs.
+        runtime.delegate(LocalQuery(read, caller))
+        outcome = caller.wait(_STATUS_WAIT_S)
+        status: NodeStatus = outcome.value if isinstance(outcome, Served) else read(runtime.state)
+        return status
 
     def client(self, timeout: float = 10.0, **options: Any) -> Client:
         """Create a client of the node's cluster. It is closed with the node at the latest. `options` are those of

@@ -18,6 +18,7 @@ from raftkv.node.deployment import describe_deployment
 from raftkv.node.founding import Founding
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.snapshot_sender import SnapshotSenders
+from raftkv.protocol.packages import OF_NODE, describe_fallbacks
 from raftkv.replica.commit_times import CommitTimes
 from raftkv.replica.replica import Replica
 from raftkv.server.server import Server
@@ -76,6 +77,7 @@ class Monitor:
         metrics, mode = self.apis.metrics.collect(), self.founding.mode
         found = measurements.examine(self.config, self.listener, self.replica.machine, metrics, self.now())
         found.two_clusters.extend(self.founding.identity.errors)
+        found.missing_packages = describe_fallbacks(*OF_NODE).encode(errors="replace").decode()  # it has paths
         found.ignored_force = mode.ignored_force
         address = self.peers.membership.addresses.get(self.replica.raft.id, "")
         found.deployment.CopyFrom(describe_deployment(self.config, mode.joins, address, self._backup_time))

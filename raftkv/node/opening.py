@@ -23,6 +23,8 @@ from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
 from raftkv.peers.belonging.start import decide_repair, decide_start, identity_at
 from raftkv.peers.belonging.types import Action, CannotJoin, CommandLine, Place, State, Superseded
+from raftkv.protocol.packages import falls_back, refuse_fallbacks
+from raftkv.rpc.connection import Http1Refusal, ServerConnection
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory, check_owner
@@ -153,15 +155,27 @@ def listener_for(
 ) -> Listener:
     """The listener comes before its node, so that no data is touched if an address is in use. `node` is called only
     after the node's start."""
+    has_http = not falls_back("h11")
     return Listener(
         listener_limits(config),
         peers,
         fail,
         tls and tls.with_members(lambda: node().member_addresses),
         lambda: node().run_queued(),
-        lambda connection: node().apis.http.begin_http1(connection),
-        lambda call: node().apis.http.begin_http2(call),
+        (lambda connection: node().apis.http.begin_http1(connection)) if has_http else _refuse_http,
+        (lambda call: node().apis.http.begin_http2(call)) if has_http else None,
     )
+
+
+def _refuse_http(connection: ServerConnection) -> Http1Refusal:
+    text = "HTTP is off, since this node runs without the package h11: install that, and restart the node."
+    return Http1Refusal(connection, text, "501 Not Implemented")
+
+
+def check_fallbacks(config: NodeConfig, tls: ServerTls | None) -> None:
+    """TLS and monitoring are signs of production, where a node needs all its packages. Raises ModuleNotFoundError."""
+    if tls is not None or config.monitoring_listen or config.http_listen:
+        refuse_fallbacks()
 
 
 def _open_or_clear(start: Start, place: Place, create: Callable[[Storage], NodeRuntime]) -> tuple[Storage, NodeRuntime]:

@@ -1,9 +1,15 @@
 """CRC-32C (RFC 3720, B.4), the checksum of all files, of snapshots in transit, and of the state.
 
-`crc32c(data)` is the checksum of the data, and `crc32c(more, checksum)` continues one. The library has no form in pure
-Python, so it can't be slow unnoticed.
+`crc32c(data)` is the checksum of the data, and `crc32c(more, checksum)` continues one.
 """
 
-from fastcrc.crc32 import iscsi as crc32c
+from typing import TYPE_CHECKING
+
+from raftkv.protocol.packages import falls_back
+
+if TYPE_CHECKING or not falls_back("fastcrc"):
+    from fastcrc.crc32 import iscsi as crc32c
+else:
+    from raftkv.protocol.plain_checksum import crc32c
 
 __all__ = ["crc32c"]

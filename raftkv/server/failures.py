@@ -104,4 +104,7 @@ PASSWORD_MISSING: Final = RpcError(
 INVALID_HASH: Final = RpcError(
     StatusCode.INVALID_ARGUMENT, "hashedPassword must be a hash by bcrypt with a cost from 4 to 20, encoded in base64"
 )
+NO_BCRYPT: Final = RpcError(
+    StatusCode.UNAUTHENTICATED, "the node refuses passwords without the package bcrypt: install that, and restart it"
+)
 PASSWORD_TOO_LONG: Final = RpcError(StatusCode.UNKNOWN, "bcrypt: password length exceeds 72 bytes")

@@ -8,8 +8,6 @@ import marshal
 import sys
 from importlib import import_module
 from importlib.util import MAGIC_NUMBER
-from pathlib import Path
-from shutil import copy
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 HEADER = MAGIC_NUMBER + (1).to_bytes(4, "little") + bytes(8)
@@ -17,18 +15,15 @@ HEADER = MAGIC_NUMBER + (1).to_bytes(4, "little") + bytes(8)
 
 
 def files() -> dict[str, bytes]:
-    Path("/stand-ins/fastcrc").mkdir(parents=True)
-    Path("/stand-ins/fastcrc/__init__.py").touch()
-    copy("/repository/scripts/pyodide/crc32.py", "/stand-ins/fastcrc")
     sys.dont_write_bytecode = True
-    sys.path += ["/repository", "/stand-ins"]
+    sys.path += ["/repository"]
     at_start = {name.partition(".")[0] for name in sys.modules}
     import_module("raftkv.playground.browser").BrowserSession().view("{}")
     copied = import_module("raftkv.playground.edited_code").COPIED
     found = {}
     for name, module in sorted(sys.modules.items()):
         file = getattr(module, "__file__", None) or ""
-        is_ours, is_package = name.startswith(("raftkv", "fastcrc")), hasattr(module, "__path__")
+        is_ours, is_package = name.startswith("raftkv"), hasattr(module, "__path__")
         # A part of a standard package would hide its other modules.
         if not file.endswith(".py") or not (is_ours or not (is_package or "." in name or name in at_start)):
             continue

@@ -4,9 +4,9 @@ from hypothesis import given
 from hypothesis.strategies import binary
 
 from raftkv.protocol.checksum import crc32c
-from scripts.pyodide.crc32 import iscsi
+from raftkv.protocol.plain_checksum import crc32c as plain
 
 
 @given(binary(), binary())
-def test_stand_in_gives_the_same_checksum(first, second):
-    assert iscsi(second, iscsi(first)) == crc32c(first + second)
+def test_plain_python_gives_the_same_checksum(first, second):
+    assert plain(second, plain(first)) == crc32c(first + second)

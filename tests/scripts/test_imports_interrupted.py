@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.startup import install_command
+from raftkv.protocol.packages import install_command
 from tests.scripts.conftest import Clone, assert_one_line
 from tests.support.copies import ROOT
 from tests.support.long_tests import slow_test, slow_variants

@@ -21,10 +21,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
-import bcrypt
-
+from raftkv.protocol.packages import falls_back
 from raftkv.rpc.errors import RpcError
-from raftkv.server.failures import INTERNAL, INVALID_HASH, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
+from raftkv.server.failures import INTERNAL, INVALID_HASH, NO_BCRYPT, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
+
+if not falls_back("bcrypt"):
+    import bcrypt
 
 log = logging.getLogger("raftkv")
 
@@ -49,7 +51,7 @@ class Passwords:
         # This starts the first thread now. If the system can't start another one later, this one does the work.
         self._threads.submit(int)
         self._capacity = threading.BoundedSemaphore(_MAX_WAITING)
-        self._other_hash = bcrypt.gensalt(cost) + b"." * 31
+        self._other_hash = b"$2b$%02d$" % cost + b"." * 53
         """Takes the place of the hash of a user that does not exist."""
         self._key = os.urandom(32)
         self._lock = threading.Lock()
@@ -112,6 +114,9 @@ class Passwords:
         return is_correct and hashed is not None and len(given) <= MAX_BYTES and not _is_empty(given)
 
     def _admit(self, done: Callable[[RpcError], None]) -> bool:
+        if falls_back("bcrypt"):
+            done(NO_BCRYPT)
+            return False
         if not (is_admitted := self._capacity.acquire(blocking=False)):
             done(TOO_MANY_REQUESTS)
         return is_admitted

@@ -1,4 +1,4 @@
-"""Stands for `fastcrc.crc32`, which has no build for Pyodide. The playground's snapshots are small enough for this."""
+"""CRC-32C in plain Python, for a browser and for a clone without fastcrc."""
 
 
 def _remainder(value: int) -> int:
@@ -10,7 +10,7 @@ def _remainder(value: int) -> int:
 _TABLE = [_remainder(byte) for byte in range(256)]
 
 
-def iscsi(data: bytes, initial: int = 0) -> int:
+def crc32c(data: bytes, initial: int = 0) -> int:
     value = initial ^ 0xFFFFFFFF
     for byte in data:
         value = _TABLE[(value ^ byte) & 0xFF] ^ value >> 8

@@ -1,0 +1,59 @@
+"""`StorageReader`, and the programs of docs/learning/storage.md."""
+
+import re
+
+import pytest
+
+from raftkv.raft.types import Entry, EntryKind, HardState
+from raftkv.replica.storage_reader import StorageReader
+from raftkv.storage import Storage, StorageError
+from tests.cli.test_dump import ROOT, contents, make_compacted
+from tests.support.storages import MEMBERS, append, entries
+
+WRITING, REBUILDING = re.findall(r"```python\n(.*?)```", (ROOT / "docs/learning/storage.md").read_text("utf-8"), re.S)
+
+
+def opened(path):
+    return Storage(path, member_id=1, members=MEMBERS)
+
+
+@pytest.mark.parametrize("example", [WRITING, REBUILDING], ids=["writing", "rebuilding"])
+def test_example_prints_what_it_says_and_changes_no_node(example, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    lines = b"SET colour red", b"SET colour blue", b"SET colour uncommitted"
+    with opened(path := tmp_path / "data/node-1") as storage:
+        storage.persist(HardState(1), [Entry(i, 1, EntryKind.TEXT, line) for i, line in enumerate(lines, 1)], 0)
+        storage.mark_committed(2)
+    before = contents(path)
+    exec(example, {})
+    assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
+    assert contents(path) == before
+
+
+@pytest.mark.parametrize("committed", [8, 9])
+def test_committed_entries_follow_the_snapshot(committed, tmp_path):
+    make_compacted(tmp_path)
+    with opened(tmp_path) as storage:
+        storage.mark_committed(committed)
+    with StorageReader(tmp_path) as stored:
+        assert (len(stored.load_snapshot()), [*stored.committed_entries()]) == (8, entries(9, committed))
+
+
+def test_reader_and_node_exclude_each_other(tmp_path):
+    with opened(tmp_path), pytest.raises(StorageError, match="its node is running"):
+        StorageReader(tmp_path)
+    with StorageReader(tmp_path) as stored, pytest.raises(StorageError, match="in use"):
+        opened(tmp_path)
+    with opened(tmp_path), pytest.raises(StorageError, match="closed"):
+        stored.committed_entries()
+
+
+def test_log_that_has_lost_a_committed_entry_is_refused(tmp_path):
+    with opened(tmp_path) as storage:
+        append(storage, entries(1, 1))
+        earlier = (tmp_path / "log-1").read_bytes()
+        append(storage, entries(2, 2))
+        storage.mark_committed(2)
+    (tmp_path / "log-1").write_bytes(earlier)
+    with pytest.raises(StorageError, match="lost entry 2"):
+        StorageReader(tmp_path)
