@@ -15,7 +15,7 @@ from raftkv import Error, RaftNode
 from raftkv.node.node import NodeRuntime
 from raftkv.peers.probe import seems_stopped
 from tests.support.compiled import plain_only
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import merge_test, slow_test
 from tests.support.nodes import are_settled
 from tests.support.processes import free_addresses, wait_until
 from tests.support.settings import STEADY
@@ -248,3 +248,23 @@ def test_join_that_fails_leaves_the_members_as_they_were(tmp_path):
         ):
             RaftNode(2, second, tmp_path / "2", join=first)
         assert [(member.id, member.address) for member in founder.client().members()] == [(1, first)]
+
+
+@merge_test
+def test_status_is_what_a_client_sees(tmp_path):
+    with RaftNode(1, free_addresses(1), tmp_path) as node:
+        (client := node.client()).set("k", "v")
+        status = node.status()
+        assert (status.role, status.term, status.leader_id, status.keys) == ("leader", 1, 1, 1)
+        wait_until(lambda: client.status() == [node.status()], "both statuses are equal")
+        client.set("k", "w")
+        assert node.status().commit_index > status.commit_index
+    assert node.status().role == "unreachable"
+
+
+@merge_test
+def test_status_needs_no_majority(tmp_path):
+    with RaftNode(2, free_addresses(3), tmp_path) as node:
+        status = node.status()
+    assert status.role in ("follower", "pre-candidate")
+    assert (status.id, status.term, status.leader_id, status.commit_index) == (2, 0, 0, 0)
