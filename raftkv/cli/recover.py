@@ -74,6 +74,7 @@ _OWNED_BY_ROOT: Final = (
     "the directory and its files belong to root; if the node has another user, give them to that one"
 )
 _RUN_INIT: Final = "once it serves, run `raftkv init` too: it records the new id in the administrator's folder"
+_INIT_REFUSES_COPY: Final = "warning: `raftkv init` refuses a copy in the folder of the original"
 _MIN_BUMP: Final = 10**9
 _REVISION_EPOCH_S: Final = 1_767_225_600
 """The beginning of 2026."""
@@ -316,7 +317,7 @@ def _plan_recovery(
     backup = read_source(str(arguments.backup), _no_progress) if arguments.backup else None
     if (state := backup.state if backup else old.state) is None:
         raise Failed(f"{old.report[0]}; recover another member, or give --backup")
-    members = parse_members([f"{node.id}={arguments.address or _own_address(node, old, backup)}"])
+    members = parse_members([f"{node.id}={arguments.address or _own_address(node, old, backup, config)}"])
     lineage = _lineage(arguments, node, old, backup, members).descending_from(*state.ancestors, state.cluster_id)
     try:
         check_recovery(members[node.id], lineage, peers)
@@ -334,6 +335,7 @@ def _plan_recovery(
             *(f"warning: {warning}" for warning in (backup.warnings if backup else ())),
             *(() if arguments.address or node.address or old.identity else _warn_of_move(members[node.id], config)),
             *notes_on(lineage),
+            *([_INIT_REFUSES_COPY] if lineage.is_copy and config.founding == "init" else []),
             "recover only one member" + ("" if backup else ": that with the highest term, and then the highest entry"),
         ],
         (members, backup and backup.fingerprint, lineage.replaces_original),
@@ -366,18 +368,35 @@ def _is_elsewhere(node: _Node, old: _Contents) -> bool:
     return not overlap(known, node.listed.values())
 
 
-def _own_address(node: _Node, old: _Contents, backup: Backup | None) -> str:
+def _own_address(node: _Node, old: _Contents, backup: Backup | None, config: NodeConfig) -> str:
     if old.identity is not None:
         if _is_elsewhere(node, old):
             raise Failed(
                 f"{node.directory}: has the address {old.identity.own_address}, but the settings have {node.address}; "
-                "name the right one with --address"
+                f"name the right one with --address; {_advice_on_new_address(node.address)}"
             )
         return old.identity.own_address
     former = backup.configuration.addresses if backup else {}
     if address := node.address or (overlap(former.values(), node.listed.values()) and former.get(node.id)):
         return address
-    raise WrongUsage(f"neither the settings nor the data have the address of member {node.id}; give --address")
+    advice = _advice_on_new_address(_likely_address(config))
+    raise WrongUsage(f"neither the settings nor the data have the address of member {node.id}; {advice}")
+
+
+def _advice_on_new_address(address: str) -> str:
+    return (
+        f"to take the lost cluster's place at a new address for members, add --address {address} --replaces-original "
+        "(--address alone makes a separate copy)"
+    )
+
+
+def _likely_address(config: NodeConfig) -> str:
+    """Only a suggestion: behind NAT, or with a network for members alone, they use another one."""
+    advertised = [each.address for each in parse_endpoints(config.client_advertise) if not each.is_unix]
+    for own in parse_endpoints(config.listen):
+        host = (next(iter(advertised), "") if own.lacks_host else own.address).rpartition(":")[0]
+        return f"{host or 'HOST'}:{own.address.rpartition(':')[2]}"
+    return "HOST:PORT"
 
 
 def _lineage(

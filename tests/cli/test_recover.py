@@ -14,6 +14,7 @@ import pytest
 from raftkv.cli import admin, client, recover
 from raftkv.cli.restore import read_survivor
 from raftkv.node.joining import RemotePeers
+from raftkv.protocol.cluster_ids import is_marked_as_copy, share_origin
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.types import Configuration, HardState
 from raftkv.state.machine import StateMachine
@@ -254,9 +255,21 @@ def test_backup_from_before_a_move_warns_of_its_address(run, monkeypatch):
     assert ("it is a copy" in report, read_identity(DATA).own_address) == (False, "new:1")
 
 
+@pytest.mark.parametrize(("listen", "address"), [(":1", "d:1"), ("10.0.0.4:1", "10.0.0.4:1"), ("[::]:1", "d:1")])
+def test_machine_that_the_backup_does_not_name_is_offered_the_options_of_a_successor(run, monkeypatch, listen, address):
+    shutil.rmtree(DATA)
+    for name, value in {"ID": "4", "LISTEN": listen, "CLIENT_LISTEN": ":2", "CLIENT_ADVERTISE": "d:2"}.items():
+        monkeypatch.setenv(f"RAFTKV_{name}", value)
+    offered = run("--backup=backup", status=2).partition(", add ")[2].partition(" (")[0].split()
+    run.confirmed("--backup=backup", *offered)
+    made = read_identity(DATA)
+    assert (made.own_address, is_marked_as_copy(made.cluster_id)) == (address, False)
+    assert share_origin(made.cluster_id, SETTINGS.cluster_id)
+
+
 def test_copy_with_the_settings_of_another_site_never_contacts_the_original(run, asked):
     staging = "2", "x:1", "y:1", "z:1"
-    assert "--address" in run(*staging, status=1)
+    assert "--address y:1 --replaces-original" in run(*staging, status=1)
     assert "it is a copy" in run.confirmed(*staging, "--address=y:1")
     run.confirmed(*staging, "--backup=backup")
     assert {*asked, *read_identity(DATA).former_peers} == {*staging[1:]}
