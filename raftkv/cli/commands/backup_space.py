@@ -30,6 +30,8 @@ _LOG_BYTES: Final = 128 << 20
 """For the log of a small state."""
 _TOLERANCE_BYTES: Final = 32 << 20
 """Log segments come and go between two readings."""
+_MAX_SHRINKAGE: Final = 2
+"""A backup of over so many times the new one's size is not deleted for space: it may be the only copy of many keys."""
 _ASK_S: Final = 4.0
 """The download pauses meanwhile, and the leader ends it after 20 s."""
 
@@ -50,17 +52,27 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[
         address = _node_beside(cluster, directory)
         if address is None:
             return []
-        old = _dispensable(cluster, directory, missing, keep) if keep and missing <= reserve // 2 else []
+        earlier = _earlier(cluster, directory) if keep else []
+        candidates = earlier[min(keep - 1, 1) :]  # the latest counts only if it goes anyway
+        larger = {path for path in earlier[: keep - 1] if path.lstat().st_size > _MAX_SHRINKAGE * size}
+        old = _oldest([path for path in candidates if path not in larger], missing)
+        if old and missing <= reserve // 2:
+            return old
+        by_hand = _oldest(earlier[1:], missing) or _oldest(earlier, missing)
     except OSError as error:
         raise NotApplied(f"{error.filename}: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
-    if not old:
-        raise NotApplied(
-            f"{directory}: has {free >> 20} MiB free, but the backup takes {size / (1 << 20):.1f} MiB, and the node at "
-            f"{address}, which seems to use the same file system, needs {reserve >> 20} MiB of room to work; free some "
-            "space, or use another disk; no backup was made, and the earlier ones are kept",
-            "FAILED_PRECONDITION",
+    advice = "free some space, or use another disk"
+    if not larger.isdisjoint(by_hand):
+        advice = (
+            "earlier backups are over twice as large, so they may have keys that were deleted by mistake; copy these "
+            f"to another disk if you need them, and delete them here: {' '.join(path.name for path in by_hand)}"
         )
-    return old
+    raise NotApplied(
+        f"{directory}: has {free >> 20} MiB free, but the backup takes {size / (1 << 20):.1f} MiB, and the node at "
+        f"{address}, which seems to use the same file system, needs {reserve >> 20} MiB of room to work; {advice}; "
+        "no backup was made, and the earlier ones are kept",
+        "FAILED_PRECONDITION",
+    )
 
 
 def _node_beside(cluster: Cluster, directory: str) -> str | None:
@@ -88,12 +100,16 @@ def _is_local(address: str) -> bool:
     return False
 
 
-def _dispensable(cluster: Cluster, directory: str, missing: int, keep: int) -> list[Path]:
-    """The oldest backups of this cluster that free so many bytes, or none. The latest counts only if it goes anyway."""
+def _earlier(cluster: Cluster, directory: str) -> list[Path]:
     status = cluster.leader(monotonic() + _ASK_S, "no backup was made").status
     assert status is not None, "a leader is found by its status"
-    chosen, coming = [], BackupInfo(sys.maxsize, 0, 0, 0, status.cluster_id, os.path.join(directory, "new"))
-    for path in reversed(earlier_backups(coming)[min(keep - 1, 1) :]):
+    return earlier_backups(BackupInfo(sys.maxsize, 0, 0, 0, status.cluster_id, os.path.join(directory, "new")))
+
+
+def _oldest(backups: list[Path], missing: int) -> list[Path]:
+    """The oldest that free so many bytes, or none. `backups` begins with the latest."""
+    chosen = []
+    for path in reversed(backups):
         if (found := path.lstat()).st_nlink == 1:
             chosen.append(path)
             if (missing := missing - found.st_size) <= 0:
