@@ -10,13 +10,17 @@ A leader that is removed continues until the removal is committed, without count
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Final
 
-from raftkv.raft.configuration import Bind, Change, ChangeRefused, Promote, changed, encode_configuration
+from raftkv.raft.configuration import Bind, Change, ChangeRefused, Promote, Remove, changed, encode_configuration
 from raftkv.raft.member import Leader, Member
 from raftkv.raft.replication import begin_round, use_configuration
 from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.transfer import transfer_before_leaving
 from raftkv.raft.types import Entry, EntryKind, LogPosition
+
+_BACKLOG_TIMEOUTS: Final = 20
+"""For how many configured election timeouts a backlog delays a promotion. Under full load, it may never end."""
 
 
 def change_configuration(member: Member, leader: Leader, change: Change) -> LogPosition:
@@ -38,6 +42,8 @@ def change_configuration(member: Member, leader: Leader, change: Change) -> LogP
         leader.progress[voter].backlog for voter in new.voters.intersection(_reachable(member, leader))
     ):
         raise ChangeRefused("no other voter could serve yet: they still apply their logs", try_again=True)
+    if isinstance(change, Remove):
+        _require_replacement(member, leader, change.member)
     time_ms = leader.log_time(member.now)
     entry = Entry(index, member.current_term, EntryKind.CONFIGURATION, encode_configuration(new), time_ms)
     member.log.append([entry])
@@ -60,6 +66,17 @@ def _reachable(member: Member, leader: Leader) -> list[int]:
     ]
 
 
+def _require_replacement(member: Member, leader: Leader, removed: int) -> None:
+    """A live voter stays while the newest one, which may be its replacement, has a backlog and can serve no client."""
+    joined, live = member.configuration.joined, member.configuration.voters.intersection(_reachable(member, leader))
+    if removed not in live:
+        return
+    newest = max(live, key=lambda voter: joined.get(voter, 0))
+    if newest != member.id and joined.get(newest, 0) > joined.get(removed, 0) and leader.progress[newest].backlog:
+        text = f"the new member {newest} still applies its log: wait, reduce the load, or stop node {removed} first"
+        raise ChangeRefused(text, try_again=True)
+
+
 def _requested_promotion(member: Member, leader: Leader, learner: int) -> Promote:
     """As in etcd, the learner needs nine tenths of the log. It must also respond, have no backlog, and have the entry
     that added it, without which it would not vote (`Member.may_vote`)."""
@@ -75,13 +92,15 @@ def _requested_promotion(member: Member, leader: Leader, learner: int) -> Promot
 
 def promote_if_caught_up(member: Member, leader: Leader, learner: int) -> None:
     """Give a learner its vote once it has caught up, so that its vote does not delay commits (dissertation, 4.2.1).
-    It must have applied its log, too: operators take the promotion for the sign that another member may go."""
+    A backlog delays that only for a while: the log alone lets it help to commit and to elect."""
     catching_up, progress = leader.catching_up.get(learner), leader.progress[learner]
-    if progress.backlog:
-        return
     # Under sustained writes, no round is shorter than the learner's round trip.
     timeout = member.election_timeout + member.allowance_for(learner)
-    if catching_up and catching_up.is_done(progress.match_index, member.log.last_index, member.now, timeout):
+    if not (catching_up and catching_up.is_done(progress.match_index, member.log.last_index, member.now, timeout)):
+        return
+    catching_up.first_done_at = min(catching_up.first_done_at, member.now)
+    has_waited = member.now >= catching_up.first_done_at + _BACKLOG_TIMEOUTS * member.config.election_timeout
+    if has_waited or not progress.backlog:
         with suppress(ChangeRefused):  # the learner's next reply tries again
             change_configuration(member, leader, Promote(learner, progress.incarnation))
 

@@ -41,6 +41,8 @@ BACKLOGS = [
         ("the member stands last only once", _FOLLOW, "follower.postponed_until = math.inf", "pass"),
         ("the leader is removed despite it", _CHANGE, "member.id not in new.voters", "False"),
         ("a learner is promoted despite it", _PROMOTE, "progress.backlog", "False"),
+        ("a learner waits for its end", _PROMOTE, "has_waited or ", ""),
+        ("a live voter goes despite that of its replacement", _CHANGE, "isinstance(change, Remove)", "False"),
         ("a requested promotion ignores it", _REQUEST, " or progress.backlog", ""),
     )
 ]

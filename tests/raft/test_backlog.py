@@ -231,6 +231,48 @@ def test_learner_is_promoted_once_it_has_applied_its_log():
     assert 4 in lone.raft.configuration.voters
 
 
+def keep_reporting(lone, backlogs, timeouts):
+    until = lone.now + timeouts * TIMEOUT
+    while lone.now < until:
+        lone.wait(HEARTBEAT)
+        report(lone, backlogs)
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_lasting_backlog_delays_a_promotion_only_for_a_while(is_held):
+    lone = with_learner(is_held)
+    keep_reporting(lone, {2: 0, 3: 0, 4: LONG}, 18)
+    assert 4 in lone.raft.configuration.learners
+    keep_reporting(lone, {2: 0, 3: 0, 4: LONG}, 3)
+    assert (4 in lone.raft.configuration.learners) == is_held
+
+
+def test_learner_that_no_longer_keeps_up_with_the_log_gets_no_vote_by_waiting():
+    lone = with_learner(is_held=False)
+    stuck_at = lone.raft.log.last_index
+    lone.change(Add(2, "moved:2"))
+    for _ in range(30):
+        keep_reporting(lone, {2: 0, 3: 0}, 1)
+        report(lone, {4: LONG}, match_index=stuck_at)
+    assert 4 in lone.raft.configuration.learners
+
+
+@pytest.mark.parametrize(
+    ("later", "removed"),
+    [({2: 0, 3: 0, 4: 0}, 2), ({3: 0, 4: LONG}, 2), ({2: 0, 3: 0, 4: LONG}, 4)],
+    ids=["the backlog ends", "the old voter stops", "the addition is undone"],
+)
+def test_live_voter_stays_while_its_replacement_has_a_backlog(later, removed):
+    lone = with_learner(is_held=False)
+    keep_reporting(lone, {2: 0, 3: 0, 4: LONG}, 22)
+    with pytest.raises(ChangeRefused, match="new member 4 still applies its log") as refused:
+        lone.change(Remove(2))
+    assert refused.value.try_again
+    keep_reporting(lone, later, 2)
+    lone.change(Remove(removed))
+    assert removed not in lone.raft.configuration.members
+
+
 def test_request_to_promote_is_refused_during_the_backlog():
     lone = with_learner(is_held=True)
     with pytest.raises(ChangeRefused, match="has not caught up"):

@@ -208,6 +208,8 @@ class CatchingUp:
     target: int
     """The last index of the leader's log when the round began."""
     began: float
+    first_done_at: float = math.inf
+    """When it first completed a round in time."""
 
     def is_done(self, match_index: int, last_index: int, now: float, election_timeout: float) -> bool:
         """Whether the learner has caught up, now that its log matches up to `match_index`. If the round has ended too
