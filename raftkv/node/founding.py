@@ -66,6 +66,7 @@ class Founding:
         self._was_empty = not storage.last_index()
         self.saw_founding = False
         """Whether the cluster was founded while this process ran."""
+        self._has_applied_id = False
         self.learn_cluster()
         self.identity = ClusterIdentity(
             storage,
@@ -116,11 +117,18 @@ class Founding:
         """Adopt the cluster's id and ancestors, once the state machine has them."""
         machine = self._replica.machine
         cluster_id = machine.cluster_id
+        if cluster_id and not self._has_applied_id:
+            self._has_applied_id = True
+            # A member that comes later gets the id before its first entry. But so does a founder that is only slow.
+            self.saw_founding = self._was_empty and (not self._peers.membership.cluster_id or self._is_in_first_entry())
         if cluster_id and not self._peers.membership.cluster_id:
-            self.saw_founding = self._was_empty  # a member that comes later gets the id before its first entry
             self._peers.learn_cluster(cluster_id)
         if ancestors := machine.ancestors:
             self._peers.learn_ancestors(ancestors)
+
+    def _is_in_first_entry(self) -> bool:
+        raft = self._replica.raft
+        return not raft.log.previous.index and raft.log.configurations.at(1).incarnation_of(raft.id) == raft.incarnation
 
     def _ask(self, peers: set[int]) -> None:
         self._poll.ask(self._peers.membership, {peer: self.identity.address_of(peer) for peer in peers})

@@ -13,7 +13,7 @@ from raftkv.config import NodeConfig
 from raftkv.peers.sender import SendingLimits
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.endpoints import parse_endpoints
-from raftkv.protocol.versions import DEADLINES_VERSION, STATE_VERSION
+from raftkv.protocol.versions import DEADLINES_VERSION, OLDEST_PEER_VERSION, STATE_VERSION
 from raftkv.raft.types import NO_INCARNATION, Config, EntryKind, Proposal
 from raftkv.replica.inputs import Outcome, Write
 from raftkv.replica.snapshots import SnapshotPolicy
@@ -70,12 +70,14 @@ class SettingsProposer:
             return
         self._last_proposal = None
         machine, settings = self._host.state, self._settings
-        is_new = not machine.cluster_version and (saw_founding or not machine.revision)
+        is_new = saw_founding or not (machine.cluster_version or machine.revision)
         version = self._common_version(peer_versions(), is_new)
-        if is_new and not version:  # without a version, clients would use their fallbacks for old releases
+        if is_new and not (version or machine.cluster_version):  # clients would use their fallbacks for old releases
             self._waiting_since = min(self._waiting_since, monotonic())
             if monotonic() - self._waiting_since < _REPORTS_S:
                 return
+            if saw_founding:  # only an upgraded cluster can have a member that is older
+                self._submit(encode_version(OLDEST_PEER_VERSION), lambda: not machine.cluster_version)
         if version > machine.cluster_version and version >= DEADLINES_VERSION:
             self._submit(encode_version(version), lambda: self._common_version(peer_versions(), is_new) >= version)
         if machine.history_limits != (settings.max_history_changes, settings.max_history_bytes):

@@ -10,7 +10,8 @@ A new operation raises the version by its row in operations.py.
 
 Each follower reports its version to the leader. Once all have reported a new version, the leader records it in the
 log, and only then uses its features. A program that finds a later version there stops before it applies any of them.
-A new cluster records the version of the founders that respond (node/settings.py).
+A new cluster records the version of the founders that respond, or OLDEST_PEER_VERSION while one that has voted is
+silent (node/settings.py).
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ OLDEST_PEER_RELEASE: Final = "1.2.0"
 """Members of earlier releases are refused (peers/old_peers.py). Their data directories and their clients still work."""
 OLDEST_PEER_VERSION: Final = 9
 """The version of that release. An upgraded cluster may still have recorded a lower one, if a member has been absent."""
+_FIRST_REFUSING_RELEASE: Final = "1.4.0"
+"""The release that has introduced this OLDEST_PEER_RELEASE."""
 OLDEST_VERSION: Final = 6
 LEARNERS_VERSION: Final = 7
 QUEUES_VERSION: Final = 8
@@ -45,8 +48,16 @@ TOO_OLD: Final = (
 
 def is_too_old(release: str) -> bool:
     """Whether a release, such as "1.1.0", is older than OLDEST_PEER_RELEASE. False if it is empty."""
-    theirs, oldest = ([*map(int, re.findall(r"\d{1,9}", each)[:2])] for each in (release, OLDEST_PEER_RELEASE))
-    return bool(theirs) and theirs < oldest
+    return [] < _numbers_of(release) < _numbers_of(OLDEST_PEER_RELEASE)
+
+
+def refuses_old_peers(release: str) -> bool:
+    """Whether a member of this release refuses those for which `is_too_old` holds."""
+    return _numbers_of(release) >= _numbers_of(_FIRST_REFUSING_RELEASE)
+
+
+def _numbers_of(release: str) -> list[int]:
+    return [*map(int, re.findall(r"\d{1,9}", release)[:2])]
 
 
 def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bool | None:

@@ -1,13 +1,18 @@
 """The leader proposes a new operation only if all members can apply it."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv import Client, NotApplied
+from raftkv.config import NodeConfig
+from raftkv.node.settings import SettingsProposer
 from raftkv.peers.registry import PeerRegistry
 from raftkv.protocol.operations import OPERATIONS, Code
 from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION
+from raftkv.raft.types import NO_INCARNATION
+from raftkv.state.term_settings import decode_version
 from tests.support.compiled import plain_only
 from tests.support.processes import wait_until
 
@@ -53,4 +58,27 @@ def test_new_cluster_records_its_version_before_it_serves_etcds_api(steady, monk
         else:
             monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 0)
         wait_until(lambda: leader.etcd_api_enabled, "etcd's API is served")
-        assert leader.state.cluster_version == (STATE_VERSION if reports else 0)
+        assert leader.state.cluster_version == (STATE_VERSION if reports else OLDEST_PEER_VERSION)
+        with Client([leader.membership.address_of(1)], timeout=30) as client:
+            assert client.set_async("session", "x", 600).exception() is None
+    wait_until(lambda: leader.state.cluster_version == STATE_VERSION, "all members have reported")
+
+
+@pytest.mark.parametrize(
+    ("saw_founding", "recorded", "revision", "reported", "proposed"),
+    [
+        (True, 0, 5, {}, [OLDEST_PEER_VERSION]),
+        (True, OLDEST_PEER_VERSION, 5, {}, []),
+        (True, OLDEST_PEER_VERSION, 5, {2: STATE_VERSION}, [STATE_VERSION]),
+        (False, 0, 5, {}, []),
+        (False, 0, 0, {}, []),
+    ],
+)
+def test_only_a_new_cluster_assumes_a_version(monkeypatch, saw_founding, recorded, revision, reported, proposed):
+    """Member 2 has a vote, and member 3 has never run."""
+    monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 0)
+    writes, state = [], SimpleNamespace(cluster_version=recorded, revision=revision, history_limits=None)
+    membership = SimpleNamespace(me=1, addresses=dict.fromkeys([1, 2, 3]), incarnations={3: NO_INCARNATION})
+    host = SimpleNamespace(state=state, membership=membership, submit=writes.append)
+    SettingsProposer(host, NodeConfig(), b"").propose(lambda: reported, saw_founding)
+    assert [version for write in writes if (version := decode_version(write.proposal.payload))] == proposed
