@@ -67,6 +67,7 @@ def request_to_wire(request: Request, identity: wire.Identity, address: str = ""
         released_term=request.released.term if request.released else 0,
         voter_incarnation=request.voter_incarnation,
         rank=request.rank,
+        by_operator=request.by_operator,
         address=address,
         process=process if address else b"",
     )
@@ -132,6 +133,7 @@ def _request_vote_from_wire(request: wire.RequestVoteRequest, me: int, call: int
         released,
         request.voter_incarnation,
         request.rank,
+        request.by_operator,
         call=call,
         incarnation=request.identity.incarnation,
         joined=request.identity.joined,

@@ -102,6 +102,7 @@ def start_election(member: Member, released: Leadership | None = None, by_operat
     allowances = sorted(map(member.allowance_for, member.configuration.voters))
     deadline = member.draw_election_deadline() + allowances[quorum_size(member.configuration.voters) - 1]
     member.role = Candidate(deadline, member.now, released=released, by_operator=by_operator)
+    member.operator_transfers += int(by_operator)
     member.responders.clear()
     member.note(f"stands for election in term {member.current_term}")
     member.report("candidate", released.leader if released else 0)
@@ -109,9 +110,14 @@ def start_election(member: Member, released: Leadership | None = None, by_operat
 
 
 def _request_votes(member: Member, term: int, pre_vote: bool, released: Leadership | None = None) -> None:
+    by_operator = isinstance(member.role, Candidate) and member.role.by_operator
     for voter in sorted(member.configuration.voters - {member.id}):
         incarnation = member.configuration.incarnation_of(voter)
-        member.send(RequestVote(member.id, voter, term, member.log.last, pre_vote, released, incarnation, member.rank))
+        member.send(
+            RequestVote(
+                member.id, voter, term, member.log.last, pre_vote, released, incarnation, member.rank, by_operator
+            )
+        )
 
 
 # ---- the voter -------------------------------------------------------------------------------------------------------
@@ -125,6 +131,7 @@ def handle_request_vote(member: Member, request: RequestVote) -> None:
         if not member.voted_for:
             member.vote_for(request.sender)
             member.report("vote", request.sender)
+            member.operator_transfers += int(request.by_operator)
         follower = member.role if isinstance(member.role, Follower) else member.become_follower(member.current_term)
         follower.election_deadline = member.draw_election_deadline() + member.allowance_for(request.sender)
         follower.awaits_winner = not follower.leader_id

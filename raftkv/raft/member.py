@@ -291,6 +291,8 @@ class Member:
         self.backlog = Backlog()
         self.failover_at = -math.inf
         """When this member last replaced a leader that had not handed over. Only for monitoring."""
+        self.operator_transfers = 0
+        """How often it has voted for the target of an operator's transfer, itself included. Only for monitoring."""
         self.resigned_until = -math.inf
         """Until when it counts that this member has begun to hand over because it was slow."""
         self.rank = 0

@@ -120,6 +120,8 @@ class RequestVote(Envelope):
     """The incarnation that has the recipient's vote in the sender's configuration; empty: that names none."""
     rank: int = 0
     """The sender's `Member.rank`. It decides which of two pre-candidates goes on, but no vote."""
+    by_operator: bool = False
+    """As in the TimeoutNow from which it follows. Only for monitoring."""
 
 
 @dataclass(frozen=True, slots=True)

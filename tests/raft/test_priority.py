@@ -118,6 +118,7 @@ def test_only_an_operators_transfer_holds(by_operator, hold):
     assert leaders(cluster) == [1, 2]
     cluster.run(1.5)
     assert leaders(cluster) == [1, 2, 1]
+    assert [each.raft.operator_transfers for each in cluster.members.values()] == [by_operator] * 3
 
 
 def handing_over(**reply):
@@ -201,7 +202,7 @@ def test_equal_priorities_give_no_ranks_although_a_voter_is_silent():
 def test_priorities_and_ranks_are_transmitted():
     for request in (
         AppendEntries(2, 1, 3, ORIGIN, (), 0, 0, 1, rank=2),
-        RequestVote(2, 1, 3, ORIGIN, rank=2),
+        RequestVote(2, 1, 3, ORIGIN, rank=2, by_operator=True),
         TimeoutNow(2, 1, 3, by_operator=True),
     ):
         assert request_from_wire(request_to_wire(request, wire.Identity()), 1, 0) == request
