@@ -17,6 +17,17 @@ groups:
           description: >-
             The cluster serves no reads and no writes. Start the missing members; nothing that was acknowledged is lost.
 
+      # Service discovery drops the targets of deleted pods or machines, and all other alerts then resolve. This one
+      # lasts for a day, so silence it when you retire a cluster or rename its job.
+      - alert: RaftkvClusterVanished
+        expr: count by (job) (last_over_time(up{job=~"raftkv.*"}[1d])) unless count by (job) (up{job=~"raftkv.*"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: all members have vanished from Prometheus"
+          description: >-
+            Nothing watches this cluster now. Check that its members still exist, and then the service discovery.
+
       # The others may have a leader: then this member is cut off from them. An election takes one or two seconds.
       - alert: RaftkvNoLeader
         expr: etcd_server_has_leader{job=~"raftkv.*"} == 0
@@ -330,6 +341,61 @@ groups:
           summary: "{{ $labels.job }}: {{ $value }} jobs of {{ $labels.queue }} have failed"
           description: >-
             The command FAILED shows them. Fix the cause, and then run RETRY.
+
+      # An expired job was never done. Celery's events and replies expire in ordinary use, and do not count. increase()
+      # would also count what a restarted member replays from its log.
+      - alert: RaftkvJobsExpired
+        expr: >-
+          max by (job) (raftkv_expired_jobs_total{job=~"raftkv.*"} - raftkv_expired_jobs_total offset 10m > 0
+          unless raftkv_expired_jobs_total - raftkv_expired_jobs_total offset 10m
+          <= raftkv_expired_control_messages_total - raftkv_expired_control_messages_total offset 10m)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} jobs have expired within ten minutes"
+          description: >-
+            Their queue has no workers, or too few. The command DOCTOR names it.
+
+      # Restarts of workers cost a job an attempt or two. Raise the limit for queues whose workers retry for long.
+      - alert: RaftkvJobKeepsReturning
+        expr: max by (job, queue) (raftkv_queue_most_attempts{job=~"raftkv.*"}) >= 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a job of {{ $labels.queue }} has had {{ $value }} attempts"
+          description: >-
+            It fails each time, or ends its worker. The command DOCTOR names the job and the worker.
+
+      # A worker that hangs still renews its lease, so its job never returns. Raise the limit for queues with longer
+      # tasks.
+      - alert: RaftkvJobHeldLong
+        expr: max by (job, queue) (raftkv_queue_longest_hold_seconds{job=~"raftkv.*"}) > 900
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a job of {{ $labels.queue }} has run for {{ $value | humanizeDuration }}"
+          description: >-
+            The command DOCTOR names the process that holds it. Restart that process if it hangs.
+
+      # Only a lock for which another client waits counts. For a standby that is meant to wait, use an election.
+      - alert: RaftkvLockHeldLong
+        expr: max by (job) (raftkv_lock_longest_hold_seconds{job=~"raftkv.*"}) > 900
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: clients wait for a lock that has been held for {{ $value | humanizeDuration }}"
+          description: >-
+            The command DOCTOR names the lock and its holder. Restart that process if it hangs.
+
+      # A few denials are a person's typing errors.
+      - alert: RaftkvCallsDenied
+        expr: sum by (job) (increase(raftkv_denied_operations_total{job=~"raftkv.*"}[10m])) >= 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value | humanize }} operations were denied within ten minutes"
+          description: >-
+            A program uses a wrong prefix or password, or has lost a right. The command CLIENTS names it.
 
       # The time comes from BACKUP --metrics or from kube-state-metrics, since a node can't know whether a backup has
       # reached the disk. The limit is for hourly backups, and lets two of them fail.

@@ -549,6 +549,97 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvJobsFailed"}', value: 1 }
 
+  # One of two clusters vanishes from service discovery.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="raftkv-a"}'
+        values: '1x10 stale'
+      - series: 'up{job="raftkv-b"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="RaftkvClusterVanished"}', value: 1 }
+
+  # Events of Celery expire, a member restarts and replays fewer jobs, and then jobs expire.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_expired_jobs_total{job="raftkv"}'
+        values: '50+1x19 30x19 31x10'
+      - series: 'raftkv_expired_control_messages_total{job="raftkv"}'
+        values: '0+1x19 19x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 43m
+        exp_samples:
+          - { labels: '{alertname="RaftkvJobsExpired"}', value: 1 }
+
+  # A task crashes its worker again and again.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_queue_most_attempts{job="raftkv",queue="mail"}'
+        values: '0+1x15'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="RaftkvJobKeepsReturning"}', value: 1 }
+
+  # A worker hangs.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_queue_longest_hold_seconds{job="raftkv",queue="mail"}'
+        values: '0+60x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="RaftkvJobHeldLong"}', value: 1 }
+
+  # The holder of a lock hangs.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_lock_longest_hold_seconds{job="raftkv"}'
+        values: '0+60x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples:
+          - { labels: '{alertname="RaftkvLockHeldLong"}', value: 1 }
+
+  # Somebody mistypes a key three times, and later a program has a wrong prefix.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_denied_operations_total{job="raftkv"}'
+        values: '0x10 3x10 3+20x10'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="RaftkvCallsDenied"}', value: 1 }
+
   # The timer's backups fail.
   - interval: 1m
     input_series:
