@@ -31,7 +31,7 @@ LAYERS = {
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
-    "server": ("watches", "leases", "access"),
+    "server": ("observation", "watches", "leases", "access"),
     "state": ("quotas", "coordination", "etcd", "deadlines", "auth"),
 }
 """Folder -> the folders in it, from the top down."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from raftkv.api.call_meter import origin_of
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, at_end, fail_call
 from raftkv.rpc.errors import RpcError
@@ -16,6 +17,7 @@ from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import Permission
 from raftkv.server.failures import AUTH_ENABLED, PERMISSION_DENIED
+from raftkv.server.observation.subjects import DENIED, kind_of_method
 from raftkv.server.server import Server
 
 
@@ -24,6 +26,7 @@ class Guard:
 
     def __init__(self, server: Server) -> None:
         self._callers = server.callers
+        self._traffic = server.traffic
         self._open: dict[AnyCall, Callable[[], None]] = {}
         """Open call -> the function that checks it again. Single operations on a dict are atomic."""
 
@@ -31,6 +34,11 @@ class Guard:
         try:
             return self._callers.identify(call)
         except RpcError as denied:
+            if denied.kind is PERMISSION_DENIED:  # a missing or expired token is an ordinary step of a login
+                client = self._traffic.clients.find(origin_of(call, ""))
+                self._traffic.note_failure(
+                    client, f"{kind_of_method(path)} with the certificate of no user", b"", DENIED
+                )
             raise refusal_of(path, denied) from None
 
     def admit(self, call: Any) -> None:

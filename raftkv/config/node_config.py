@@ -163,6 +163,7 @@ class NodeConfig:
 
     # The node's own log
     log_format: str = choice(("text", "json"), "how the lines on standard error look")
+    slow_request: float = seconds(0.5, 0, 86400, "a client's request that takes this long is logged; 0: none")
 
     def __post_init__(self) -> None:
         for name, field in FIELDS.items():

@@ -60,6 +60,8 @@ class ServiceLimits(SizeLimits):
     max_watches: int
     needs_init: bool = False
     """FOUNDING = init."""
+    slow_request: float = 0.0
+    """A request that takes so long is logged; 0: none."""
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises

@@ -13,6 +13,8 @@ from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.backend import Backend
 from raftkv.server.methods import Respond
+from raftkv.server.observation.clients import ClientTable
+from raftkv.server.observation.queue_health import health_of
 from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.queues import TAKEN_BYTES_PER_ENTRY
 from raftkv.state.machine import StateMachine
@@ -37,34 +39,44 @@ def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
 
 
 class Queues:
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, clients: ClientTable) -> None:
+        self._clients = clients
         self._backend = backend
 
     def count(self, request: wire.QueuesRequest, caller: Caller, respond: Respond) -> None:
         """A `Method`, for the leader."""
-        self._backend.read(partial(self._read, request.name, caller, 0), caller, respond)
+        self._backend.read(partial(self._read, request.name, request.holds, caller, 0), caller, respond)
 
     def count_own_copy(self, caller: Caller, leader_time_ms: int, respond: Respond) -> None:
         """Count the jobs of all queues, also without a leader. A follower knows the log time only as of its last entry,
         so in an idle cluster the ages would stand still without `leader_time_ms`."""
-        self._backend.read(partial(self._read, b"", caller, leader_time_ms), caller, respond, serializable=True)
+        self._backend.read(partial(self._read, b"", 1, caller, leader_time_ms), caller, respond, serializable=True)
 
-    def _read(self, only: bytes, caller: Caller, time_ms: int, machine: StateMachine) -> wire.QueuesResponse:
+    def _read(
+        self, only: bytes, holds: int, caller: Caller, time_ms: int, machine: StateMachine
+    ) -> wire.QueuesResponse:
         response, queues = wire.QueuesResponse(), machine.jobs.queues
         time_ms = max(time_ms, machine.time_ms, self._backend.host.status().log_time_ms)
         user = caller.renewed()
-        for names in in_pieces([only] if only else sorted(queues), machine.pause):
+        known = queues.keys() | machine.jobs.recent.expired if holds and not only else queues
+        for names in in_pieces([only] if only else sorted(known), machine.pause):
             for name in names:
-                if name in queues and not user.denial(permissions_of(wire.QueuesRequest(name=name))):
-                    queue = count_jobs(machine, name, time_ms)
+                if (holds or name in queues) and not user.denial(permissions_of(wire.QueuesRequest(name=name))):
+                    queue = count_jobs(machine, name, time_ms, holds)
                     if queue.failed and user.denial([ReadKeys(*bounds(name + FAILED[:-1]))]):
                         queue.failed = 0
-                    if queue.failed or queues[name].jobs:
+                    if queue.failed or queue.waiting or queue.running or queue.delayed or queue.health.expired:
                         response.queues.append(queue)
+        if holds:
+            self._clients.add_programs([hold for queue in response.queues for hold in queue.health.holds])
         return response
 
 
-def count_jobs(machine: StateMachine, name: bytes, time_ms: int) -> wire.QueuesResponse.Queue:
+def count_jobs(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> wire.QueuesResponse.Queue:
+    """`holds` is as in `QueuesRequest`."""
+    health = health_of(machine, name, time_ms, holds) if holds else None
+    if name not in machine.jobs.queues:
+        return wire.QueuesResponse.Queue(name=name, health=health)
     queue, oldest = machine.jobs.queues[name], machine.jobs.oldest(name)
     return wire.QueuesResponse.Queue(
         name=name,
@@ -73,4 +85,5 @@ def count_jobs(machine: StateMachine, name: bytes, time_ms: int) -> wire.QueuesR
         delayed=queue.delayed,
         failed=queue.failed,
         oldest_age_ms=age_ms(machine.revision_times, create_revision_of(oldest[1]), time_ms) if oldest else 0,
+        health=health,
     )

@@ -32,6 +32,8 @@ from raftkv.server.limits import ServiceLimits
 from raftkv.server.locks import Locks
 from raftkv.server.member_calls import member_streams
 from raftkv.server.member_changes import MemberChanges
+from raftkv.server.observation.holders import Holders
+from raftkv.server.observation.traffic import Traffic
 from raftkv.server.queues import Queues
 from raftkv.server.retention import Retention
 from raftkv.server.space import Space
@@ -105,7 +107,9 @@ class Server:
         )
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
         self.waits = Waits(self.backend)
-        self.queues = Queues(self.backend)
+        self.traffic = Traffic(machine, limits.slow_request)
+        self.holders = Holders(self.backend, self.traffic.clients)
+        self.queues = Queues(self.backend, self.traffic.clients)
         self.space = Space(self.backend)
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
@@ -141,6 +145,7 @@ class Server:
         self._passwords.stop()
         self.space.stop()
         self.kv.deletions.end_period()
+        self.traffic.log.end_period()
         self._token_exchange.cancel()
         self.directory.cancel()
 
@@ -199,6 +204,7 @@ class Server:
         self.backend.tick()
         self.kv.ranges.tick()
         self.kv.deletions.tick()
+        self.traffic.tick()
         self.locks.tick()
         self.waits.tick()
         self.space.tick()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.protocol.celery_jobs import is_control_queue
 from raftkv.protocol.queue_keys import IN_QUEUES, JOBS, TAKEN, split_key
 from raftkv.storage.durations import Durations
 
@@ -26,10 +27,13 @@ class Activity:
         """Writes that did not fit into MAX_STATE_BYTES."""
         self.expired_keys = 0
         self.expired_jobs = 0
+        self.expired_control_messages = 0
+        """A part of `expired_jobs`."""
 
     def count_expired(self, key: bytes) -> None:
-        part = split_key(key)[1] if key.find(IN_QUEUES) >= 0 else b""
+        name, part, _ = split_key(key) if key.find(IN_QUEUES) >= 0 else (b"", b"", b"")
         if part == JOBS:
             self.expired_jobs += 1
+            self.expired_control_messages += is_control_queue(name)
         elif part != TAKEN:  # a job's delay and priority are no data of their own
             self.expired_keys += 1

@@ -211,6 +211,8 @@ class StateMachine(Store):
     def restore(self, state: FrozenState) -> None:
         """Replace the whole state by one from a snapshot. The caller must not use `state` afterwards."""
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
+        self.jobs.finish_restore(state.time_ms)
+        self.tickets.finish_restore(state.time_ms)
         self.quotas.restore(self, state.quotas)
         self.alarms, self.auth = set(state.alarms), state.auth
         self.cluster_version, self.has_renewals = state.cluster_version, state.has_renewals

@@ -130,7 +130,7 @@ class Store:
         self._key_count = 0
         self.index = KeyIndex((), self.find, self.pause)
         """The sorted keys. Not part of the replicated state."""
-        self.jobs, self.tickets = JobIndex(self.find, self.pause), TicketIndex()
+        self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
         """Derived from the keys, and current after each write."""
         self.quotas = Quotas()
         self._all_keys: list[bytes] = []
@@ -231,7 +231,7 @@ class Store:
         self.index = KeyIndex(records, self.find, self.pause)
         self._key_count, self.state_bytes, self.revision = len(records), state_bytes, revision
         self._all_keys, self._all_keys_at = [], -1
-        self.jobs, self.tickets = JobIndex(self.find, self.pause), TicketIndex()
+        self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
         for part in records.parts:
             if leases or count_index_bytes(part.values()) or IN_QUEUES in b"".join(part):
                 # Not `self.pause`: the algorithm takes no input while a snapshot is being installed.
@@ -244,11 +244,11 @@ class Store:
     def _update_indexes(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Call this after each change of a key, with its records before and after."""
         if key.find(IN_QUEUES) >= 0:  # `in` takes twice as long
-            self.jobs.update(key, old, new)
+            self.jobs.update(key, old, new, self.time_ms)
         if old is not None and old[FLAGS_AT] == 0x80:
-            self.tickets.remove(key, old)
+            self.tickets.remove(key, old, new, self.time_ms)
         if new is not None and new[FLAGS_AT] == 0x80:
-            self.tickets.add(key, new)
+            self.tickets.add(key, new, self.time_ms)
 
     def set_all(self, operations: list[Fields], ttls: Mapping[bytes, int]) -> list[Result]:
         """Apply a batch of SETs that no quota refuses. `ttls` has the time to live for each encoding that they have.
@@ -402,6 +402,11 @@ class Store:
             self.quotas.update(key, old, None, self.leases)
         self._update_indexes(key, old, None)
 
+    def process_of(self, lease: int) -> bytes:
+        """As `LeaseRecord.process`; empty if there is no such lease."""
+        record = self.leases.get(lease)
+        return b"" if record is None else record.process
+
     def grant(self, id: int, ttl: int, process: bytes = b"", ends_with_keys: bool = False) -> None:
         self.leases.grant(id, ttl, self.time_ms if self.has_renewals else 0, process, ends_with_keys)
         self.activity.granted_ttls.add(ttl)
@@ -472,6 +477,8 @@ class Store:
             self.delete(key, record, self.revision + 1)
             self.revision += 1
             self.activity.count_expired(key)
+            if key.find(IN_QUEUES) >= 0:
+                self.jobs.recent.note_expired(key, self.time_ms)
 
     def reap_lease(self, id: int) -> None:
         if (key := self.leases.deadlines.key_of(id)) is not None:

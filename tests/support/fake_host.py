@@ -40,6 +40,7 @@ from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, Snap
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc import StatusCode
 from raftkv.rpc.counting.calls import Calls
+from raftkv.rpc.headers import RequestHeaders
 from raftkv.rpc.methods import Methods
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from raftkv.server.access.callers import Callers
@@ -266,6 +267,7 @@ class FakeCall:
     def __init__(self, account: Account = MEMBERS) -> None:
         self.account = account
         self.held = 0
+        self.request = RequestHeaders("", None, "identity", {})
         """Bytes of requests for which the client gets no new capacity."""
         self.is_over = False
         self.is_ending = False

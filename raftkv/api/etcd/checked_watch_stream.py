@@ -9,20 +9,25 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from raftkv.api.call_meter import CallMeter
 from raftkv.api.etcd.watch_stream import WatchStream
 from raftkv.rpc.call import Call
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller, Callers
 from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.failures import go_name
+from raftkv.server.observation.traffic import Traffic
 from raftkv.server.watches.hub import EventHub
 from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest
 
 
 class CheckedWatchStream(WatchStream):
-    def __init__(self, hub: EventHub, header: Callable[[int], ResponseHeader], call: Call, callers: Callers) -> None:
+    def __init__(
+        self, hub: EventHub, header: Callable[[int], ResponseHeader], call: Call, callers: Callers, traffic: Traffic
+    ) -> None:
         super().__init__(hub, header, call)
         self._client = call
+        self._traffic = traffic
         self._callers = callers
         self._caller: Caller | None = None
         """The user who made the call, and so created all its watches. None until a watch is checked."""
@@ -35,14 +40,18 @@ class CheckedWatchStream(WatchStream):
         return self._checked_under is not self._callers.state.auth or super().is_full
 
     def _create(self, request: WatchCreateRequest) -> None:
+        meter = CallMeter(self._traffic, self._client, "watch", request)
         try:
             if not self._callers.is_open:  # authentication may have been disabled since the call began
-                caller = self._callers.identify(self._client)
+                caller = meter.caller = self._callers.identify(self._client)
                 caller.require(permissions_of(request))
                 self._caller = caller
         except RpcError as denied:
+            meter.error = denied.new()
+            meter.end()
             self._refuse(_print(denied))
         else:
+            meter.end()
             super()._create(request)
 
     def check_soon(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from raftkv.api.call_meter import CallMeter
 from raftkv.api.etcd.large_responses import LargeResponseSender, stream_message
 from raftkv.api.guard import Guard, refusal_of
 from raftkv.protocol.checks import check_request
@@ -14,6 +15,7 @@ from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import permissions_of
 from raftkv.server.methods import Method, Pending, Respond, serve
+from raftkv.server.observation.subjects import kind_of_method
 from raftkv.server.server import Server
 from raftkv.state.etcd.responses import LargeResponse
 
@@ -33,6 +35,8 @@ class UnaryMethod:
     def __init__(self, path: str, method: Method, server: Server, guard: Guard, large: LargeResponseSender) -> None:
         self._path = path
         self._method = method
+        self._kind = kind_of_method(path)
+        self._traffic = server.traffic
         self._callers = server.callers
         self._large = large
         self._is_streamed = path == RANGE_STREAM
@@ -42,8 +46,11 @@ class UnaryMethod:
         self._is_long = path in LONG
 
     def respond(self, request: Any, call: AnyCall) -> None:
+        meter = CallMeter(self._traffic, call, self._kind, request)
+
         def respond(outcome: Any) -> None:
             if isinstance(outcome, RpcError):
+                meter.error = outcome
                 fail_call(call, refusal_of(self._path, outcome))
             elif isinstance(outcome, LargeResponse):
                 (self._large.stream if self._is_streamed else self._large.respond)(call, outcome)
@@ -55,18 +62,27 @@ class UnaryMethod:
         if not has_users and self._callers.needs_init:
             self._guard.admit(call)
         if self._is_open or not has_users:
+            if self._path == LOGIN and request.name in self._callers.state.auth.users:  # another name may be a password
+                meter.user = request.name
+            meter.end_with_call()
             if self._is_long:
                 self._guard.keep_requiring(self._path, call, self._callers.unchecked)
             self._begin(call, request, self._callers.unchecked, respond)
         else:
-            self._begin_checked(call, request, respond)
+            self._begin_checked(call, request, respond, meter)
 
-    def _begin_checked(self, call: AnyCall, request: Any, respond: Respond) -> None:
+    def _begin_checked(self, call: AnyCall, request: Any, respond: Respond, meter: CallMeter) -> None:
         check_request(request, self._max_txn_ops)  # first, as in etcd
         caller = self._guard.identify(self._path, call)
-        if self._is_long:
-            self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
         authorization = Authorization(caller, permissions_of(request))
+        meter.caller, meter.permissions = caller, authorization.permissions
+        meter.end_with_call()
+        if self._is_long:
+            try:
+                self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
+            except RpcError as refusal:
+                meter.error = refusal.new()
+                raise
         serve_authorized(partial(self._begin, call), request, authorization, respond)
 
     def _begin(self, call: AnyCall, request: Any, caller: Caller, respond: Respond) -> None:

@@ -7,6 +7,7 @@ from typing import Final, cast
 
 from google.protobuf.message import Message
 
+from raftkv.api.call_meter import origin_of
 from raftkv.api.etcd.checked_watch_stream import CheckedWatchStream
 from raftkv.api.etcd.cluster import ClusterService
 from raftkv.api.etcd.decoding import TransactionRequest
@@ -22,6 +23,7 @@ from raftkv.rpc.call import AnyCall, Call, Receiver, at_end
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.permissions import Administer, permissions_of
 from raftkv.server.methods import Method, Respond
+from raftkv.server.observation.holders import note_renewals
 from raftkv.server.server import Server
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
@@ -107,6 +109,9 @@ class EtcdApi:
             self._guard.keep_requiring(_KEEP_ALIVE, call, caller)
 
         def renew(request: rpc.LeaseKeepAliveRequest, respond: Respond) -> None:
+            client = self._server.traffic.clients.find(origin_of(call, caller.name))
+            client.writes += 1
+            note_renewals(caller, client, [request.ID])
             serve_authorized(
                 self._server.leases.keep_alive, request, Authorization(caller, permissions_of(request)), respond
             )
@@ -131,7 +136,7 @@ class EtcdApi:
         hub, header, callers = self._server.watches, self._server.backend.header, self._server.callers
         stream: WatchStream
         if callers.state.auth.enabled:
-            stream = checked = CheckedWatchStream(hub, header, call, callers)
+            stream = checked = CheckedWatchStream(hub, header, call, callers, self._server.traffic)
             self._guard.keep_checking(call, checked.check_soon)
         else:
             self._guard.admit(call)

@@ -148,7 +148,10 @@ class _JsonCall(HttpCaller):
         self._response = response
         self._response_type = GetMessageClass(method.output_type)
         requires_leader = (b"grpc-metadata-hasleader", b"true") in request.headers
-        self.request = headers.RequestHeaders("", None, "identity", {b"hasleader": b"true"} if requires_leader else {})
+        fields = {b"user-agent": self._headers.get(b"user-agent", b"")} | (
+            {b"hasleader": b"true"} if requires_leader else {}
+        )
+        self.request = headers.RequestHeaders("", None, "identity", fields)
         self.code = StatusCode.CANCELLED
         self._lock = threading.Lock()  # guards the rest
         self._has_begun = False

@@ -20,6 +20,7 @@ from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc.counting.tally import Tally
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.server.failures import go_name
+from raftkv.server.observation.traffic import Traffic
 from raftkv.server.server import Server
 from raftkv.storage.durations import FINE_LIMITS_S, Durations
 from raftkv.version import __version__
@@ -72,6 +73,7 @@ class Metrics:
         yield from self.health_checks.collect()
         yield from self._of_node()
         yield from self._of_calls()
+        yield from _of_operations(self._server.traffic)
         yield from _of_certificates(self._tls)
         yield from _of_process(self._started_at, self._server.limits.etcd_version)
 
@@ -143,6 +145,11 @@ class Metrics:
         applied = machine.activity
         yield counter("raftkv_expired_keys_total", applied.expired_keys, "Keys that were deleted at their deadlines.")
         yield counter("raftkv_expired_jobs_total", applied.expired_jobs, "Jobs that expired before a worker took them.")
+        yield counter(
+            "raftkv_expired_control_messages_total",
+            applied.expired_control_messages,
+            "Those of the expired jobs that were events of Celery, or replies to its remote control.",
+        )
         yield gauge(
             "raftkv_sessions", machine.session_count, "The number of client sessions. They outlive their clients."
         )
@@ -181,6 +188,22 @@ class Metrics:
             "How long calls with one request and one response took. At most 10 calls of a method are measured each "
             "second. For the number of all calls see grpc_server_handled_total.",
         )
+
+
+def _of_operations(traffic: Traffic) -> Iterator[Metric]:
+    yield counter(
+        "raftkv_operations_total",
+        {labels(kind=kind, outcome=outcome): count for (kind, outcome), count in traffic.operations.copy().items()},
+        "Operations of the Python library, and so of Celery and Django. For other clients see "
+        "grpc_server_handled_total.",
+    )
+    yield histogram(
+        "raftkv_operation_duration_seconds",
+        {labels(kind=kind): durations for kind, durations in traffic.durations.copy().items()},
+        "How long successful operations of the Python library took. At most 10 of a kind are measured each second.",
+    )
+    denied = "Operations and logins of any API that were refused for lack of a right, or for a wrong password."
+    yield counter("raftkv_denied_operations_total", traffic.denied, denied)
 
 
 def _of_certificates(tls: ServerTls | None) -> Iterator[Metric]:

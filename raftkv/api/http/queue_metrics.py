@@ -1,13 +1,14 @@
-"""The metrics of work queues. Only the leader has them, since only it knows the present log time."""
+"""The metrics of work queues and locks. Only the leader has them, since only it knows the present log time."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 from raftkv.api.http.exposition import Metric, gauge, labels
+from raftkv.server.observation.holders import count_waiting, describe_lock, held_locks
 from raftkv.server.queues import count_jobs
 from raftkv.server.server import Server
 from raftkv.state.machine import StateMachine
@@ -15,7 +16,7 @@ from raftkv.wire import raft_pb2 as wire
 
 MAX_LABELS: Final = 50
 _STATES: Final = ("waiting", "running", "delayed", "failed")
-_QUEUES_PER_STEP: Final = 500
+_QUEUES_PER_STEP: Final = 200
 
 
 def read_queues(server: Server) -> Iterator[wire.QueuesResponse.Queue]:
@@ -23,29 +24,65 @@ def read_queues(server: Server) -> Iterator[wire.QueuesResponse.Queue]:
 
     def count(some: list[bytes], machine: StateMachine) -> list[wire.QueuesResponse.Queue]:
         time_ms = server.host.status().log_time_ms
-        return [count_jobs(machine, name, time_ms) for name in some if name in machine.jobs.queues]
+        return [count_jobs(machine, name, time_ms, holds=1) for name in some]
 
-    names = [*server.host.state.jobs.queues] if server.host.status().serving else []
+    def list_names(machine: StateMachine) -> list[bytes]:
+        jobs, time_ms = machine.jobs, server.host.status().log_time_ms
+        return [*jobs.queues, *[name for name in jobs.recent.emptied_lately(time_ms)[::-1] if name not in jobs.queues]]
+
+    names = (server.read_locally(list_names) if server.host.status().serving else None) or []
     for start in range(0, len(names), _QUEUES_PER_STEP):
         yield from server.read_locally(partial(count, names[start : start + _QUEUES_PER_STEP])) or ()
 
 
 def of_queues(queues: Sequence[wire.QueuesResponse.Queue], named: int) -> list[Metric]:
     """The `named` queues with the most jobs get labels. All others count as one, so that alerts miss none of them."""
-    jobs, ages = Counter[tuple[str, str]](), dict[str, float]()
+    jobs, groups = Counter[tuple[str, str]](), dict[str, list[wire.QueueHealth]]()
     for rank, queue in enumerate(sorted(queues, key=lambda each: -sum(getattr(each, state) for state in _STATES))):
         name = queue.name.decode(errors="backslashreplace") if rank < named else "(others)"
         jobs.update({(name, state): getattr(queue, state) for state in _STATES})
-        ages[name] = max(ages.get(name, 0), queue.oldest_age_ms / 1000)
+        groups.setdefault(name, []).append(queue.health)
+
+    def highest(figure: Callable[[wire.QueueHealth], float]) -> dict[str, float]:
+        return {labels(queue=name): max(map(figure, group)) for name, group in groups.items()}
+
     return [
         gauge(
             "raftkv_queue_jobs",
             {labels(queue=name, state=state): count for (name, state), count in jobs.items()},
-            "On the leader, the jobs of each queue that has any.",
+            "On the leader, the jobs of each queue that has had any in the last hour.",
         ),
         gauge(
             "raftkv_queue_oldest_age_seconds",
-            {labels(queue=name): age for name, age in ages.items()},
-            "On the leader, how long ago the oldest waiting job of each queue was put.",
+            highest(lambda health: health.overdue_ms / 1000),
+            "On the leader, the longest wait of a job: since its put, the end of its delay, or its last attempt.",
+        ),
+        gauge(
+            "raftkv_queue_longest_hold_seconds",
+            highest(lambda health: health.holds[0].held_ms / 1000 if health.holds else 0),
+            "On the leader, the longest time for which a running job has been held, without a countdown of Celery.",
+        ),
+        gauge(
+            "raftkv_queue_most_attempts",
+            highest(lambda health: health.most_attempts),
+            "On the leader, the most attempts of a job that is still in the queue; 0 if none has had several.",
         ),
     ]
+
+
+def read_locks(server: Server) -> float | None:
+    """The longest hold of a lock for which a client waits, in seconds. Waits for the replica's lock."""
+
+    def read(machine: StateMachine) -> float:
+        key = next((key for key in held_locks(machine) if count_waiting(machine, key)), None)
+        return describe_lock(machine, key, server.host.status().log_time_ms).held_ms / 1000 if key else 0
+
+    return server.read_locally(read) if server.host.status().serving else None
+
+
+def of_locks(longest_s: float | None) -> Metric:
+    return gauge(
+        "raftkv_lock_longest_hold_seconds",
+        {} if longest_s is None else longest_s,
+        "On the leader, the longest hold of a lock for which another client waits. Elections do not count.",
+    )

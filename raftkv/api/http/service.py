@@ -16,7 +16,7 @@ from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.metrics import Metrics
 from raftkv.api.http.origins import Origins, names_one_of
 from raftkv.api.http.probes import Probes
-from raftkv.api.http.queue_metrics import MAX_LABELS, of_queues, read_queues
+from raftkv.api.http.queue_metrics import MAX_LABELS, of_locks, of_queues, read_locks, read_queues
 from raftkv.api.http.session import ANY_SITE, MAX_BODY_BYTES, Handle, Headers, Http1Connection, HttpRequest, Response
 from raftkv.api.ports import ONLY_FOR_MEMBERS
 from raftkv.rpc.call import Call, Receiver
@@ -44,8 +44,8 @@ class HttpApi:
         self._gateway = Gateway(methods.find, server.run_in_background)
         self._origins = Origins(cors, self._own_addresses)
         self._metrics = metrics
-        self._named_queues = DiskReading(lambda: of_queues([*read_queues(server)], MAX_LABELS))
-        self._unnamed_queues = DiskReading(lambda: of_queues([*read_queues(server)], 0))
+        self._named_queues = DiskReading(partial(self._of_holds, MAX_LABELS))
+        self._unnamed_queues = DiskReading(partial(self._of_holds, 0))
         probes = Probes(server, metrics.health_checks)
         self._monitoring: dict[str, Handle] = {"/metrics": self._show_metrics, **probes.pages}
         self.pages = {"/version": self._show_version, "/debug/vars": _show_variables, **self._monitoring, **more_pages}
@@ -108,6 +108,9 @@ class HttpApi:
         queues = self._named_queues if shows_names else self._unnamed_queues
         text = self._metrics.text(shows_names) + exposition.page(queues.collect())
         response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")
+
+    def _of_holds(self, named: int) -> list[exposition.Metric]:
+        return [*of_queues([*read_queues(self._server)], named), of_locks(read_locks(self._server))]
 
     def _show_version(self, _: HttpRequest, response: Response) -> None:
         version = self._server.limits.etcd_version

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
+from raftkv.api.call_meter import CallMeter
 from raftkv.api.guard import refusal_of
 from raftkv.api.native import text_form
 from raftkv.api.native.context import ClientContext
@@ -32,6 +33,7 @@ from raftkv.server.budgets import Reservation, size_of_list
 from raftkv.server.failures import PERMISSION_DENIED
 from raftkv.server.host import remaining_time
 from raftkv.server.limits import invalid
+from raftkv.server.observation.subjects import KINDS, UNKNOWN
 from raftkv.state.pauses import join_slowly
 from raftkv.state.store import Found
 from raftkv.state.text_commands import is_word
@@ -57,6 +59,8 @@ class UnaryCall(NativeRequests):
         self._call = call
         self._request = request
         self._attempts = 0
+        self._meter = CallMeter(context.server.traffic, call, UNKNOWN)
+        self._meter.caller = caller
         self._in_doubt = "nothing was read"
         """Tells the client what a missing response means."""
         self._responded = threading.Lock()
@@ -96,6 +100,7 @@ class UnaryCall(NativeRequests):
         raise next(iter(grants.values()))
 
     def _serve_batch(self, batch: bytes) -> None:
+        self._meter.kind = "batch"
         if not self.caller.is_unchecked and session_of(batch):  # only streams decrypt ids (session_ids.py)
             raise invalid("while authentication is on, only ServeClientStream takes the writes of a session")
         self._write(self.check_batch(batch)[0], self._with_results)
@@ -115,6 +120,7 @@ class UnaryCall(NativeRequests):
                 self._list(rest.encode(), lambda keys: self._success(text_form.show_keys(keys)))
             case _:
                 operation = text_form.parse_write(text)
+                self._meter.kind, self._meter.key = KINDS[operation.code], operation.key
                 self.caller.require(permissions_of_operation(operation))
                 self.context.limits.check_operation(operation)
                 # A text write that would fail for lack of space need not be proposed. A batch must be: it may belong to
@@ -136,6 +142,7 @@ class UnaryCall(NativeRequests):
                 raise errors.USER_EMPTY.new(StatusCode.UNAUTHENTICATED)
             else:
                 self.context.server.kv.deletions.applied_batch(self.caller, batch, results)
+                self._meter.note_batch(batch, results)
                 self._respond(encode(results))
 
         self._in_doubt = _WRITE_UNKNOWN
@@ -149,6 +156,7 @@ class UnaryCall(NativeRequests):
                 self._reserve(found.size)
                 self._respond(encode(found.values()[0]))
 
+        self._meter.kind, self._meter.key = "get", key
         self.read_keys(0, [key], 0, respond)
 
     def _list(self, prefix: bytes, encode: Encode) -> None:
@@ -156,6 +164,7 @@ class UnaryCall(NativeRequests):
             self._reserve(size_of_list(keys))
             self._respond(encode(keys))
 
+        self._meter.kind, self._meter.key = "keys", prefix
         self.list_keys(0, prefix, respond)
 
     def _repeat(self) -> None:
@@ -192,6 +201,8 @@ class UnaryCall(NativeRequests):
     def _respond(self, outcome: wire.ServeClientReply | bytes | RpcError) -> None:
         if not self._responded.acquire(blocking=False):
             return
+        self._meter.error = outcome.new() if isinstance(outcome, RpcError) else None
+        self._meter.end()
         if isinstance(outcome, RpcError):
             fail_call(self._call, refusal_of(PATH, outcome))
         else:

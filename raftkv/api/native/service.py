@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from raftkv.api.call_meter import CallMeter
 from raftkv.api.certificates import describe_certificates
 from raftkv.api.guard import Guard, check_authorization
 from raftkv.api.listener import Listener
@@ -21,6 +22,7 @@ from raftkv.rpc.methods import BlockingStream
 from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import Administer
+from raftkv.server.observation.subjects import kind_of_method
 from raftkv.server.server import Server
 from raftkv.wire import raft_pb2 as wire
 
@@ -73,14 +75,18 @@ class NativeApi:
         for stream in [*self.streams]:
             stream.close()
 
-    def _register_for_root(
-        self, name: str, request_type: type[Message], handler: Callable[[Any, Call], Message]
-    ) -> None:
+    def _register_for_root(self, name: str, request_type: type[Message], handler: Callable[[Any, Call], Any]) -> None:
         path, guard, listener = f"/RaftNode/{name}", self._guard, self._listener
 
-        def respond_to_root(request: Message, call: Call) -> Message:
-            check_authorization(path, Authorization(guard.identify(path, call), [Administer()]))
-            return handler(request, call)
+        def respond_to_root(request: Message, call: Call) -> Any:
+            meter = CallMeter(self.context.server.traffic, call, kind_of_method(path), request)
+            meter.caller = guard.identify(path, call)
+            meter.end_with_call()
+            check_authorization(path, Authorization(meter.caller, [Administer()]))
+            reply = handler(request, call)
+            if not reply.success:  # it only names the leader
+                meter.change = None
+            return reply
 
         run = listener.pool("client")
         listener.methods.unary(path, request_type, respond_to_root, run, listener.calls, listener.client_loop)
@@ -94,11 +100,14 @@ class NativeApi:
         client_calls.UnaryCall(self.context, call, self._identify(client_calls.PATH, request, call), request).serve()
 
     def _status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
-        is_root = False
+        caller = None
         if not (self._tokens.is_for_status(call.metadata("token")) or self._only_redirects(request)):
-            is_root = self._identify(_STATUS, request, call).rights.is_root
+            caller = self._identify(_STATUS, request, call)
         reply = self._cluster.status(request, call)
-        if request.certificates and is_root:
+        if request.clients:
+            clients = self.context.server.traffic.clients
+            reply.load.CopyFrom(clients.describe(caller, request.clients) if caller else wire.Load())
+        if request.certificates and caller and caller.rights.is_root:
             reply.certificates.CopyFrom(describe_certificates(self._listener.tls))
         elif request.certificates:
             reply.certificates.is_denied = True

@@ -9,6 +9,7 @@ member does not lead, that an earlier write of the stream has failed, or that ri
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
@@ -17,11 +18,12 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.api.guard import refusal_of
-from raftkv.api.native.client_stream import ClientStream
+from raftkv.api.native.client_stream import ClientStream, Encode
 from raftkv.api.native.context import ClientContext
 from raftkv.api.native.key_lists import encode_with_keys
 from raftkv.api.native.replies import LARGE, measure, reply_with_results, reply_with_values, take_large, with_responses
 from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
+from raftkv.api.native.stream_meter import BATCH, GET, StreamMeter
 from raftkv.api.native.stream_waits import LOCKS, StreamWaits
 from raftkv.api.native.write_order import WriteOrder
 from raftkv.protocol.operations import (
@@ -45,6 +47,7 @@ from raftkv.server.budgets import MAX_UNSENT_OF_STREAM, size_of_list
 from raftkv.server.failures import MALFORMED, PERMISSION_DENIED, UNKNOWN_METHOD
 from raftkv.server.limits import ONLY_MEMBERS, invalid
 from raftkv.server.methods import Method
+from raftkv.server.observation.subjects import UNKNOWN, kind_of_method
 from raftkv.server.queues import bytes_to_take
 from raftkv.server.server import Server
 from raftkv.server.steps import run_steps
@@ -74,12 +77,14 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, lambda server: server.leases.time_to_live),
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
     "Queues": (wire.QueuesRequest, lambda server: server.queues.count),
+    "Locks": (wire.LocksRequest, lambda server: server.holders.of_locks),
     "Usage": (wire.UsageRequest, lambda server: server.space.usage),
     "BeforeDeletion": (wire.BeforeDeletionRequest, lambda server: server.undo.before_deletion),
     "OldKeys": (wire.OldKeysRequest, lambda server: server.undo.old_keys),
     "RenewLeases": (wire.RenewLeasesRequest, lambda server: server.leases.renew_many),
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
+_KINDS: Final = {name: kind_of_method(name) for name in (*CALLS, "Wait")}
 _UNKNOWN_CALL: Final = Empty, lambda server: lambda request, caller, reply: reply(UNKNOWN_METHOD)
 _CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "RenewLeases", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
@@ -93,6 +98,8 @@ class StreamRequests(NativeRequests):
         self._server = context.server
         self._order = WriteOrder(caller)
         self._waits: StreamWaits | None = None
+        self._meter = StreamMeter(context.server, call, caller) if call.account.is_limited else None
+        """A member has counted the requests that it forwards."""
         self.stream = ClientStream(context, call, self._take)
 
     def is_waiting(self) -> bool:
@@ -105,6 +112,10 @@ class StreamRequests(NativeRequests):
         except DecodeError:
             self.fail(0, invalid("not a ClientRequest"), is_write=True)  # it may have been one
             return
+        batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
+        if self._meter is not None:
+            kind = BATCH if batch else GET if keys else "keys" if has_prefix else _KINDS.get(request.call, UNKNOWN)
+            self._meter.pending[request.id] = time.monotonic(), kind, batch or keys or [request.keys]
         try:
             if not self.caller.is_unchecked:
                 self.caller = self.caller.renewed()
@@ -112,7 +123,6 @@ class StreamRequests(NativeRequests):
                 if is_of_member and not self.caller.is_member:
                     raise denied(PERMISSION_DENIED)
             # To save time, the usual requests are not checked for the fields that only other requests have.
-            batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
             if bool(batch) + bool(keys) + has_prefix > 1:
                 raise invalid(_ONE_FIELD)
             if batch and self.context.large_takes.is_full and self._takes_large_jobs(request):
@@ -120,7 +130,8 @@ class StreamRequests(NativeRequests):
             elif batch:
                 self._write(request, batch)
             elif len(keys) == 1 and not request.read and self._respond_at_once(request.id, keys[0]):
-                pass
+                if self._meter is not None:
+                    self._meter.end_get(request.id)
             elif keys:
                 respond = partial(self._respond_with_keys, request.id, len(keys))
                 self.read_keys(request.id, keys, len(data), respond, request.read)
@@ -145,7 +156,14 @@ class StreamRequests(NativeRequests):
         error = _NOT_LEADER if isinstance(cause, NotLeader) else refusal_of(PATH, cause)
         self.context.refused[error.code] += 1
         limit = self.context.limits.max_batch_operations if error.code is StatusCode.INVALID_ARGUMENT else 0
-        self.stream.respond(wire.ClientReply(id=id, code=error.status, details=error.details, number=limit))
+        self._respond(wire.ClientReply(id=id, code=error.status, details=error.details, number=limit))
+
+    def _respond(
+        self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None, may_wait: bool = False
+    ) -> None:
+        if self._meter is not None:
+            self._meter.end(reply, self.caller)
+        self.stream.respond(reply, reserved, encode, may_wait)
 
     # ---- writes and reads of keys ------------------------------------------------------------------------------------
 
@@ -180,7 +198,7 @@ class StreamRequests(NativeRequests):
                 self.context.run_long(partial(self._respond_to_large_writes, [*results], reply_of))
             else:
                 reply = reply_with_results(id, refused, is_forwarded, has_numbers, results)
-                self.stream.respond(reply, may_wait=may_wait)
+                self._respond(reply, may_wait=may_wait)
 
         self._order.begin()
         if batch:
@@ -194,7 +212,7 @@ class StreamRequests(NativeRequests):
         large, size = take_large(results)
 
         def respond() -> None:
-            self.stream.respond(reply_of(results), 0, partial(with_responses, large))
+            self._respond(reply_of(results), 0, partial(with_responses, large))
 
         if size > MAX_UNSENT_OF_STREAM:
             self.context.run_within_budget(respond)
@@ -224,12 +242,12 @@ class StreamRequests(NativeRequests):
         reserved = found.size if needs_budget else 0
         if reserved:
             self.context.response_budget.reserve(reserved, self.account)
-        self.stream.respond(reply_with_values(id, count, found.values(), refused), reserved)
+        self._respond(reply_with_values(id, count, found.values(), refused), reserved)
 
     def _respond_with_list(self, id: int, keys: Sequence[bytes]) -> None:
         size = size_of_list(keys)
         self.context.response_budget.reserve(size, self.account)
-        self.stream.respond(wire.ClientReply(id=id), size, partial(encode_with_keys, keys))
+        self._respond(wire.ClientReply(id=id), size, partial(encode_with_keys, keys))
 
     # ---- other requests ----------------------------------------------------------------------------------------------
 
@@ -238,7 +256,7 @@ class StreamRequests(NativeRequests):
 
         def respond(number: object) -> None:
             if isinstance(number, int):
-                self.stream.respond(wire.ClientReply(id=request.id, number=number))
+                self._respond(wire.ClientReply(id=request.id, number=number))
             else:
                 self.fail(request.id, _NOT_LEADER)
 
@@ -275,6 +293,8 @@ class StreamRequests(NativeRequests):
         except DecodeError:
             respond(MALFORMED)
             return
+        if self._meter is not None:
+            self._meter.note_call(request.id, message, self.caller)
         serve_authorized(method_of(server), message, Authorization(self.caller, permissions_of(message)), respond)
 
     def _respond_to_call(self, request: wire.ClientRequest, outcome: Any) -> None:
@@ -296,9 +316,9 @@ class StreamRequests(NativeRequests):
             self.fail(request.id, refusal)
         else:
             result = wire.OperationResult(status=status, response=response)
-            self.stream.respond(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
+            self._respond(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
 
     def _respond_large(self, id: int, response: LargeResponse) -> None:
         measure(response)
         reply = wire.ClientReply(id=id, results=[wire.OperationResult(response=LARGE)])
-        self.stream.respond(reply, response.size, partial(with_responses, [response]))
+        self._respond(reply, response.size, partial(with_responses, [response]))

@@ -16,6 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from raftkv.api.call_meter import origin_of
 from raftkv.api.listener import Listener
 from raftkv.api.ports import ONLY_FOR_MEMBERS, claims_membership
 from raftkv.api.relay.leader import ACKNOWLEDGE_BYTES, PATH, IncomingRelay
@@ -136,11 +137,14 @@ class _OutgoingRelay:
 
     def _connect(self) -> OpenedStream:
         call, server = self._call, self._server
+        _, _, client, user_agent = origin_of(call, "")
         begin = wire.RelayRequest.Begin(
             path=call.path,
             token=(call.metadata("token") or call.metadata("authorization")).encode("latin-1"),
             common_name=call.common_name if server.limits.cert_login else "",
             host=call.account.host,
+            client=client,
+            user_agent=user_agent,
         )
         ended = partial(self._in_loop, self._upstream_ended)
         upstream = member_streams(server.host)(self._addresses.pop(0), PATH, self._take_reply, ended, CONNECT_S)

@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.api.listener import Listener
 from raftkv.peers.membership import MisdirectedRequest
+from raftkv.protocol.client_identity import HEADER
 from raftkv.protocol.relay import PATHS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import DISCARD, Call, Receiver, fail_call
@@ -98,7 +99,8 @@ class _RelayedCall:
         self._call = call
         self.path = begin.path
         self.common_name = common_name
-        self.request = RequestHeaders(begin.path, None, "identity", {b"token": begin.token})
+        fields = {b"token": begin.token, HEADER.encode(): begin.client, b"user-agent": begin.user_agent}
+        self.request = RequestHeaders(begin.path, None, "identity", fields)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._call, name)

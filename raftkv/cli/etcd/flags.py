@@ -149,6 +149,12 @@ HONOURED: Final = (
     _security("bcrypt-cost=N", "how hard it is to guess a password from its hash", "BCRYPT_COST"),
     FlagRow("log-level=LEVEL debug", "the least level that is logged"),
     FlagRow("log-format=FORMAT", "`json` (the default), or `console`", "LOG_FORMAT", _log_format),
+    FlagRow(
+        "warning-apply-duration=TIME warning-unary-request-duration=TIME",
+        "a slower request is logged. Of both, the lower counts",
+        "SLOW_REQUEST",
+        duration,
+    ),
     FlagRow("log-outputs=TARGETS log-output=TARGETS", "`stderr` (the default), `stdout` or files"),
     FlagRow("enable-log-rotation log-rotation-config-json=JSON", "rotates these files, with all of etcd's options"),
 )
@@ -177,7 +183,7 @@ WITHOUT_EFFECT: Final = (
         "these tune etcd's connections",
     ),
     FlagRow(
-        "logger=NAME log-package-levels=LEVELS warning-apply-duration=TIME warning-unary-request-duration=TIME "
+        "logger=NAME log-package-levels=LEVELS "
         "metrics=LEVEL enable-pprof enable-distributed-tracing distributed-tracing-address=ADDRESS "
         "distributed-tracing-service-name=NAME distributed-tracing-instance-id=ID distributed-tracing-sampling-rate=N",
         "these show etcd's insides",

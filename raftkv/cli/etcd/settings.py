@@ -36,7 +36,7 @@ _URLS_OF_A_PORT: Final = (
 )
 _LIMITS: Final = (
     *("MAX_STATE_BYTES", "MAX_REQUEST_BYTES", "MAX_TXN_OPS", "HISTORY_RETENTION", "COMPACTION_REVISIONS"),
-    *("WATCH_PROGRESS_INTERVAL", "STATE_CHECK_INTERVAL", "TOKEN_TTL"),
+    *("WATCH_PROGRESS_INTERVAL", "STATE_CHECK_INTERVAL", "TOKEN_TTL", "SLOW_REQUEST"),
 )
 """Users give these a huge value to mean "no limit" or "never"."""
 
@@ -80,6 +80,8 @@ def node_config(flags: Flags, peers: Sequence[Peer], environment: Mapping[str, s
                 settings[row.setting] = row.convert(value)
             except ValueError:
                 raise _invalid(flags, name) from None
+    thresholds = [duration(value) for name, value in flags.values.items() if ROWS[name].setting == "SLOW_REQUEST"]
+    settings["SLOW_REQUEST"] = min(filter(None, thresholds), key=float, default="")
     settings |= _for_history(flags) | security.for_tokens(flags) | _for_clients(flags) | _for_members(flags, peers)
     for key in settings.keys() & {"LISTEN", "CLIENT_LISTEN", "MONITORING_LISTEN"}:
         settings[key] = ",".join(map(_with_both_families, split_list(settings[key])))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from raftkv.protocol.client_identity import own_header
 from raftkv.protocol.member_call import OpenedStream
 from raftkv.protocol.relay import HEADER
 
@@ -22,7 +23,8 @@ def open_route(
     metadata: Sequence[tuple[str, str]] = (),
     **options: Any,
 ) -> OpenedStream:
-    """Call `open_stream`, with the header that asks for a relay if `address` is a `RelayAddress`."""
+    """Call `open_stream`, with the headers that describe this process and, for a `RelayAddress`, ask for a relay."""
+    metadata = (*metadata, own_header())
     if isinstance(address, RelayAddress):
         metadata = (*metadata, (HEADER, "1"))
     return open_stream(str(address), *arguments, metadata=metadata, **options)

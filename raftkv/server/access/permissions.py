@@ -160,6 +160,8 @@ def permissions_of(request: Message) -> Iterator[Permission]:
             pass
         case wire.RenewLeasesRequest():
             pass  # each lease is checked separately, so that a refusal of one does not cost the client the others
+        case wire.LocksRequest():
+            pass  # the response leaves out what the user may not read
         case rpc.WatchCreateRequest():
             yield ReadKeys(request.key or b"\0", request.range_end)
         case locks.LockRequest() | elections.CampaignRequest():

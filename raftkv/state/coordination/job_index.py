@@ -1,7 +1,7 @@
 """Knows the next free job of each queue (protocol/queue_keys.py), and how many jobs are in each state.
 
 The index is derived from the keys, and any write keeps it right, also one of an older worker or of etcd's API. What it
-returns depends only on the keys, so it is the same whenever the index was built.
+returns to operations depends only on the keys, so it is the same whenever the index was built.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ from heapq import heappop, heappush
 from typing import Final
 
 from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, is_delayed, split_key
+from raftkv.state.coordination.job_times import JobTimes, RecentQueues
 from raftkv.state.pauses import in_pieces
-from raftkv.state.record import create_revision_of, mod_revision_of, value_of, version_of
+from raftkv.state.record import create_revision_of, lease_of, mod_revision_of, value_of, version_of
 
 _REVISION_BYTES: Final = 8
 _PIECE: Final = 500
+_MAX_SKIPPED: Final = 1000
 _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1)}
 _OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
 _LARGE_BYTES: Final = 16 << 10
@@ -41,6 +43,7 @@ class QueueIndex:
     """The size of all large jobs."""
     largest: int = 0
     """No large job is larger. This depends on when the index was built, so only the server's estimates use it."""
+    times: JobTimes = field(default_factory=JobTimes, compare=False)
 
     @property
     def free(self) -> int:
@@ -50,10 +53,15 @@ class QueueIndex:
 class JobIndex:
     """Only the thread that holds the replica's lock may use it."""
 
-    def __init__(self, find: Callable[[bytes], bytes | None], pause: Callable[[], None]) -> None:
+    def __init__(
+        self, find: Callable[[bytes], bytes | None], pause: Callable[[], None], process_of: Callable[[int], bytes]
+    ) -> None:
         """`find` returns the current record of a key, or None. `pause` is as in `Hooks`."""
         self._find = find
         self._pause = pause
+        self._process_of = process_of
+        self._time_ms = 0
+        self.recent = RecentQueues()
         self.queues: dict[bytes, QueueIndex] = {}
         """The queues that have a job, failed or not."""
         self.taken_keys = self.taken_bytes = 0
@@ -78,6 +86,31 @@ class JobIndex:
             return None
         tops = [top for priority in list(queue.heaps) if (top := self._top(name, queue, priority))]
         return min(tops, key=lambda top: (create_revision_of(top[1]), top[0]), default=None)
+
+    def oldest_never_held(self, name: bytes) -> int:
+        """The create revision of the oldest free job that has been neither delayed nor taken. 0 if there is none, or
+        if very many others stand before it."""
+        queue = self.queues[name]
+        if queue.free <= len(queue.times.freed):
+            return 0
+        priorities = [priority for priority in list(queue.heaps) if self._top(name, queue, priority)]
+        frontier = sorted((queue.heaps[priority][0], priority, 0) for priority in priorities)
+        for _ in range(_MAX_SKIPPED):
+            if not frontier:
+                break
+            item, priority, at = heappop(frontier)
+            if item[_REVISION_BYTES:] not in queue.times.freed and self._if_free(name, queue, priority, item):
+                return int.from_bytes(item[:_REVISION_BYTES], "big")
+            for position, child in enumerate(queue.heaps[priority][2 * at + 1 : 2 * at + 3], 2 * at + 1):
+                heappush(frontier, (child, priority, position))
+        self._pause()
+        return 0
+
+    def finish_restore(self, time_ms: int) -> None:
+        """The index has got the keys of a snapshot, in any order."""
+        for name, queue in self.queues.items():
+            takes = sorted((create_revision_of(self._find(name + TAKEN + id) or b""), id) for id in queue.times.running)
+            queue.times.running, queue.times.served_ms = {id: None for _, id in takes}, time_ms
 
     def most_urgent(self, name: bytes) -> tuple[bytes, bytes] | None:
         """As `oldest`, among the free jobs with the highest priority."""
@@ -105,7 +138,7 @@ class JobIndex:
         del queue.heaps[priority]
         return None
 
-    def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
+    def update(self, key: bytes, old: bytes | None, new: bytes | None, time_ms: int) -> None:
         """A key's record has changed. The store may have further changes that the index will be told of."""
         name, part, id = split_key(key)
         if not (name and part):
@@ -113,6 +146,9 @@ class JobIndex:
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = QueueIndex()
+        self._time_ms = time_ms
+        if queue.jobs <= len(queue.held):
+            queue.times.served_ms = time_ms
         created, was_running = (old is None) - (new is None), queue.held.get(id) is False
         if part == FAILED:
             queue.failed += created
@@ -134,19 +170,25 @@ class JobIndex:
             self.changed[name] = self.changed.get(name, 0) + (not was_running and queue.held.get(id) is False)
         if not (queue.jobs or queue.failed):
             del self.queues[name]
+            self.recent.note_emptied(name, time_ms)
 
     def _update_job(self, name: bytes, queue: QueueIndex, id: bytes, is_new: bool) -> None:
         job = self._find(name + JOBS + id)
         taken = None if job is None else self._find(name + TAKEN + id)
         was_delayed = queue.held.pop(id, None)
         queue.delayed -= bool(was_delayed)
+        version = 0 if job is None else version_of(job)
         if job is not None and taken is not None:
-            queue.held[id] = delays = is_delayed(version_of(job), version_of(taken))
+            queue.held[id] = delays = is_delayed(version, version_of(taken))
             queue.delayed += delays
         elif job is not None and (is_new or was_delayed is not None):
             item = create_revision_of(job).to_bytes(_REVISION_BYTES, "big") + id
             heappush(queue.heaps.setdefault(self.priority(name, id, job), []), item)
             queue.items += 1
+        times = queue.times
+        times.update(name, id, version - 1, was_delayed, queue.held.get(id), self._time_ms)
+        if taken is not None and id in times.retried and id in times.running:
+            times.retried_by = self._process_of(lease_of(taken))
         if queue.items > 3 * queue.jobs + _SLACK:
             self._rebuild(name, queue)
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 
-from raftkv.protocol.lock_keys import SCHEDULE_MARK, name_of
-from raftkv.state.record import create_revision_of, lease_of
+from raftkv.protocol.lock_keys import HOLDERS, SCHEDULE_MARK, name_of
+from raftkv.state.record import create_revision_of, lease_of, ttl_of
 
 Ticket = tuple[int, bytes]
 """The create revision and the key."""
@@ -24,25 +24,40 @@ class TicketIndex:
         """The keys of all tickets, and of the markers of schedules."""
         self.changed: list[bytes] | None = None
         """The keys of the tickets that were written or deleted, if the server has put a list here."""
+        self.since: dict[bytes, int | None] = {}
+        """The key of each ticket -> the log time since which it holds or waits, the oldest first. None: since before
+        `restored_ms`. This is soft state, on which no result depends."""
+        self.restored_ms = 0
+
+    def finish_restore(self, time_ms: int) -> None:
+        """The index has got the keys of a snapshot, which has no times."""
+        self.since, self.restored_ms = dict.fromkeys(self.since), time_ms
 
     def of(self, name: bytes) -> Sequence[Ticket]:
         """The tickets of a name, oldest first. The next write may change the result."""
         return self._tickets.get(name, ())
 
-    def add(self, key: bytes, record: bytes) -> None:
+    def add(self, key: bytes, record: bytes, time_ms: int) -> None:
         """A key has got this record, which has a lease."""
         if self._note(key, record):
             insort(self._tickets.setdefault(name_of(key), []), (create_revision_of(record), key))
             self.keys.add(key)
+            self.since.setdefault(key, time_ms)
         elif key.endswith(SCHEDULE_MARK):
             self.keys.add(key)
 
-    def remove(self, key: bytes, record: bytes) -> None:
-        """A key has lost this record, which has a lease."""
+    def remove(self, key: bytes, record: bytes, new: bytes | None, time_ms: int) -> None:
+        """A key has lost this record, which has a lease, and has got `new`."""
         self.keys.discard(key)
         if self._note(key, record):
             tickets = self._tickets[name := name_of(key)]
-            del tickets[bisect_left(tickets, (create_revision_of(record), key))]
+            position = bisect_left(tickets, (create_revision_of(record), key))
+            del tickets[position]
+            if new is None or lease_of(new) != lease_of(record) or ttl_of(new):  # else only its value changes
+                self.since.pop(key, None)
+                if tickets and not position and not name.endswith(HOLDERS):
+                    self.since.pop(tickets[0][1], None)
+                    self.since[tickets[0][1]] = time_ms
             if not tickets:
                 del self._tickets[name]
 

@@ -29,8 +29,10 @@ class LeaseRecord:
     """If this is not `Leases._owner`, a copy made by `Leases.frozen` may share the lease. Then `Leases._own` copies the
     lease before `keys` changes."""
     process: bytes = field(default=b"", compare=False, repr=False)
-    """The host and process that asked for the lease, for the page of a node. Not part of the replicated state: a member
-    that has loaded the lease from a snapshot does not know it."""
+    """The host and process that asked for the lease, for people. Not part of the replicated state: a member that has
+    loaded the lease from a snapshot learns it only if it serves a renewal."""
+    is_for_election: bool = field(default=False, compare=False, repr=False)
+    """What the last renewal at this member has said. Not part of the replicated state either."""
 
 
 class Leases(dict[int, LeaseRecord]):

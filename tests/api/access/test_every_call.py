@@ -200,8 +200,9 @@ def test_method_that_only_streams_have_needs_rights(ask, method, message):
 
 
 # RenewLeases has no twin in etcd's API, and refuses single leases (tests/client/coordination/test_many_holders.py).
-# Nor has Usage, which leaves out what the user may not read (tests/client/keys/test_space.py).
-@pytest.mark.parametrize("method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases", "Usage"}))
+# Nor have Usage and Locks, which leave out what the user may not read (tests/client/keys/test_space.py,
+# tests/server/observation).
+@pytest.mark.parametrize("method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases", "Usage", "Locks"}))
 def test_method_has_the_same_permission_check_in_a_stream(ask, method):
     (path,) = [path for path in NEEDS if path.endswith(f"/{method}")]
     message = ALLOWED.get(path, rpc.StatusRequest())

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.api.http.queue_metrics import of_queues
+from raftkv.api.http.queue_metrics import of_locks, of_queues
 from raftkv.cli.commands.backups import METRIC as BACKUP_METRIC
 from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
@@ -25,6 +25,7 @@ def existing_names(directory):
     histograms = {name for name, kind in kinds.items() if kind == "histogram"}
     return {
         BACKUP_METRIC,
+        of_locks(None).name,
         *(metric.name for metric in of_queues([], 0)),
         *kinds,
         *(f"{name}_{part}" for name in histograms for part in ("bucket", "sum", "count")),

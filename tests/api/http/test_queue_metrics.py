@@ -17,7 +17,9 @@ def scrape(address):
 
 
 def test_queues_beyond_the_limit_count_as_one():
-    queues = [wire.QueuesResponse.Queue(name=b"q%d" % n, waiting=n, oldest_age_ms=6000 // n) for n in (1, 2, 3)]
+    queues = [
+        wire.QueuesResponse.Queue(name=b"q%d" % n, waiting=n, health={"overdue_ms": 6000 // n}) for n in (1, 2, 3)
+    ]
     assert {name: value for name, value in values(of_queues(queues, 1)).items() if value} == {
         'raftkv_queue_jobs{queue="q3",state="waiting"}': 3,
         'raftkv_queue_jobs{queue="(others)",state="waiting"}': 3,

@@ -72,6 +72,8 @@ def test_flag_has_one_or_two_dashes_and_precedes_its_variable(etcd):
 @pytest.mark.parametrize(
     ("flags", "settings"),
     [
+        ("--warning-apply-duration=100ms --warning-unary-request-duration=2s", {"slow_request": 0.1}),
+        ("--experimental-warning-unary-request-duration=2s", {"slow_request": 2}),
         ("--heartbeat-interval=250 --election-timeout=2500", {"heartbeat_interval": 0.25, "election_timeout": 2.5}),
         ("--quota-backend-bytes=8589934592", {"max_state_bytes": 8 << 30}),
         ("--quota-backend-bytes=0", {"max_state_bytes": 2 << 30}),

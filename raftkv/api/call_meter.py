@@ -1,0 +1,87 @@
+"""Reports a client's single requests to the server's `Traffic`. Those that a member forwards are reported there."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Sequence
+from random import random
+from typing import Any, Final
+
+from raftkv.protocol.client_identity import HEADER, MAX_HEADER_BYTES
+from raftkv.protocol.operations import Result, Status, codes_of, decode_batch, has_any
+from raftkv.rpc.call import AnyCall, at_end
+from raftkv.rpc.errors import RpcError
+from raftkv.server.access.callers import Caller
+from raftkv.server.access.permissions import Permission
+from raftkv.server.observation import subjects
+from raftkv.server.observation.clients import Origin
+from raftkv.server.observation.subjects import ADMINISTRATIVE, DENIED, FAILED, OK, OUTCOMES, READS
+from raftkv.server.observation.traffic import SAMPLED, Traffic
+
+_HEADER: Final = HEADER.encode()
+_NEVER_SLOW: Final = ADMINISTRATIVE | {"lock", "campaign", "authenticate"}
+"""These wait for other clients or members, or hash a password."""
+
+
+def origin_of(call: AnyCall, user: str) -> Origin:
+    fields = call.request.fields
+    header, user_agent = fields.get(_HEADER, b""), fields.get(b"user-agent", b"")
+    return user, call.account.host, header[:MAX_HEADER_BYTES], user_agent[:MAX_HEADER_BYTES]
+
+
+class CallMeter:
+    """Of one request. It keeps no value of the request, which MAX_WAITING_BYTES would not count."""
+
+    user = ""
+    caller: Caller | None = None
+    permissions: Iterable[Permission] = ()
+    error: RpcError | None = None
+    """More exact than the call's status, which for locks is always UNKNOWN."""
+
+    def __init__(self, traffic: Traffic, call: AnyCall, kind: str, request: Any = None) -> None:
+        self._traffic = traffic
+        self._call = call
+        self._began = time.monotonic()
+        self.kind = "alarm_list" if kind == "alarm" and not request.action else kind
+        self.key = subjects.key_of_request(request)
+        self.change = request if self.kind in ADMINISTRATIVE else None
+
+    def note_batch(self, batch: bytes, results: Sequence[Result]) -> None:
+        """A batch counts as one request, but each administrative change in it is logged."""
+        if self.caller and has_any(codes_of(batch), subjects.MAY_ADMINISTER):
+            client = self._traffic.clients.find(origin_of(self._call, self.caller.name))
+            operations = decode_batch(batch).operations
+            for kind, operation, result in zip(subjects.kinds_of(operations), operations, results, strict=False):
+                if kind in ADMINISTRATIVE and result.status in (Status.DONE, Status.NOT_DONE):
+                    self._traffic.note_change(client, kind, operation, OK)
+
+    def end_with_call(self) -> None:
+        if self._call.account.is_limited:
+            at_end(self._call, self._call_ended)
+
+    def _call_ended(self) -> None:
+        self.end(OUTCOMES.get(self._call.code.value[0], FAILED))
+
+    def end(self, outcome: str = OK) -> None:
+        """`error` takes precedence over `outcome`."""
+        traffic, caller, kind, key = self._traffic, self.caller, self.kind, self.key
+        if not self._call.account.is_limited:
+            return
+        client = traffic.clients.find(origin_of(self._call, caller.name if caller else self.user))
+        if kind in READS:
+            client.reads += 1
+        else:
+            client.writes += 1
+        outcome = subjects.outcome_of(self.error) if self.error else outcome
+        if outcome == DENIED and caller:
+            key = subjects.denied_key(caller, self.permissions) or key
+        if outcome == DENIED and kind == "lease_time_to_live":  # so a node's page finds the leases of its user
+            outcome = FAILED
+        if outcome != OK:
+            traffic.note_failure(client, kind, key, outcome)
+        elif random() < SAMPLED:
+            traffic.clients.sample(client, [key], 1 / SAMPLED)
+        if self.change is not None:
+            traffic.note_change(client, kind, self.change, outcome)
+        if (seconds := time.monotonic() - self._began) >= traffic.slow_s and kind not in _NEVER_SLOW:
+            traffic.note_slow(client, kind, key, seconds)

@@ -1,0 +1,165 @@
+"""Reports the requests of a client's stream to the server's `Traffic`, with the outcomes that their replies show.
+
+The usual batch is counted by its codes. It is decoded only if it is sampled, slow or refused, or has transactions.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from random import random, sample
+from typing import Any, Final
+
+from raftkv.api.call_meter import origin_of
+from raftkv.protocol.errors import ERRORS
+from raftkv.protocol.operations import (
+    ASK_AGAIN,
+    REFUSED,
+    Malformed,
+    Operation,
+    Status,
+    codes_of,
+    count_operations,
+    decode_fields,
+)
+from raftkv.protocol.requests import MAX_RENEWALS
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Call, at_end
+from raftkv.server.access.callers import Caller
+from raftkv.server.access.permissions import permissions_of_operation
+from raftkv.server.observation import subjects
+from raftkv.server.observation.holders import note_renewals
+from raftkv.server.observation.subjects import DENIED, FAILED, KINDS, OK, OUTCOMES, READS, UNKNOWN
+from raftkv.server.observation.traffic import SAMPLED
+from raftkv.server.server import Server
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+BATCH: Final = ""
+GET: Final = "get"
+_SUCCESSES: Final = bytes([Status.DONE, Status.NOT_DONE])
+"""MISSING and FOUND have the same numbers."""
+_PLAIN_CODES: Final = bytes(code for code in KINDS if code not in subjects.MAY_ADMINISTER)
+_OF_REPLIES: Final = OUTCOMES | {StatusCode.FAILED_PRECONDITION.value[0]: subjects.UNAVAILABLE}
+_SAMPLED_KEYS: Final = 8
+
+
+class StreamMeter:
+    def __init__(self, server: Server, call: Call, caller: Caller) -> None:
+        self._traffic = traffic = server.traffic
+        self._max_operations = server.limits.max_batch_operations
+        self.client = traffic.clients.find(origin := origin_of(call, caller.name), 1)
+        self.pending: dict[int, tuple[float, str, Any]] = {}
+        """Id of a request -> when it began, and its kind with its keys, or BATCH with the batch."""
+        at_end(call, partial(traffic.clients.disconnect, origin))
+
+    def note_call(self, id: int, message: object, caller: Caller) -> None:
+        """The message of a pending `call` has been decoded."""
+        if pending := self.pending.get(id):  # a faulty client may use an id twice
+            self.pending[id] = pending[0], pending[1], [subjects.key_of_request(message)]
+        if isinstance(message, wire.RenewLeasesRequest):
+            note_renewals(caller, self.client, message.ids[:MAX_RENEWALS], {*message.elections[:MAX_RENEWALS]})
+        elif isinstance(message, rpc.LeaseKeepAliveRequest):
+            note_renewals(caller, self.client, [message.ID])
+
+    def end_get(self, id: int) -> None:
+        """A shortcut for `end`, after a read of one key that has waited for nothing."""
+        if (pending := self.pending.pop(id, None)) is None:
+            return
+        traffic, seconds = self._traffic, time.monotonic() - pending[0]
+        traffic.operations[GET, OK] += 1
+        self.client.reads += 1
+        if GET not in traffic.timed:
+            traffic.note_duration(GET, seconds)
+        if seconds >= traffic.slow_s:
+            traffic.note_slow(self.client, GET, pending[2][0], seconds)
+        if random() < SAMPLED:
+            traffic.clients.sample(self.client, pending[2], 1 / SAMPLED)
+
+    def end(self, reply: wire.ClientReply, caller: Caller) -> None:
+        if (pending := self.pending.pop(reply.id, None)) is None:
+            return
+        began, kind, subject = pending
+        seconds, traffic = time.monotonic() - began, self._traffic
+        statuses = reply.statuses or reply.found
+        is_usual = statuses and not statuses.strip(_SUCCESSES) and seconds < traffic.slow_s
+        codes = codes_of(subject) if kind == BATCH else b""
+        if not is_usual or codes.strip(_PLAIN_CODES):
+            self._end_each(reply, caller, kind, subject, seconds)
+            return
+        self.client.writes += len(codes)
+        self.client.reads += len(statuses) - len(codes)
+        for name, count in [(KINDS[code], codes.count(code)) for code in set(codes)] or [(kind, len(statuses))]:
+            traffic.operations[name, OK] += count
+            if name not in traffic.timed:
+                traffic.note_duration(name, seconds)
+        if random() < SAMPLED:
+            self._sample(self._decode(kind, subject)[1])
+
+    def _end_each(self, reply: wire.ClientReply, caller: Caller, kind: str, subject: Any, seconds: float) -> None:
+        traffic, client = self._traffic, self.client
+        kinds, items = self._decode(kind, subject)
+        ends = [*zip(kinds, _outcomes(reply, len(kinds)), strict=False)]
+        for (name, outcome), count in Counter(ends).items() if len(ends) > 1 else [(ends[0], 1)]:
+            if not outcome:
+                continue
+            traffic.operations[name, outcome] += count
+            client.reads += count * (name in READS)
+            client.writes += count * (name not in READS)
+            if outcome != OK:
+                item = items[ends.index((name, outcome))]
+                traffic.note_failure(client, name, _key_of(item, caller if outcome == DENIED else None), outcome, count)
+            elif name not in traffic.timed:
+                traffic.note_duration(name, seconds)
+            if name in subjects.ADMINISTRATIVE and outcome == OK:  # the client repeats one that is in doubt
+                for end, item in zip(ends, items, strict=False):
+                    if end == (name, OK):
+                        traffic.note_change(client, name, Operation(*item), OK)
+        if seconds >= traffic.slow_s:
+            traffic.note_slow(client, kinds[0], _key_of(items[0]), seconds, len(items))
+        if random() < SAMPLED:
+            self._sample([item for end, item in zip(ends, items, strict=False) if end[1] == OK])
+
+    def _decode(self, kind: str, subject: Any) -> tuple[list[str], Sequence[Any]]:
+        """The kind of each operation, and its key or its `Fields`. The request may have been refused unchecked."""
+        if not 0 < (count_operations(subject) if kind == BATCH else len(subject)) <= self._max_operations:
+            return [kind or UNKNOWN], [b""]
+        if kind != BATCH:
+            return [kind] * len(subject), subject
+        try:
+            items = decode_fields(subject)[-1]
+        except Malformed:
+            return [UNKNOWN], [b""]
+        return subjects.kinds_of(items), items
+
+    def _sample(self, items: Sequence[Any]) -> None:
+        some = [items[at] for at in sample(range(len(items)), _SAMPLED_KEYS)] if len(items) > _SAMPLED_KEYS else items
+        if some:
+            self._traffic.clients.sample(self.client, [*map(_key_of, some)], len(items) / len(some) / SAMPLED)
+
+
+def _key_of(item: Any, denied: Caller | None = None) -> bytes:
+    if isinstance(item, bytes):
+        return item
+    operation = Operation(*item)
+    key = subjects.denied_key(denied, permissions_of_operation(operation)) if denied else b""
+    return key or subjects.key_of_operation(operation)
+
+
+def _outcomes(reply: wire.ClientReply, count: int) -> list[str]:
+    """Empty for a key for which the client has to ask again."""
+    statuses, refusals, results = reply.statuses or reply.found, iter(reply.refusal_codes), reply.results
+    if not statuses:
+        return [OUTCOMES.get(results[0].status, FAILED) if results else _OF_REPLIES.get(reply.code, FAILED)] * count
+    usual = dict.fromkeys(_SUCCESSES, OK) | ({ASK_AGAIN: ""} if reply.found else {})
+
+    def failure(position: int, status: int) -> str:
+        if status == REFUSED:
+            return OUTCOMES.get(next(refusals, -1), FAILED)
+        if status == Status.FAILED and results and (error := ERRORS.get(results[position].value)):
+            return subjects.outcome_of(error)
+        return subjects.NO_SPACE if status == Status.NO_SPACE else FAILED
+
+    return [usual[status] if status in usual else failure(at, status) for at, status in enumerate(statuses)]

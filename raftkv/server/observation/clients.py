@@ -1,0 +1,185 @@
+"""The recent clients of a member, their rates, and a sample of their keys. A process has one record.
+
+A rate covers the current window and the one before. Threads count without a lock, so a rare count may be lost.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from heapq import nlargest
+from typing import Final, NamedTuple
+
+from raftkv.protocol.client_identity import describe_client, parse_identity, process_name
+from raftkv.protocol.key_ranges import prefix_range
+from raftkv.server.access.callers import Caller
+from raftkv.wire import raft_pb2 as wire
+
+WINDOW_S: Final = 10.0
+MAX_UNCONNECTED: Final = 1000
+MAX_KEYS: Final = 1000
+_IDLE_S: Final = 2 * WINDOW_S
+_DENIED_S: Final = 900.0
+"""A program that lacks a right often exits at once. It is listed until somebody has had time to follow the alert."""
+_MAX_LISTED: Final = 5000
+_KEY_BYTES: Final = 200
+_LISTED_KEYS: Final = 10
+_MIN_SAMPLES: Final = 4
+"""A key with fewer may have been drawn by chance."""
+_CLIENTS_PER_KEY: Final = 8
+
+Origin = tuple[str, str, bytes, bytes]
+"""The user, the IP address, and the headers raftkv-client and user-agent."""
+
+
+class _Counts(NamedTuple):
+    reads: int = 0
+    writes: int = 0
+    errors: int = 0
+
+
+class ClientRecord:
+    def __init__(self, origin: Origin) -> None:
+        self.origin = origin
+        self.user, self.address, header, user_agent = origin
+        self.identity = identity = parse_identity(header, user_agent)
+        self.process = (process_name(identity.host, identity.pid) if identity.pid else self.address).encode()
+        self.streams = 0
+        self.reads = self.writes = self.errors = 0
+        self.earlier = _Counts()
+        self.denied = 0
+        self.last_denied = ""
+        self.seen_at = self.denied_at = 0.0
+
+    def __str__(self) -> str:
+        return describe_client(self.address, *self.identity)
+
+    @property
+    def operations(self) -> int:
+        return self.reads + self.writes + self.earlier.reads + self.earlier.writes
+
+
+@dataclass(slots=True)
+class _SampledKey:
+    samples: int = 0
+    operations: float = 0.0
+    of_clients: dict[ClientRecord, float] = field(default_factory=dict)
+
+
+class ClientTable:
+    """Safe from any thread. MAX_CLIENT_STREAMS limits the clients with a stream, and MAX_UNCONNECTED the others."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._lock = threading.Lock()  # guards the rest
+        self._records: dict[Origin, ClientRecord] = {}
+        self._unconnected: OrderedDict[ClientRecord, None] = OrderedDict()
+        """The least recently seen first."""
+        self._keys: dict[bytes, _SampledKey] = {}
+        self._earlier_keys: dict[bytes, _SampledKey] = {}
+        self._earlier_at = self._window_at = clock()
+
+    def find(self, origin: Origin, streams: int = 0) -> ClientRecord:
+        """A client has made a call, or the number of its streams changes by `streams`."""
+        with self._lock:
+            if (client := self._records.get(origin)) is None:
+                client = self._records[origin] = ClientRecord(origin)
+            client.streams += streams
+            client.seen_at = self._clock()
+            self._unconnected.pop(client, None)
+            if not client.streams:
+                self._unconnected[client] = None
+                if len(self._unconnected) > MAX_UNCONNECTED:
+                    del self._records[self._unconnected.popitem(last=False)[0].origin]
+            return client
+
+    def disconnect(self, origin: Origin) -> None:
+        self.find(origin, -1)
+
+    def note_denied(self, client: ClientRecord, count: int, what: str) -> None:
+        client.denied += count
+        client.last_denied, client.denied_at = what, self._clock()
+
+    def sample(self, client: ClientRecord, keys: Iterable[bytes], weight: float) -> None:
+        """Each of the keys stands for `weight` operations."""
+        with self._lock:
+            for key in filter(None, keys):
+                sampled = self._keys.get(key[:_KEY_BYTES]) or self._keys.setdefault(key[:_KEY_BYTES], _SampledKey())
+                sampled.samples += 1
+                sampled.operations += weight
+                if client in sampled.of_clients or len(sampled.of_clients) < _CLIENTS_PER_KEY:
+                    sampled.of_clients[client] = sampled.of_clients.get(client, 0.0) + weight
+            if len(self._keys) > MAX_KEYS:
+                self._keys = dict(nlargest(MAX_KEYS // 4, self._keys.items(), key=lambda item: item[1].samples))
+
+    def tick(self) -> None:
+        if (now := self._clock()) < self._window_at + WINDOW_S:
+            return
+        with self._lock:
+            self._earlier_at, self._window_at = self._window_at, now
+            self._earlier_keys, self._keys = self._keys, {}
+            for client in [*self._unconnected]:
+                if now > client.seen_at + (_DENIED_S if client.denied else _IDLE_S):
+                    del self._unconnected[client], self._records[client.origin]
+            clients = [*self._records.values()]
+        for client in clients:
+            client.earlier = _Counts(client.reads, client.writes, client.errors)
+            client.reads = client.writes = client.errors = 0
+            if now > client.denied_at + _DENIED_S:
+                client.denied, client.last_denied = 0, ""
+
+    def add_programs(self, holds: Sequence[wire.Hold]) -> None:
+        if holds:
+            with self._lock:
+                programs = {client.process: client.identity.program for client in self._records.values()}
+            for hold in holds:
+                hold.program = programs.get(hold.process, "")
+
+    def describe(self, caller: Caller, limit: int) -> wire.Load:
+        now, limit = self._clock(), min(limit, _MAX_LISTED)
+        with self._lock:
+            seconds = max(now - self._earlier_at, 1.0)
+            keys, everyone = [*self._frequent_keys(caller, seconds)], [*self._records.values()]
+        clients = sorted((each for each in everyone if _may_see(caller, each)), key=lambda each: -each.operations)
+        listed = clients[:limit] + [each for each in clients[limit:] if each.denied][:limit]
+        return wire.Load(
+            clients=[_describe(client, seconds, now) for client in listed],
+            more_clients=len(clients) - len(listed),
+            keys=nlargest(_LISTED_KEYS, keys, key=lambda each: each.rate),
+        )
+
+    def _frequent_keys(self, caller: Caller, seconds: float) -> Iterator[wire.Load.Key]:
+        none = _SampledKey()
+        for key in self._keys.keys() | self._earlier_keys.keys():
+            new, old = self._keys.get(key, none), self._earlier_keys.get(key, none)
+            possible = prefix_range(key) if len(key) == _KEY_BYTES else (key, b"")
+            if new.samples + old.samples >= _MIN_SAMPLES and caller.rights.may_read(*possible):
+                total = new.operations + old.operations
+                main = [
+                    str(client)
+                    for client in new.of_clients | old.of_clients
+                    if new.of_clients.get(client, 0) + old.of_clients.get(client, 0) > total / 2
+                    and _may_see(caller, client)
+                ]
+                yield wire.Load.Key(key=key, rate=total / seconds, client="".join(main))
+
+
+def _may_see(caller: Caller, client: ClientRecord) -> bool:
+    return caller.rights.is_root or client.user == caller.name
+
+
+def _describe(client: ClientRecord, seconds: float, now: float) -> wire.Load.Client:
+    return wire.Load.Client(
+        user=client.user,
+        address=client.address,
+        **client.identity._asdict(),
+        reads=(client.reads + client.earlier.reads) / seconds,
+        writes=(client.writes + client.earlier.writes) / seconds,
+        errors=(client.errors + client.earlier.errors) / seconds,
+        denied=client.denied,
+        last_denied=client.last_denied,
+        denied_age_s=now - client.denied_at if client.denied else 0,
+    )

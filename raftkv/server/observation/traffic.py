@@ -1,0 +1,61 @@
+"""Collects what the APIs report about their clients' requests."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from typing import Final
+
+from raftkv.server.observation.clients import ClientRecord, ClientTable
+from raftkv.server.observation.request_log import ADMINISTRATION, REFUSED, SLOW, RequestLog
+from raftkv.server.observation.subjects import DENIED, OK, REFUSALS, UNAVAILABLE, describe_change, with_prefix
+from raftkv.state.machine import StateMachine
+from raftkv.storage.durations import FINE_LIMITS_S, Durations
+
+SAMPLED: Final = 1 / 16
+"""The share of requests whose keys are sampled."""
+_RESULTS: Final = {OK: "done", UNAVAILABLE: "it may have been done"}
+
+
+class Traffic:
+    """Safe from any thread, but a rare count may be lost. The APIs change the fields themselves, which saves a call."""
+
+    def __init__(self, state: StateMachine, slow_s: float) -> None:
+        self._state = state
+        self.slow_s = slow_s or math.inf
+        self.clients = ClientTable()
+        self.log = RequestLog()
+        self.operations: defaultdict[tuple[str, str], int] = defaultdict(int)
+        """Kind and outcome -> the number of such operations in the library's streams."""
+        self.durations: dict[str, Durations] = {}
+        self.timed: set[str] = set()
+        """The kinds that have a duration from this tick."""
+        self.denied = 0
+        """Of all APIs."""
+
+    def tick(self) -> None:
+        self.timed.clear()
+        self.clients.tick()
+        self.log.tick()
+
+    def note_duration(self, kind: str, seconds: float) -> None:
+        self.timed.add(kind)
+        (self.durations.get(kind) or self.durations.setdefault(kind, Durations(FINE_LIMITS_S))).add(seconds)
+
+    def note_slow(self, client: ClientRecord, kind: str, key: bytes, seconds: float, count: int = 1) -> None:
+        others = f" in a batch of {count}" if count > 1 else ""
+        self.log.add(SLOW, client, with_prefix(kind, key, self._state), f"took {1000 * seconds:.0f} ms{others}")
+
+    def note_failure(self, client: ClientRecord, kind: str, key: bytes, outcome: str, count: int = 1) -> None:
+        client.errors += count
+        if outcome in REFUSALS:
+            what = with_prefix(kind, key, self._state)
+            if outcome == DENIED:
+                self.denied += count
+                self.clients.note_denied(client, count, what)
+            self.log.add(REFUSED, client, what, REFUSALS[outcome])
+
+    def note_change(self, client: ClientRecord, kind: str, request: object, outcome: str) -> None:
+        """`request` is a message or an `Operation`."""
+        if outcome in _RESULTS:
+            self.log.add(ADMINISTRATION, client, describe_change(kind, request, self._state), _RESULTS[outcome])

@@ -1,0 +1,83 @@
+"""Remembers what the keys of a queue do not tell: when jobs became due, and which ones return or expire.
+
+This is soft state, for people and metrics (server/observation/queue_health.py). No result depends on it. A snapshot
+lacks it, so there a job that is waiting counts as due from its put. Times are log times in milliseconds.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftkv.protocol.celery_jobs import all_attempts, is_control_queue
+from raftkv.protocol.queue_keys import JOBS, split_key
+
+EMPTIED_MS: Final = 3_600_000
+EXPIRED_MS: Final = 900_000
+"""For how long an emptied queue, and the expiry of jobs, are reported."""
+_MAX_QUEUES: Final = 1000
+
+
+@dataclass(slots=True)
+class JobTimes:
+    """Of one queue. The dicts are by the job's id, the oldest item first."""
+
+    running: dict[bytes, float | None] = field(default_factory=dict)
+    """The server caches the end of a task's countdown here."""
+    freed: dict[bytes, int] = field(default_factory=dict)
+    """When the delay or the last attempt of a free job has ended."""
+    retried: dict[bytes, int] = field(default_factory=dict)
+    """The attempts of the jobs that have had several."""
+    retried_by: bytes = b""
+    served_ms: int = 0
+    """When a worker last held a job, or no job was free."""
+
+    def update(
+        self, name: bytes, id: bytes, takes: int, was_delayed: bool | None, is_delayed: bool | None, time_ms: int
+    ) -> None:
+        """`takes` is negative if the job is gone. The next two are as in `QueueIndex.held`, and None for a free job."""
+        if is_delayed is False:
+            self.running.setdefault(id)
+        elif was_delayed is False:
+            del self.running[id]
+            self.served_ms = time_ms
+        if takes < 0 or is_delayed is not None:
+            self.freed.pop(id, None)
+        elif was_delayed is not None:
+            self.freed[id] = time_ms
+        self.retried.pop(id, None)
+        attempts = all_attempts(name, id, takes) if takes >= 0 and id.find(b"+") > 0 else takes
+        if attempts > 1:
+            self.retried[id] = attempts
+
+
+class RecentQueues:
+    """Outlasts the index of a queue, which ends with its last job."""
+
+    def __init__(self) -> None:
+        self.emptied: OrderedDict[bytes, int] = OrderedDict()
+        self.expired: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
+        """Name -> how many jobs have expired since a pause of EXPIRED_MS, and when the last one has."""
+
+    def note_emptied(self, name: bytes, time_ms: int) -> None:
+        self.emptied[name] = time_ms
+        self.emptied.move_to_end(name)
+        if len(self.emptied) > _MAX_QUEUES:
+            self.emptied.popitem(last=False)
+
+    def note_expired(self, key: bytes, time_ms: int) -> None:
+        name, part, _ = split_key(key)
+        if part == JOBS and not is_control_queue(name):
+            self.expired[name] = self.count_expired(name, time_ms) + 1, time_ms
+            self.expired.move_to_end(name)
+            if len(self.expired) > _MAX_QUEUES:
+                self.expired.popitem(last=False)
+
+    def count_expired(self, name: bytes, time_ms: int) -> int:
+        count, last_ms = self.expired.get(name, (0, 0))
+        return count if time_ms < last_ms + EXPIRED_MS else 0
+
+    def emptied_lately(self, time_ms: int) -> list[bytes]:
+        """They may have jobs again."""
+        return [name for name, at in self.emptied.items() if time_ms < at + EMPTIED_MS and not is_control_queue(name)]
