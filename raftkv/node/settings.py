@@ -151,6 +151,7 @@ def service_limits(config: NodeConfig) -> ServiceLimits:
         etcd_version=config.etcd_version,
         nospace_alarm=config.nospace_alarm,
         max_watches=config.max_watches,
+        slow_request=config.slow_request,
         needs_init=config.founding == "init",
     )
 

@@ -1,0 +1,164 @@
+"""The figures of queues and locks, on a state machine whose time the test sets."""
+
+import json
+import time
+from datetime import datetime, timezone
+
+import pytest
+
+from raftkv.protocol.operations import Code
+from raftkv.server.access.callers import Callers
+from raftkv.server.observation.clients import ClientRecord
+from raftkv.server.observation.holders import describe_lock, held_locks, note_renewals
+from raftkv.server.observation.queue_health import health_of
+from raftkv.server.queues import count_jobs
+from raftkv.state.coordination.job_times import EMPTIED_MS, EXPIRED_MS
+from tests.support.machines import record_of
+from tests.support.workers import NAME, Workplace
+
+CELERY = b"shop/celery/queues/mail"
+HOUR_MS = 3_600_000
+
+
+@pytest.fixture
+def machine():
+    return Workplace()
+
+
+def health(machine, name=NAME, holds=10):
+    return health_of(machine, name, machine.time_ms, holds)
+
+
+def locks(machine):
+    holds = [describe_lock(machine, key, machine.time_ms) for key in held_locks(machine)]
+    return [(hold.process, hold.held_ms, hold.is_at_least, hold.waiting) for hold in holds]
+
+
+def task(countdown):
+    eta = datetime.fromtimestamp(time.time() + countdown, timezone.utc).isoformat()
+    return json.dumps({"body": "", "headers": {"eta": eta}, "properties": {"delivery_info": {}}}).encode()
+
+
+def test_holds_of_jobs_name_their_processes_and_keep_their_order_through_a_snapshot(machine):
+    for lease in range(1, 21):
+        machine.put_jobs(b"%d" % lease)
+        machine.take(lease, tail=b"worker %d" % lease)
+        machine.time_ms += 1000
+    holds = [(hold.name, hold.process, hold.held_ms) for hold in health(machine, holds=2).holds]
+    assert holds == [(b"1", b"worker 1", 20_000), (b"2", b"worker 2", 19_000)]
+    assert [hold.held_ms for hold in health(machine.restored(), holds=2).holds] == [20_000, 19_000]
+
+
+def test_delayed_job_is_late_from_the_end_of_its_delay_and_hides_no_later_job(machine):
+    machine.put_jobs(b"delayed", delay=3600)
+    machine.time_ms = HOUR_MS - 5000
+    machine.put_jobs(b"plain")
+    machine.time_ms = HOUR_MS
+    machine.revoke(record_of(machine, NAME + b"/.taken/delayed").lease)
+    machine.time_ms += 2000
+    assert health(machine).overdue_ms == 7000
+    machine.do(Code.DELETE, name=NAME + b"/.jobs/plain")
+    counted = count_jobs(machine, NAME, machine.time_ms, 1)
+    assert (counted.health.overdue_ms, counted.oldest_age_ms) == (2000, HOUR_MS + 2000)
+
+
+def test_queue_is_unserved_from_when_a_worker_last_held_a_job(machine):
+    machine.time_ms = 1000
+    machine.put_jobs(b"a")
+    machine.time_ms = 9000
+    machine.put_jobs(b"b")
+    assert health(machine).unserved_ms == 8000
+    machine.take(1)
+    machine.time_ms = 20_000
+    assert health(machine).unserved_ms == 0
+    machine.revoke(1)
+    machine.time_ms = 23_000
+    assert health(machine).unserved_ms == 3000
+
+
+def test_returning_job_is_named_with_its_last_worker_until_it_is_done(machine):
+    machine.put_jobs(b"bad", b"good")
+    for lease in 1, 2, 3:
+        machine.take(lease, tail=b"worker %d" % lease)
+        machine.revoke(lease)
+    found = health(machine)
+    assert (found.retried, found.most_attempted, found.most_attempts, found.retried_by) == (1, b"bad", 3, b"worker 3")
+    assert health(machine.restored()).most_attempts == 3
+    machine.do(Code.ACK_JOB, tail=b"bad", lease=4, revision=machine.take(4)[1])
+    times = machine.jobs.queues[NAME].times
+    assert (times.running, times.freed, times.retried) == ({}, {}, {})
+
+
+@pytest.mark.parametrize(("id", "attempts"), [(b"a" * 32 + b"+104", 105), (b"sms+4915", 0)])
+def test_attempts_of_a_task_include_those_before_celery_moved_it(machine, id, attempts):
+    machine.do(Code.PUT_JOB, b"", id, name=CELERY)
+    machine.take(1, name=CELERY)
+    assert health(machine, CELERY).most_attempts == attempts
+
+
+def test_task_is_held_only_from_the_end_of_its_countdown(machine):
+    machine.write(b"shop/celery/pieces/mail/%s/0" % (b"a" * 32), task(9000))
+    jobs = {b"early": task(9000), b"large": b"\0raftkv pieces %s 1" % (b"a" * 32), b"due": task(-600)}
+    jobs[b"malformed"] = task(9000).replace(b"T", b"::")
+    for lease, (id, value) in enumerate(jobs.items(), 1):
+        machine.do(Code.PUT_JOB, value, id, name=CELERY)
+        machine.take(lease, name=CELERY)
+    machine.time_ms = HOUR_MS
+    found = health(machine, CELERY)
+    assert [(hold.name, round(hold.held_ms / 600_000)) for hold in found.holds] == [(b"malformed", 6), (b"due", 1)]
+    assert (found.overdue_ms, found.unserved_ms) == (0, 0)
+    assert health(machine, CELERY, holds=1).holds[0].name == b"malformed"
+
+
+def test_emptied_queue_and_its_expired_jobs_are_reported_for_a_while():
+    machine, replies = Workplace(version=10), b"celery/queues/1.reply.celery.pidbox"
+    for name in NAME, replies:
+        machine.do(Code.PUT_JOB_WITH_OPTIONS, b"", b"a", name=name, expires=1)
+        machine.time_ms += 5000
+        assert machine.take(1, name=name) is None
+    assert (health(machine).expired, health(machine, replies).expired) == (1, 0)
+    assert (machine.activity.expired_jobs, machine.activity.expired_control_messages) == (2, 1)
+    machine.time_ms += EXPIRED_MS
+    assert (health(machine).expired, machine.jobs.recent.emptied_lately(machine.time_ms)) == (0, [NAME])
+    assert machine.jobs.recent.emptied_lately(machine.time_ms + EMPTIED_MS) == []
+
+
+def test_lock_is_held_from_its_turn_and_not_from_the_begin_of_the_wait(machine):
+    for lease in 1, 2:
+        machine.do(Code.LOCK, tail=b"process %d" % lease, lease=lease, waits=1)
+    machine.time_ms = 9000
+    machine.write(NAME + b"/1", lease=1)
+    assert locks(machine) == [(b"process 1", 9000, False, 1)]
+    machine.revoke(1)
+    machine.time_ms = 10_000
+    assert locks(machine) == [(b"process 2", 1000, False, 0)]
+    machine.revoke(2)
+    assert machine.tickets.since == {}
+
+
+def test_each_holder_of_a_semaphore_has_its_own_time(machine):
+    for lease in 1, 2, 3:
+        machine.do(Code.LOCK_SHARED, b" 2", b"%d" % lease, lease=lease, waits=1)
+        machine.time_ms += 1000
+    assert locks(machine) == [(b"1", 3000, False, 1), (b"2", 2000, False, 1)]
+    machine.revoke(1)
+    assert locks(machine) == [(b"2", 2000, False, 1)]
+
+
+def test_after_a_snapshot_a_hold_is_at_least_so_long_and_a_renewal_names_its_process(machine):
+    machine.do(Code.LOCK, tail=b"web, process 7", lease=1)
+    machine.time_ms = 9000
+    other = machine.restored()
+    other.time_ms = 10_000
+    assert locks(other) == [(b"", 1000, True, 0)]
+    note_renewals(Callers(other, str).unchecked, ClientRecord(("", "10.0.0.1", b"web 7", b"")), [1, 2])
+    assert locks(other) == [(b"web, process 7", 1000, True, 0)]
+
+
+def test_elections_and_working_schedules_are_no_long_holds(machine):
+    machine.do(Code.LOCK, b"candidate", name=b"election", lease=1)
+    revision = machine.do(Code.LOCK, tail=b"scheduler", lease=2).value
+    machine.do(Code.MARK, tail=b"tick", lease=2, revision=revision, ttl=5)
+    assert locks(machine) == []
+    machine.revoke(record_of(machine, NAME + b"/tick").lease)
+    assert locks(machine) == [(b"scheduler", 0, False, 0)]
