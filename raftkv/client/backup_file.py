@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterator
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from io import BytesIO
@@ -30,13 +30,15 @@ from raftkv.state.snapshot_format import Contents, check
 from raftkv.storage.disk import OS_DISK, Disk, disk_errors
 from raftkv.storage.interface import StorageError
 from raftkv.storage.snapshot_file import SnapshotFile
-from raftkv.wire.raft_pb2 import BackupReply, BackupRequest
+from raftkv.wire.raft_pb2 import BackupReply, BackupRequest, StatusRequest
 
 PART_SUFFIX: Final = ".part"
 _NO_BACKUP: Final = "no backup was made"
 _MIN_SILENCE_S: Final = 3.0
 """The shortest time to wait for a message, even if the client's timeout is shorter. While the leader saves its state,
 it sends a message only once a second."""
+_CONFIRM_S: Final = 5.0
+"""Long enough for an election."""
 
 Progress = Callable[[int, int], None]
 """Called with the number of bytes received and the total; both are 0 while the leader saves its state."""
@@ -70,16 +72,35 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
     if not os.path.isdir(directory):
         raise WrongValue(f"{directory} is no directory: make it, or name a file in another one; {NOT_DONE}")
     try:
-        return _write(cluster, path, progress, saving)
+        made = _write(cluster, path, progress, saving)
     except StorageError as error:
         # An OSError as the cause means a problem with the local disk, such as a lack of space. Without one, the error
         # says that the received data can't be restored.
         code = "FAILED_PRECONDITION" if isinstance(error.__cause__, OSError) else "DATA_LOSS"
         raise NotApplied(f"{without_advice(str(error))}; {_NO_BACKUP}", code) from None
+    confirm_backup(cluster)
+    return made
+
+
+def confirm_backup(cluster: Cluster) -> None:
+    """Tell the cluster that a backup is stored, so that DOCTOR counts it. The backup is good even if this fails.
+
+    It is a field of Status, since every release relays that call, and an older one ignores the field."""
+    deadline, backoff = monotonic() + min(cluster.timeout, _CONFIRM_S), Backoff()
+    with suppress(NotApplied):
+        while True:
+            leader = cluster.leader(deadline)
+            with suppress(RpcError):
+                cluster.call(leader, "Status", StatusRequest(backup_stored=True), deadline)
+                return
+            cluster.suspect(leader)
+            if not cluster.pause(backoff, deadline):
+                return
 
 
 def stream_backup(cluster: Cluster, write: Callable[[bytes], None], progress: Progress, saving: Progress) -> BackupInfo:
-    """Pass a backup to `write`, piece by piece. Raises NotApplied, or what `write` raises."""
+    """Pass a backup to `write`, piece by piece. Call `confirm_backup` once it is stored. Raises NotApplied, or what
+    `write` raises."""
     output = _Output(write)
     try:
         contents = _receive(cluster, output, progress, saving)
@@ -184,7 +205,7 @@ def _receive(cluster: Cluster, file: SnapshotFile | _Output, progress: Progress,
     while True:
         leader = cluster.leader(deadline, _NO_BACKUP)
         try:
-            with closing(cluster.listen(leader, "Backup", BackupRequest(), silence_s)) as messages:
+            with closing(cluster.listen(leader, "Backup", BackupRequest(will_confirm=True), silence_s)) as messages:
                 download = _Download(messages, file, progress, saving)
                 contents = check(download)
                 download.finish()

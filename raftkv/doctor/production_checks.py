@@ -190,7 +190,7 @@ def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding
     yield Finding(
         NOTICE if has_schedule and is_unsure else WARNING,
         "no_backup",
-        f"no member {'remembers' if is_unsure else 'has sent'} a backup in the last {_BACKUP_HOURS} hours",
+        f"no member {'remembers' if is_unsure else 'knows of'} a backup in the last {_BACKUP_HOURS} hours",
         'Run your job for backups now, and repeat this command. See "Make backups regularly" in the manual.',
     )
 

@@ -28,7 +28,7 @@ class HostMonitor(Protocol):
     def examine(self) -> wire.Examination: ...
 
     def note_backup(self) -> None:
-        """A client has been sent a whole backup."""
+        """A client has stored a backup; or one that does not confirm has been sent a whole backup."""
 
     def view(self, request: wire.ViewRequest) -> bytes:
         """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""

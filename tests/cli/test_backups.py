@@ -1,15 +1,22 @@
 """BACKUP into a directory, as a timer runs it."""
 
+import errno
 import re
 import shlex
 import time
 from pathlib import Path
 
+import grpc
 import pytest
 import yaml
 
 from raftkv.cli.client import main
+from raftkv.storage import StorageError
+from raftkv.storage.snapshot_file import SnapshotFile
 from raftkv.testing import RaftCluster
+from raftkv.wire.raft_pb2 import BackupRequest, StatusRequest
+from raftkv.wire.raft_pb2_grpc import RaftNodeStub
+from tests.support.long_tests import merge_test, slow_test
 from tests.support.programs import run_main
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -86,3 +93,50 @@ def test_commands_of_the_timer_and_the_cron_job_work(nodes, tmp_path, monkeypatc
     name, value = (tmp_path / "raftkv.prom").read_text().splitlines()[-1].split()
     assert name in (DEPLOY / "monitoring/alerts.yml").read_text()
     assert int(value) >= began
+
+
+@pytest.fixture
+def stub(nodes):
+    with grpc.insecure_channel(nodes.addresses[0]) as channel:
+        yield RaftNodeStub(channel)
+
+
+def backup_time(stub):
+    return stub.Status(StatusRequest(examine=True), timeout=60).examination.deployment.backup_time
+
+
+@merge_test
+@pytest.mark.parametrize(
+    ("place", "step"),
+    [(".", "storage.snapshot_file.SnapshotFile.finish"), ("--stdout", "cli.commands.backups._write_unbuffered")],
+)
+def test_backup_counts_only_once_it_is_stored(nodes, stub, place, step, tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "full") if place == "--stdout" else StorageError("full")
+
+    monkeypatch.chdir(tmp_path)
+    before = backup_time(stub)
+    with monkeypatch.context() as full_disk:
+        full_disk.setattr(f"raftkv.{step}", fail)
+        assert (back_up(nodes, place).status, backup_time(stub)) == (1, before)
+    assert back_up(nodes, place).status == 0
+    assert backup_time(stub) > before
+
+
+@merge_test
+def test_backup_of_a_client_that_does_not_confirm_counts_when_it_is_sent(stub):
+    before = backup_time(stub)
+    assert [*stub.Backup(BackupRequest(), timeout=60)]
+    assert backup_time(stub) > before
+
+
+@slow_test
+def test_backup_is_good_although_the_cluster_ends_before_its_confirmation(tmp_path, monkeypatch):
+    def finish(file, original=SnapshotFile.finish):
+        own.leader().kill()
+        original(file)
+
+    with RaftCluster(1) as own:
+        monkeypatch.setattr(SnapshotFile, "finish", finish)
+        monkeypatch.setattr("raftkv.client.backup_file._CONFIRM_S", 0.2)
+        assert [new_backup(own, tmp_path)] == [*tmp_path.iterdir()]

@@ -41,8 +41,9 @@ class Backups:
         self._timeout = timeout
         self._free = threading.BoundedSemaphore(MAX_BACKUPS)
 
-    def serve(self) -> Iterator[wire.BackupReply]:
-        """Yield the replies of one backup. Raises RpcError."""
+    def serve(self, will_confirm: bool) -> Iterator[wire.BackupReply]:
+        """Yield the replies of one backup. With `will_confirm`, it counts only when the client reports that it has
+        stored it. Raises RpcError."""
         if not self._free.acquire(blocking=False):
             raise no_effect(
                 StatusCode.RESOURCE_EXHAUSTED, f"{MAX_BACKUPS} backups are being made already", "try again later"
@@ -54,7 +55,8 @@ class Backups:
                 damage = yield from self._send_snapshot(index)
             if damage:
                 raise RpcError(StatusCode.UNAVAILABLE, damage)
-            self._host.monitor.note_backup()
+            if not will_confirm:
+                self._host.monitor.note_backup()
         finally:
             self._free.release()
 

@@ -103,6 +103,8 @@ class NativeApi:
         caller = None
         if not (self._tokens.is_for_status(call.metadata("token")) or self._only_redirects(request)):
             caller = self._identify(_STATUS, request, call)
+        if request.backup_stored and is_root:
+            self.context.host.monitor.note_backup()
         reply = self._cluster.status(request, call)
         if request.clients:
             clients = self.context.server.traffic.clients
@@ -136,5 +138,5 @@ class NativeApi:
         self._backup_count.admit(call)
 
     def _back_up(self, requests: BlockingStream, _: Call) -> Generator[Message, None, None]:
-        wire.BackupRequest.FromString(next(requests, b""))
-        yield from self._backups.serve()
+        request = wire.BackupRequest.FromString(next(requests, b""))
+        yield from self._backups.serve(request.will_confirm)

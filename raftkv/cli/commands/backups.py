@@ -48,7 +48,7 @@ def backup(
 
 
 def _to_stdout(client: Client) -> str:
-    from raftkv.client.backup_file import stream_backup
+    from raftkv.client.backup_file import confirm_backup, stream_backup
 
     if sys.__stdout__ is None or sys.stdout.isatty():
         raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout | gzip > backup.gz")
@@ -61,6 +61,7 @@ def _to_stdout(client: Client) -> str:
                 os.fsync(sys.stdout.fileno())
     except OSError as error:
         raise NotApplied(f"standard output: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
+    confirm_backup(cluster_of(client))
     return _summary(made)
 
 

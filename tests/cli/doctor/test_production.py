@@ -7,9 +7,12 @@ from urllib.request import urlopen
 
 import pytest
 
+from raftkv import Client
 from raftkv.__main__ import main
 from raftkv.cli.cluster import folder
 from raftkv.cli.cluster.texts.node_settings import MIN_MEMORY, limits_for
+from raftkv.client.backup_file import confirm_backup
+from raftkv.client.internal import cluster_of
 from raftkv.doctor.diagnosis import production_report_on, report_on
 from raftkv.doctor.production_checks import check_backups
 from raftkv.doctor.view import ExaminedCluster
@@ -139,6 +142,9 @@ def test_cluster_of_setup_passes_until_it_is_neglected(secured, doctor, tmp_path
     shop, root, always = secured.add_app("shop", "1MiB"), secured.client(), {"check_yourself", "shared_machine"}
     assert doctor("--profile", secured.admin) == (set(), {*always, "no_backup"})
     assert doctor("--profile", shop) == ({"not_checked"}, always)
+    with Client(profile=shop) as app:
+        confirm_backup(cluster_of(app))
+    assert "no_backup" in doctor("--profile", secured.admin)[1]
     root.backup(tmp_path / "backup")
     root.set_quota("shop/", None)
     root.set_quota("large/", "1TiB")
