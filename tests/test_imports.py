@@ -21,6 +21,7 @@ import raftkv
 PACKAGE = Path(__file__).resolve().parent.parent / "raftkv"
 LAYERS = {
     "": (
+        "lab",
         *("contrib", "playground", "testing", "local", "cli", "node", "api", "server", "doctor", "client", "peers"),
         *("config", "view", "replica"),
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
@@ -127,6 +128,10 @@ def test_no_api_imports_another() -> None:
 
 def test_server_and_apis_do_not_import_the_client() -> None:
     assert importers(("server", "api"), "client", "doctor") == set()
+
+
+def test_nothing_imports_the_lab_which_runs_a_users_code() -> None:
+    assert importers(tuple(folder for folder in LAYERS[""] if folder != "lab"), "lab") == set()
 
 
 def test_client_needs_a_nodes_code_only_to_check_a_backup() -> None:

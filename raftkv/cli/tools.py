@@ -30,6 +30,7 @@ TOOLS_BY_TASK: Final = {
             ("--no-browser",),
         ),
     ),
+    "learn Raft": (Tool("lab", "write a Raft node, and get its mistakes as short stories", "raftkv.lab.main"),),
     "set up a secured cluster": (
         Tool(
             "setup",
@@ -69,7 +70,7 @@ TOOLS: Final = {tool.usage.split()[0]: tool for tools in TOOLS_BY_TASK.values() 
 
 def run_tool(name: str, arguments: Sequence[str]) -> int:
     """Returns the exit status."""
-    if name != "cert":
+    if name not in ("cert", "lab"):
         startup.require_packages_of_node()
     if name == "serve":  # its nodes do not start through a front door
         refuse_fallbacks()

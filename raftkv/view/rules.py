@@ -1,4 +1,4 @@
-"""The rules of the Raft paper that the web page and the playground's lessons quote.
+"""The rules of the Raft paper that the web page, the playground's lessons and the lab quote.
 
 docs/learning/paper.md has all rules, with the functions that implement them and the tests that prove them.
 """
@@ -18,11 +18,13 @@ class Rule(NamedTuple):
 RULES: Final = {
     # Figure 2: state
     "Persistent state": Rule("5.1", "Term, vote and log are on the disk before a member responds."),
+    "Volatile state": Rule("5.3", "The commit index and the applied index never decrease."),
     "Leader's state": Rule(
         "5.3",
         "A new leader knows nothing of its followers' logs. It first sends them only the entries of its own term.",
     ),
     # Figure 2: AppendEntries
+    "AppendEntries 1": Rule("5.1", "Refuse the request of a leader whose term has passed."),
     "AppendEntries 2": Rule(
         "5.3", "Refuse entries if this log lacks the entry before them, or has one of another term there."
     ),
@@ -30,6 +32,10 @@ RULES: Final = {
         "5.3",
         "If an entry has another term than the new entry at the same index, delete it and all that follow. Otherwise "
         "delete nothing.",
+    ),
+    "AppendEntries 4": Rule("5.3", "Append the entries that this log does not have yet."),
+    "AppendEntries 5": Rule(
+        "5.3", "Commit what the leader has committed, but only up to the last entry that this request has verified."
     ),
     # Figure 2: RequestVote
     "RequestVote 1": Rule("5.1", "Refuse the vote to a candidate whose term has passed."),
@@ -52,6 +58,7 @@ RULES: Final = {
         "A candidate begins a new term, votes for itself, sets a new timeout and asks all others for their votes.",
     ),
     "Candidates 2": Rule("5.2", "The votes of a majority make a candidate the leader."),
+    "Candidates 3": Rule("5.2", "If another member leads this term already, the candidate follows it."),
     "Candidates 4": Rule("5.2", "If nobody wins before the timeout, a candidate begins the next election."),
     "Leaders 1": Rule(
         "5.2", "A new leader sends heartbeats to all followers at once, and then so often that no follower times out."
@@ -69,6 +76,7 @@ RULES: Final = {
     ),
     # Figure 3: what always holds
     "Election Safety": Rule("5.2", "A term has at most one leader."),
+    "Leader Append-Only": Rule("5.3", "A leader only adds to its log."),
     "Log Matching": Rule("5.3", "If two logs have an entry of the same index and term, they are equal up to there."),
     "Leader Completeness": Rule("5.4", "Every later leader has all committed entries."),
     "State Machine Safety": Rule("5.4.3", "No two members apply different entries at the same index."),

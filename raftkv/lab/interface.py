@@ -1,0 +1,152 @@
+"""All that your node sees. The names are those of the Raft paper's figure 2.
+
+A cluster has three to five nodes. The network loses, delays, reorders and repeats
+messages, also across terms and crashes. It may deliver only the first entries of an
+AppendEntries, or none. A reply comes with the request as it arrived. Each message
+carries its sender's `current_term`, and only a leader sends AppendEntries, so there
+is no pre-vote.
+
+Handlers run one at a time, and their messages leave when they return. There is no
+clock: a timer may run out at any moment, so a lease is never safe.
+
+Once the faults end, a majority has to elect a leader and keep it. That leader has to
+commit its writes, tell the followers so, and answer its reads, all without waiting
+for a further write. A deposed leader may drop its reads and uncommitted writes.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+FOLLOWER: Final = "follower"
+CANDIDATE: Final = "candidate"
+LEADER: Final = "leader"
+
+
+class Entry(NamedTuple):
+    """`Entry(term)` is a no-op. A leader may append one at any time."""
+
+    term: int
+    command: str | None = None
+
+
+class RequestVote(NamedTuple):
+    term: int
+    last_log_index: int
+    last_log_term: int
+
+
+class VoteReply(NamedTuple):
+    term: int
+    granted: bool
+    """Promises that the term and the vote are saved."""
+
+
+class AppendEntries(NamedTuple):
+    term: int
+    prev_log_index: int = 0
+    prev_log_term: int = 0
+    entries: tuple[Entry, ...] = ()
+    leader_commit: int = 0
+    note: int = 0
+    """Yours to use, for example to number the heartbeats."""
+
+
+class AppendReply(NamedTuple):
+    term: int
+    success: bool
+    """Promises that this node follows the sender, that its log equals the sender's up
+    to `prev_log_index + len(entries)`, and that the term and those entries are saved.
+    It says nothing about later entries.
+
+    A follower may take fewer entries if its `note` tells the leader so. It may take
+    none if `prev_log_index` is below its commit index, as in etcd."""
+    note: int = 0
+    """Yours to use, for example to say where the logs differ."""
+
+
+class Server:
+    """The base of your class `Node`."""
+
+    def __init__(self, id: int, peers: tuple[int, ...], saved: Saved) -> None:
+        self.id = id
+        self.peers = peers
+        """The ids of the other nodes."""
+        self.current_term = saved[0]
+        self.voted_for = saved[1]
+        """An id, or None."""
+        self.log = list(saved[2])
+        """`log[0]` is a placeholder of term 0, so indexes are those of the paper."""
+        self.role: str = FOLLOWER
+        self.commit_index = 0
+        """Raising it applies the entries, which can't be undone."""
+        self._lab_effects = Effects(saved)
+
+    def start(self) -> None:
+        """Called when the node starts, also after a crash."""
+
+    def send(self, peer: int, request: RequestVote | AppendEntries) -> None:
+        """Send a request. To send a reply, return it from the request's handler."""
+        if peer not in self.peers:
+            raise ValueError(f"send takes one of self.peers, not {peer!r}")
+        self._lab_effects.send(peer, request)
+
+    def reset_election_timer(self) -> None:
+        """The timer also restarts by itself when it has run out."""
+        self._lab_effects.has_reset_timer = True
+
+    def save(self) -> None:
+        """Put `current_term`, `voted_for` and `log` on the disk, as they are now.
+
+        A crash comes between two handlers, and loses all else: later changes of these
+        three, the role, the commit index, your own attributes and global variables.
+        """
+        self._lab_effects.saved = self.current_term, self.voted_for, tuple(self.log)
+
+    def answer(self, read: int) -> None:
+        """Serve this read from the entries that this node has committed by now.
+
+        They must include each write that any node had committed when the read came.
+        """
+        self._lab_effects.answered.append((read, int(self.commit_index)))
+
+
+# ---- The judge's side
+
+Saved = tuple[int, int | None, tuple[Entry, ...]]
+Request = RequestVote | AppendEntries
+Reply = VoteReply | AppendReply
+_MAX_SENT: Final = 2000
+
+
+class Effects:
+    """A node's disk, and what its latest handler has done."""
+
+    def __init__(self, saved: Saved) -> None:
+        self.saved = saved
+        self.clear()
+
+    def clear(self) -> None:
+        self.sent: list[tuple[int, Request]] = []
+        self.answered: list[tuple[int, int]] = []
+        """Each read, with the commit index at which it was served."""
+        self.has_reset_timer = False
+
+    def send(self, peer: int, request: object) -> None:
+        """Checks the types here, so that the error names the learner's line."""
+        if not isinstance(request, (RequestVote, AppendEntries)):
+            raise TypeError(f"send takes a RequestVote or an AppendEntries, not {request!r}")
+        commit = request.leader_commit if isinstance(request, AppendEntries) else 0
+        if not type(request[0]) is type(request[1]) is type(request[2]) is type(commit) is int:
+            raise TypeError(f"terms and indexes are whole numbers: {request}")
+        if isinstance(request, AppendEntries):
+            request = AppendEntries(*request[:3], tuple(request.entries), commit, request.note)
+            if not all(map(is_entry, request.entries)):
+                raise TypeError(f"entries is a sequence of Entry(term, command): {request}")
+        if len(self.sent) == _MAX_SENT:
+            raise RuntimeError(f"this looks like an endless loop: one handler has sent {_MAX_SENT} requests")
+        self.sent.append((peer, request))
+
+
+def is_entry(entry: object) -> bool:
+    return isinstance(entry, Entry) and type(entry.term) is int

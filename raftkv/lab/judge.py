@@ -1,0 +1,110 @@
+"""Looks for steps that break a solution, and shrinks them. It counts steps, not seconds, so all machines agree."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Iterator
+from itertools import combinations
+from typing import Final, NamedTuple
+
+from raftkv.lab.cluster import CRASHES, ELECTIONS, LOG, READS, Cluster, Step
+from raftkv.lab.program import Program
+from raftkv.lab.progress import demand_progress
+from raftkv.lab.properties import Violation
+from raftkv.lab.scenarios import Scenarios, schedule
+
+_SEARCH_WORK: Final = {ELECTIONS: 10_000, LOG: 60_000, CRASHES: 15_000, READS: 30_000}
+_SHRINK_WORK: Final = 50_000
+_FINDINGS: Final = 4
+"""At most so many failures are shrunk, and the shortest is told."""
+_SHORT_ENOUGH: Final = 6
+
+
+class Run(NamedTuple):
+    stage: int
+    size: int
+    steps: list[Step]
+
+
+class Finding(NamedTuple):
+    run: Run
+    violation: Violation
+
+
+def play(cluster: Cluster, steps: Iterable[Step]) -> Finding | None:
+    """Play those of the steps that are possible, up to the first violation."""
+    taken = []
+    cluster.program.on_run()
+    random.seed(0)  # a solution that draws numbers has to draw the same ones in a replay
+    try:
+        cluster.start()
+        for step in steps:
+            if cluster.is_possible(step):
+                taken.append(step)
+                cluster.take(step)
+                if step.kind == "heal":
+                    demand_progress(cluster)
+    except Violation as violation:
+        return Finding(Run(cluster.stage, len(cluster.ids), taken), violation)
+    return None
+
+
+def judge(program: Program, last_stage: int = READS, seed: int = 0) -> tuple[Finding | None, dict[str, str]]:
+    """A finding of the first stage that fails, if any, and the hints."""
+    hints: dict[str, str] = {}
+    for stage in range(1, last_stage + 1):
+        findings, work, source = [], 0, random.Random(seed * 10 + stage)
+        for scenario, size in schedule(stage):
+            cluster = Cluster(program, stage, size)
+            if finding := play(cluster, Scenarios(cluster, source).steps(scenario)):
+                findings.append(_shrink(program, finding))
+                if len(findings) == _FINDINGS or _length(findings[-1]) <= _SHORT_ENOUGH:
+                    break
+            hints |= cluster.promises.hints
+            if (work := work + cluster.work) > _SEARCH_WORK[stage]:
+                break
+        if findings:
+            return min(findings, key=lambda each: (_length(each), each.run.size)), hints
+    return None, hints
+
+
+def _length(finding: Finding) -> int:
+    """A story also tells some of the steps that follow "heal"."""
+    return sum(8 if step.kind == "heal" else 1 for step in finding.run.steps)
+
+
+def _shrink(program: Program, best: Finding) -> Finding:
+    work = 0
+
+    def fails(run: Run) -> bool:
+        nonlocal best, work
+        if work > _SHRINK_WORK:
+            return False
+        cluster = Cluster(program, run.stage, run.size)
+        finding = play(cluster, run.steps)
+        best, work = finding or best, work + cluster.work
+        return finding is not None
+
+    while True:
+        before = best
+        for width in (64, 32, 16, 8, 4, 2, 1):
+            for first in range(len(best.run.steps) - width, -1, -max(1, width // 2)):
+                if first < len(steps := best.run.steps):
+                    fails(best.run._replace(steps=steps[:first] + steps[first + width :]))
+        if best is before and not any(map(fails, _simpler(best.run))):
+            return best
+
+
+def _simpler(run: Run) -> Iterator[Run]:
+    """The run with three nodes, with a message that is neither late nor cut short, or without two of its steps."""
+    steps = run.steps
+    for kept in combinations(range(1, run.size + 1), 3) if run.size > 3 else ():
+        ids = {old: new for new, old in enumerate((0, *kept))}
+        among = [step for step in steps if step.node in ids and step.peer in ids]
+        yield Run(run.stage, 3, [step._replace(node=ids[step.node], peer=ids[step.peer]) for step in among])
+    for at, step in enumerate(steps):
+        for plain in (step._replace(limit=None), step._replace(age=0)):
+            if plain != step:
+                yield run._replace(steps=[*steps[:at], plain, *steps[at + 1 :]])
+    for pair in combinations(range(len(steps)), 2) if len(steps) < 30 else ():
+        yield run._replace(steps=[step for at, step in enumerate(steps) if at not in pair])

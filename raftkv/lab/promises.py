@@ -1,0 +1,214 @@
+"""Checks that a node keeps what its messages promise, so that a story ends at the mistake and not at its later harm.
+
+A violation here is a step that no correct node may take. Any other departure from figure 2 is only a hint: if it does
+harm, properties.py or progress.py finds that.
+"""
+
+from __future__ import annotations
+
+from raftkv.lab.interface import (
+    CANDIDATE,
+    FOLLOWER,
+    LEADER,
+    AppendEntries,
+    AppendReply,
+    Effects,
+    Entry,
+    Reply,
+    Request,
+    RequestVote,
+    VoteReply,
+)
+from raftkv.lab.properties import Properties, State, Violation, names
+
+
+def _entries_held(node: State, request: AppendEntries) -> int:
+    """How many of the request's first entries are in the node's log."""
+    own = tuple(node.log[request.prev_log_index + 1 :][: len(request.entries)])
+    if own == request.entries:
+        return len(own)
+    return next((count for count, entry in enumerate(own) if entry != request.entries[count]), len(own))
+
+
+class Promises:
+    def __init__(self, states: dict[int, State], properties: Properties) -> None:
+        self._states = states
+        self._properties = properties
+        self._votes: dict[tuple[int, int], int] = {}
+        """(voter, term) -> candidate."""
+        self._acknowledged: dict[tuple[int, int], list[Entry]] = {}
+        """(follower, term) -> the longest log that it has acknowledged."""
+        self._promised_term: dict[int, int] = {}
+        self._reads_at_last_message: dict[int, int] = {}
+        self.hints: dict[str, str] = {}
+        """Text -> rule."""
+
+    def hint(self, rule: str, text: str) -> None:
+        self.hints[text] = rule
+
+    def check_restart(self, node: State) -> None:
+        id, rule = node.id, "Persistent state"
+        if node.term < (term := self._promised_term.get(id, 0)):
+            raise Violation(rule, f"S{id} has forgotten term {term}, in which it has sent a request or said yes.")
+        if node.vote is None and (id, node.term) in self._votes:
+            raise Violation(rule, f"S{id} has forgotten its vote in term {node.term}.")
+        self._check_acknowledged(node, rule)
+        self._properties.check_commit_is_final(rule)
+
+    def check_request(
+        self, before: State, node: State, peer: int, request: Request, reply: Reply, effects: Effects
+    ) -> None:
+        """The node has handled a request."""
+        id = node.id
+        self._reads_at_last_message[id] = len(self._properties.reads)
+        if reply.term != node.term:
+            raise Violation("Terms", f"S{id} is in term {node.term}, but its reply says {reply.term}.")
+        if reply[1]:
+            if request.term < before.term:
+                rule = "RequestVote 1" if isinstance(request, RequestVote) else "AppendEntries 1"
+                raise Violation(rule, f"S{id} says yes to a request of term {request.term}, which is over.")
+            if node.term < request.term:
+                raise Violation(
+                    "All servers 2", f"S{id} says yes in term {request.term}, but stays in term {node.term}."
+                )
+            self._promised_term[id] = node.term
+        elif node.term < request.term:
+            self.hint("All servers 2", "A node refuses a request of a later term without adopting that term.")
+        if isinstance(request, RequestVote):
+            assert isinstance(reply, VoteReply)
+            self._check_vote(before, node, peer, request, reply, effects)
+        else:
+            assert isinstance(reply, AppendReply)
+            self._check_append(before, node, request, reply, effects)
+
+    def check_reply(self, node: State, request: Request, reply: Reply) -> None:
+        """The node has handled a reply. Many implementations drop one that they no longer wait for, unread."""
+        if reply.term > node.term:
+            if isinstance(request, AppendEntries) and node.leads(request.term):
+                raise Violation("All servers 2", f"S{node.id} is told of term {reply.term}, but goes on leading.")
+            self.hint("All servers 2", "A node ignores the later term of a reply.")
+
+    def check_step(self, before: State, node: State, request: Request | None, effects: Effects) -> None:
+        """Any handler has returned. `request` is the one that it has replied to."""
+        if node.term < before.term:
+            raise Violation("Terms", f"The term of S{node.id} has gone back from {before.term} to {node.term}.")
+        if node.role == LEADER and not before.leads(node.term):
+            self._check_elected(before, node)
+        for read, commit in effects.answered:
+            self._properties.check_read(node.id, read, commit)
+            self._check_confirmed(node, read)
+        if node.log is not before.log:
+            self._check_acknowledged(node, "AppendEntries 3")
+            self._properties.check_log(before, node)
+        if node.commit != before.commit:
+            self._check_commit(before, node, request)
+        for _, sent in effects.sent:
+            self._check_sent(before, node, sent)
+
+    def _check_elected(self, before: State, node: State) -> None:
+        id, term, size = node.id, node.term, len(self._states)
+        if before.role == LEADER:
+            raise Violation("All servers 2", f"S{id} adopts term {term}, but goes on leading.")
+        self._properties.check_new_leader(node)
+        self._votes.setdefault((id, term), id)
+        votes = sum(self._votes.get((voter, term)) == id for voter in self._states)
+        if 2 * votes <= size:
+            raise Violation("Candidates 2", f"S{id} leads term {term} with {votes} of {size} votes of that term.")
+
+    def _check_commit(self, before: State, node: State, request: Request | None) -> None:
+        if node.commit < before.commit:
+            if not (isinstance(request, AppendEntries) and request.leader_commit > before.commit):
+                raise Violation("Volatile state", f"S{node.id} takes back the commit of entry {before.commit}.")
+            self.hint("Volatile state", "A short request lowers the commit index, as the letter of figure 2 allows.")
+        self._properties.check_commit(node)
+        if node.role == LEADER:
+            copies = sum(each.holds(node.commit, node.log[node.commit].term) for each in self._states.values())
+            if 2 * copies <= len(self._states):
+                self.hint("Leaders 4", "A leader commits an entry that no majority has.")
+
+    def _check_confirmed(self, node: State, read: int) -> None:
+        silent = [id for id in self._states if id != node.id and self._reads_at_last_message.get(id, 0) <= read]
+        if 2 * len(silent) > len(self._states):
+            text = f"{names(silent)} have sent nothing since it came. They might have a new leader, and newer writes."
+            raise Violation("ReadIndex", f"S{node.id} answers read {read}, but {text}")
+
+    def _check_sent(self, before: State, node: State, request: Request) -> None:
+        id, term = node.id, request.term
+        self._reads_at_last_message[id] = len(self._properties.reads)
+        if term > node.term:
+            raise Violation("Terms", f"S{id} is in term {node.term}, but its request says {term}.")
+        self._promised_term[id] = max(term, self._promised_term.get(id, 0))
+        if isinstance(request, RequestVote):
+            if term == node.term and node.role != FOLLOWER:
+                self._votes.setdefault((id, term), id)
+                if node.role != LEADER and (request.last_log_term, request.last_log_index) != node.last:
+                    raise Violation("Up-to-date logs", f"S{id} sends {request}, which does not name its last entry.")
+        elif self._properties.leaders.get(term) != id:
+            raise Violation("Election Safety", f"S{id} sends AppendEntries in term {term}, which it does not lead.")
+        else:
+            for state in (node, before):
+                if state.holds(*request[1:3]) and _entries_held(state, request) == len(request.entries):
+                    return
+            raise Violation("Leaders 3", f"S{id} sends {request}, which does not match its own log.")
+
+    def _check_vote(
+        self, before: State, node: State, peer: int, request: RequestVote, reply: VoteReply, effects: Effects
+    ) -> None:
+        id, term = node.id, request.term
+        vote, winner = self._votes.get((id, term)), self._properties.leaders.get(term)
+        is_behind = (request.last_log_term, request.last_log_index) < before.last
+        if not reply.granted:
+            if term > before.term and not is_behind:
+                self.hint("RequestVote 2", "A node refuses its vote in a new term to a candidate that is up-to-date.")
+            if effects.has_reset_timer and before.role == FOLLOWER:
+                self.hint(
+                    "Followers 2", "A refused vote resets the timer, so a node that can't win delays one that can."
+                )
+        elif peer not in (vote, winner):  # a repeated vote, or one for the winner, decides nothing
+            has_withdrawn = vote == id and (before.role, node.role) == (CANDIDATE, FOLLOWER)
+            if vote is not None and not has_withdrawn:
+                raise Violation("RequestVote 2", f"S{id} has voted for S{vote} and for S{peer} in term {term}.")
+            if is_behind:
+                raise Violation(
+                    "Up-to-date logs", f"S{id} votes for S{peer}, whose log is less up-to-date than its own."
+                )
+            if not effects.has_reset_timer:
+                self.hint("Followers 2", "A node votes without resetting its timer, so it may soon depose the winner.")
+            self._votes[id, term] = peer
+
+    def _check_append(
+        self, before: State, node: State, request: AppendEntries, reply: AppendReply, effects: Effects
+    ) -> None:
+        id, (term, prev, prev_term, entries, _, _) = node.id, request
+        if term < before.term:
+            if node.log is not before.log:
+                raise Violation(
+                    "AppendEntries 1", f"S{id} changes its log for the leader of term {term}, which is over."
+                )
+            if effects.has_reset_timer or node.role != before.role:
+                self.hint("AppendEntries 1", "A deposed leader's request resets a node's timer, or changes its role.")
+            return
+        if not effects.has_reset_timer:
+            self.hint("Followers 2", "A node hears its leader without resetting its timer, so it may depose it.")
+        if not reply.success:
+            if before.holds(prev, prev_term):
+                self.hint("AppendEntries 2", "A node refuses entries although it has the entry before them.")
+            return
+        if node.role != FOLLOWER:
+            raise Violation("Candidates 3", f"S{id} says yes to the leader of term {term}, but stays {node.role}.")
+        if not before.holds(prev, prev_term):
+            raise Violation("AppendEntries 2", f"S{id} says yes, but had no entry of term {prev_term} at index {prev}.")
+        held = _entries_held(node, request)
+        end = prev + held + 1
+        if held < len(entries) and prev >= before.commit and not (held and reply.note):
+            rule = "AppendEntries 3" if end < len(before.log) else "AppendEntries 4"
+            raise Violation(rule, f"S{id} says yes, but does not have the leader's entry at index {end}.")
+        if end > len(self._acknowledged.get((id, term), ())):
+            self._acknowledged[id, term] = node.log[:end]
+
+    def _check_acknowledged(self, node: State, rule: str) -> None:
+        log = self._acknowledged.get((node.id, node.term), [])
+        if node.log[: len(log)] != log:
+            raise Violation(
+                rule, f"S{node.id} has lost entry {len(log) - 1}, which it has acknowledged to this leader."
+            )

@@ -1,0 +1,63 @@
+"""Turns a story into a recording for the page that replays the simulator's runs (view/page/replay.js)."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from raftkv.lab.cluster import STAGES
+from raftkv.lab.properties import State, Violation
+from raftkv.lab.story import Story, conclusion
+
+_TRAFFIC: Final = {
+    "request_vote": "vote",
+    "vote_reply": "vote reply",
+    "append_entries": "entries",
+    "append_reply": "reply",
+}
+
+
+def recording(story: Story, violation: Violation | None) -> dict[str, Any] | None:
+    """None if the story has no step. The lab has no clock, so each step takes a second."""
+    if not (scenes := story.scenes(violation).values()):
+        return None
+    frames: list[Any] = []
+    entries = {}
+    shown: dict[int, State] = {}
+    for number, (step, text, _, states) in enumerate(scenes, 1):
+        changes = {id: _record(state) for id, state in states.items() if state != shown.get(id)}
+        shown = states
+        if step.kind == "stop":
+            changes[step.node] = _record(states[step.node], "stopped")
+        for state in states.values():
+            for index, (term, command) in enumerate(state.log):
+                entries[f"{index}/{term}"] = f"{index} of term {term}: {command or 'no-op'}"
+        event = [step.node, "fault", states[step.node].term if step.node else 0, step.peer, {"text": text}]
+        traffic = [[step.peer, step.node, _TRAFFIC[step.kind], 0, 0]] if step.peer else []
+        frames.append([number, number, changes, [event], traffic])
+    if violation:
+        frames[-1][3].append([0, "violation", 0, 0, {"text": conclusion(violation)}])
+    plan = f"A story of the lab, stage {story.stage}: {STAGES[story.stage]}."
+    return {
+        "seed": 0,
+        "plan": plan,
+        "trace": "\n".join(each.text for each in scenes),
+        "entries": entries,
+        "steps": frames,
+    }
+
+
+def _record(node: State, state: str = "up") -> dict[str, Any]:
+    log, last, commit = node.log, len(node.log) - 1, node.commit
+    terms = [(log[index].term, index) for index in range(1, last + 1) if log[index].term != log[index - 1].term]
+    vote = node.vote if isinstance(node.vote, int) else 0
+    member = {
+        "id": node.id, "address": f"S{node.id}", "state": state, "error": "", "role": node.role, "membership": "voter",
+        "leader": 0, "votes": [], "term": node.term, "voted_for": vote, "serving": True, "lease_duration": 0,
+        "lease_wait": 0, "election_timeout": 2, "peers": {}, "wiped": [], "cut_from": [],
+        "log": {
+            "first": 1, "last": last, "durable": last, "committed": commit, "applied": commit, "snapshot": 0,
+            "terms": terms,
+        },
+    }  # fmt: skip
+    memory = {"role": node.role, "current_term": node.term, "voted_for": vote or "None", "commit_index": commit}
+    return {"member": member, "algorithm": memory}

@@ -1,0 +1,293 @@
+"""Draws the steps of a run. A scenario is a generator, and sees the cluster as its earlier steps have left it.
+
+Faults at random seldom reach the states of figures 7 and 8, so most scenarios steer towards one and draw the details.
+They know nothing of a solution but its messages, and a step that is not possible is left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import cycle
+from random import Random
+from typing import Final, TypeVar
+
+from raftkv.lab.cluster import CRASHES, LOG, READS, Cluster, Step
+
+_T = TypeVar("_T")
+Steps = Iterator[Step]
+
+
+class Scenarios:
+    def __init__(self, cluster: Cluster, random: Random) -> None:
+        self._cluster = cluster
+        self._draw = random.random  # the only method whose results are the same in each version of Python
+
+    def steps(self, scenario: Callable[[Scenarios], Steps]) -> Steps:
+        """The scenario with crashes, above all where they lose something, and often with a demand for progress."""
+        cluster = self._cluster
+        crashes = self._pick((0, 0.1, 0.5) if cluster.stage == CRASHES else (0, 0, 0.1)) * (cluster.stage >= CRASHES)
+        for step in scenario(self):
+            yield step
+            if step.kind == "heal":
+                return
+            if crashes and self._draw() < crashes * (1 if cluster.has_unsaved_state(step.node) else 0.05):
+                yield Step("crash", step.node)
+        if cluster.stage == CRASHES:
+            yield from (Step("crash", id) for id in self._some(cluster.ids, self._pick((0.3, 1))))
+        if self._draw() < (0.6 if len(cluster.ids) == 3 else 0.3):
+            by_term = sorted(cluster.leaders(), key=lambda id: cluster.states[id].term)
+            for id in self._pick(([], [self._pick(cluster.ids)], by_term[-1:])):
+                yield from (Step("stop", id), Step("stop", self._pick(cluster.ids)))
+            yield Step("heal")
+
+    def first_steps(self) -> Steps:
+        """Split votes, and other short runs, whose stories are the easiest to read."""
+        yield from (Step("election_timeout", id) for id in self._some(self._cluster.ids, self._pick((0, 0.5, 1))))
+        yield from self.random_faults(self._pick((0, 5, 10, 20)))
+
+    def contested_election(self) -> Steps:
+        """Candidates share a term or two. Requests and votes arrive twice, and again after the winner's heartbeat."""
+        cluster = self._cluster
+        for _ in range(self._pick((1, 2))):
+            candidates = cluster.ids[: self._pick((2, 3))]
+            yield from (Step("election_timeout", id) for id in candidates)
+            for id in [*self._some(candidates, 0.7), *candidates]:
+                for peer in self._some(cluster.ids, 0.6):
+                    yield from [Step("request_vote", peer, id)] * self._pick((0, 1, 1, 1))
+                    yield from [Step("vote_reply", id, peer)] * self._pick((0, 1, 2))
+                yield from self._replicate(id, self._some(cluster.ids, 0.6), self._pick((0, 0, None)), rounds=1)
+
+    def random_faults(self, length: int = 80) -> Steps:
+        return self._faults(length, self._pick((0.1, 0.25, 0.4)))
+
+    def steady_leader(self) -> Steps:
+        """Many requests of one term overtake each other."""
+        yield from self._elect(1, self._cluster.ids)
+        yield from self._faults(self._pick((6, 20, 60)), 0)
+
+    def lost_replies(self) -> Steps:
+        """A follower has more entries, and a higher commit index, than its leader knows."""
+        ids = self._cluster.ids
+        yield from self._elect(1, ids)
+        yield from self._clients(1, self._pick((1, 2)))
+        yield from (step for step in self._replicate(1, ids, rounds=3) if step.peer != 2)
+        yield from self._clients(1, self._pick((0, 1, 2)))
+        yield from self._replicate(1, ids[: len(ids) // 2 + 1], self._pick((None, None, 1)))
+        yield from self._repeated_replies(1)
+
+    def diverged_logs(self) -> Steps:
+        """S1 has entries that no other node has, while the others commit theirs. It is repaired slowly, or not yet."""
+        ids = self._cluster.ids
+        yield from self._elect(1, ids)
+        if self._draw() < 0.5:
+            yield from self._clients(1, self._pick((1, 2)))
+            yield from self._replicate(1, ids)
+        yield from self._clients(1, self._pick((1, 3, 5)))
+        for id in self._pick(([2], [2], [2, 3])):
+            yield from self._elect(id, ids[1:])
+            yield from self._clients(id, self._pick((1, 2)))
+            yield from self._replicate(id, ids[1:], rounds=2)
+        if self._draw() < 0.5:
+            yield from self._replicate(id, [1], self._pick((0, 0, 1, None)), rounds=3)
+        elif self._draw() < 0.5:  # the next leader needs the vote of S1
+            yield from (Step("stop", id), Step("stop", ids[-1]), Step("heal"))
+
+    def changing_leaders(self) -> Steps:
+        """Each leader reaches only some nodes, so the logs diverge as in figure 7."""
+        ids = self._cluster.ids
+        has_two_rivals = self._draw() < 0.5
+        for turn in range(self._pick((2, 3, 4, 5))):
+            id = 1 + turn % 2 if has_two_rivals else self._pick(ids)
+            absent = self._pick([0, *self._cluster.leaders()])
+            yield from self._elect(id, [each for each in ids if each != absent])
+            for _ in range(self._pick((1, 2))):
+                yield from self._clients(id, self._pick((0, 1, 1, 2, 3)))
+                if self._draw() < 0.3:
+                    yield from self._old_messages(id)
+                yield from self._replicate(id, self._some(ids, 0.4), self._pick((None, None, 0, 1)))
+        yield from self._faults(self._pick((0, 0, 15)), 0.2)
+
+    def second_term(self) -> Steps:
+        """S1 reaches a minority, and a rival leads the others. Then S1 leads again, and gets old messages.
+
+        If the rival has reached nobody, this is figure 8. Otherwise S1's log is no longer the one that it had sent.
+        """
+        ids = self._cluster.ids
+        minority, majority, rival = ids[: (len(ids) - 1) // 2], ids[(len(ids) - 1) // 2 :], ids[-1]
+        yield from self._elect(1, ids)
+        if self._draw() < 0.3:
+            yield from self._clients(1, self._pick((1, 2)))
+            yield from self._replicate(1, ids)
+        yield from self._clients(1, self._pick((1, 2, 4, 4, 6, 12)))
+        yield from self._replicate(1, minority, rounds=self._pick((1, 5)))
+        yield from self._elect(rival, majority)
+        yield from self._clients(rival, self._pick((1, 1, 2)))
+        if self._draw() < (0.8 if len(minority) > 1 else 0.3):  # old replies need a follower in the minority
+            yield from self._replicate(rival, self._pick(([1], [1], [1, *majority])), rounds=3)
+        yield from self._elect(1, ids)
+        for writes in (self._pick((0, 1)), 1):
+            yield from self._clients(1, writes)
+            if self._draw() < 0.6:
+                yield from self._old_messages(1)
+            reached = self._pick((majority[:1], majority[:1], ids[:-1], self._some(ids, 0.5)))
+            yield from self._replicate(1, reached, self._pick((None, None, 0, 1, 1)), rounds=self._pick((2, 4)))
+
+    def unknown_commit(self) -> Steps:
+        """Each leader commits writes, and loses its term before the others know. Old and new leaders get reads."""
+        cluster, ids = self._cluster, self._cluster.ids
+        for id in (1, 2, self._pick((1, 1, 3))):
+            absent = self._pick([0, 0, *cluster.leaders()])
+            others = [each for each in ids if each != absent]
+            yield from self._elect(id, others)
+            if self._draw() < 0.6:
+                yield from self._old_messages(id)
+            yield from self._clients(id, 0)
+            yield from self._replicate(id, others, self._pick((0, 0, 1, None)))
+            yield from self._clients(id, self._pick((1, 2)))
+            for step in self._replicate(id, others, rounds=4):
+                yield step
+                if cluster.states[id].commit == len(cluster.states[id].log) - 1:
+                    break
+            for leader in self._some(cluster.leaders(), 0.7):
+                yield from self._clients(leader, 0)
+                yield from self._repeated_replies(leader)
+                yield from self._old_messages(leader) if self._draw() < 0.7 else self._replicate(leader, ids)
+
+    def old_confirmations(self) -> Steps:
+        """S1 leads twice. If it numbers its heartbeats anew, those of its first term have the higher numbers."""
+        ids = self._cluster.ids
+        majority = ids[: len(ids) // 2 + 1]
+        yield from self._elect(1, majority)
+        for _ in range(self._pick((1, 3))):
+            yield from [Step("read", 1), Step("heartbeat_timeout", 1)] * self._pick((1, 3))
+            yield from self._replicate(1, majority, rounds=1)
+        yield from self._clients(1, 0)
+        yield self._pick((Step("crash", 1), Step("election_timeout", 2)))
+        yield from self._elect(1, majority)
+        yield from self._clients(1, self._pick((0, 1)))
+        yield from self._replicate(1, majority, rounds=2)
+        for _ in range(2):
+            yield from self._old_messages(1)
+            yield Step("read", 1)
+            yield from self._repeated_replies(1)
+
+    def long_outage(self) -> Steps:
+        """A node misses many entries and heartbeats, or loses many elections, so batches and retries run out."""
+        ids = self._cluster.ids
+        yield from self._elect(1, ids)
+        yield from self._clients(1, self._pick((0, 1, 1, 9, 20)))
+        yield from self._replicate(1, self._pick(([], ids[:-1])))
+        yield from self._replicate(1, [], rounds=self._pick((12, 24)))
+        for id in self._pick(([], [], ids[-1:], ids)):
+            yield from [Step("election_timeout", id)] * self._pick((1, 12))
+        yield Step("heal")
+
+    def _pick(self, choices: Sequence[_T]) -> _T:
+        return choices[int(self._draw() * len(choices))]
+
+    def _some(self, choices: Sequence[_T], chance: float) -> list[_T]:
+        return [each for each in choices if self._draw() < chance]
+
+    def _exchange(self, step: Step, reached: Sequence[int], topic: str, limit: int | None = None) -> Steps:
+        """The step, and then the messages on this topic between its node and those that it reaches."""
+        sent = self._cluster.sent
+        first = position = len(sent)
+        yield step
+        while position < min(len(sent), first + (60 if limit != 0 else 20)):
+            message = sent[position]
+            position += 1
+            if topic in message.kind and (message.sender if message.reply else message.recipient) in reached:
+                yield self._cluster.delivery(message, None if message.reply else limit)
+
+    def _elect(self, id: int, voters: Sequence[int]) -> Steps:
+        cluster = self._cluster
+        if id in cluster.leaders():  # it has to learn that its term is over
+            latest = max(cluster.ids, key=lambda each: cluster.states[each].term)
+            yield from self._replicate(id, [latest], 0, rounds=1)
+        for attempt in range(3):
+            if id in cluster.leaders():
+                return
+            if attempt == 2:  # voters may ignore candidates until their own timers have run out
+                yield from (
+                    Step("election_timeout", each)
+                    for each in voters
+                    if cluster.states[each].term < cluster.states[id].term
+                )
+                yield Step("election_timeout", id)
+            yield from self._exchange(Step("election_timeout", id), voters, "vote")
+
+    def _clients(self, id: int, writes: int) -> Steps:
+        if self._cluster.stage >= LOG:
+            yield from [Step("write", id)] * writes
+        if self._cluster.stage >= READS:
+            yield from [Step("read", id)] * self._pick((0, 1, 1, 3))
+
+    def _replicate(self, id: int, reached: Sequence[int], limit: int | None = None, rounds: int = 0) -> Steps:
+        for _ in range(rounds or self._pick((1, 2, 2))):
+            yield from self._exchange(Step("heartbeat_timeout", id), reached, "append", limit)
+
+    def _repeated_replies(self, id: int) -> Steps:
+        kind = self._pick(("append_reply", "append_reply", "append_reply", "vote_reply"))
+        return (Step(kind, id, peer) for peer in self._cluster.ids)
+
+    def _old_messages(self, id: int) -> Steps:
+        """The node gets replies of its earlier terms, and new replies to its requests of those terms."""
+        cluster = self._cluster
+        old = [each for each in cluster.sent if each.request.term < cluster.states[id].term]
+        for peer in cluster.ids:
+            replies = [each for each in old if each[:3] == ("append_reply", id, peer)]
+            requests = [each for each in old if each[:3] == ("append_entries", peer, id)]
+            if replies:
+                yield cluster.delivery(self._pick((replies[-1], self._pick(replies))))
+            if requests and self._draw() < 0.4:
+                yield cluster.delivery(self._pick((requests[-1], self._pick(requests))))
+                yield Step("append_reply", id, peer)
+
+    def _faults(self, length: int, elections: float) -> Steps:
+        """Each run has its own rates of faults."""
+        cluster, pick, draw = self._cluster, self._pick, self._draw
+        losses, repeats, cuts, delays = pick((0, 0.2, 0.4)), pick((0, 0.05, 0.2)), pick((0, 0.4)), pick((0, 0.05, 0.25))
+        events = ["heartbeat_timeout"] * 2 + ["write"] * pick((1, 3)) * (cluster.stage >= LOG)
+        events += ["read"] * 3 * (cluster.stage >= READS)
+        in_flight, known, isolated = cluster.sent[-4:], len(cluster.sent), 0
+        for _ in range(length):
+            in_flight += cluster.sent[known:]
+            known = len(cluster.sent)
+            if known and draw() < repeats:
+                yield cluster.delivery(pick(cluster.sent[-pick((8, known)) :]))
+            elif in_flight and draw() >= delays:
+                message = in_flight.pop(pick(range(len(in_flight))))
+                is_append = message.kind == "append_entries"
+                if isolated not in message[1:3] and draw() >= (losses if is_append else losses / 4):
+                    yield cluster.delivery(message, pick((0, 1, 1, 2)) if is_append and draw() < cuts else None)
+            elif (leaders := cluster.leaders()) and draw() >= elections:
+                yield Step(pick(events), pick(leaders))
+            else:
+                candidate = pick(cluster.ids)
+                isolated = pick([0, *(id for id in (*cluster.ids, *leaders) if id != candidate)])
+                yield Step("election_timeout", candidate)
+
+
+_WEIGHTS: Final[dict[Callable[[Scenarios], Steps], tuple[int, ...]]] = {
+    Scenarios.first_steps: (1, 1, 1, 1),
+    Scenarios.contested_election: (2, 0, 2, 0),
+    Scenarios.steady_leader: (0, 2, 1, 3),
+    Scenarios.lost_replies: (0, 1, 1, 1),
+    Scenarios.diverged_logs: (0, 3, 2, 1),
+    Scenarios.random_faults: (1, 3, 1, 2),
+    Scenarios.changing_leaders: (0, 3, 2, 2),
+    Scenarios.second_term: (0, 5, 1, 1),
+    Scenarios.unknown_commit: (0, 1, 1, 3),
+    Scenarios.old_confirmations: (0, 0, 0, 3),
+    Scenarios.long_outage: (1, 1, 0, 1),
+}
+"""Each scenario's share of the runs, in the four stages."""
+SIZES: Final = (3, 3, 5, 3, 4, 3, 5)
+
+
+def schedule(stage: int) -> Iterator[tuple[Callable[[Scenarios], Steps], int]]:
+    """The scenario and the cluster's size of each run, without end."""
+    sizes = {scenario: cycle(SIZES) for scenario in _WEIGHTS}
+    for scenario, weights in cycle(_WEIGHTS.items()):
+        for _ in range(weights[stage - 1]):
+            yield scenario, next(sizes[scenario])

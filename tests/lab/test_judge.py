@@ -1,0 +1,66 @@
+"""The judge accepts each correct Raft, and tells each mistake. `python -m tests.lab.measure NAME` repeats a sample."""
+
+import re
+
+import pytest
+
+from raftkv.lab.story import RULES
+from raftkv.lab.verdict import check, parse_story
+from raftkv.view.paper import code_of
+from tests.lab.samples import CORRECT, MANUAL, ONE_PAGE, WRONG
+from tests.support.long_tests import long_test, merge_test, slow_test
+from tests.support.processes import ROOT
+
+TIERS = {
+    **dict.fromkeys(("one_page", "votes_twice", "heartbeat_leaves_timer", "entries_sent_once"), merge_test),
+    **dict.fromkeys(("guarded", "figure_8", "old_append_reply", "no_no_op", "old_confirmations"), slow_test),
+}
+
+
+def by_tier(samples):
+    return [pytest.param(name, marks=TIERS.get(name, long_test)) for name in samples]
+
+
+@pytest.mark.parametrize("name", by_tier(CORRECT))
+def test_correct_solution_passes(name):
+    verdict = check(CORRECT[name])
+    assert verdict.has_passed, verdict.text
+    assert name != "one_page" or "Hint" not in verdict.text
+
+
+@pytest.mark.parametrize("name", by_tier(WRONG))
+def test_mistake_gets_a_story_that_a_correct_solution_survives(name):
+    verdict = check(WRONG[name])
+    assert not verdict.has_passed
+    assert re.match(r"Rule: .* of the paper|Line \d+: IndexError", verdict.text.splitlines()[-1])
+    story = parse_story(verdict.story)
+    assert check(WRONG[name], replay=story) == verdict
+    assert check(ONE_PAGE, replay=story).has_passed
+
+
+@merge_test
+def test_harmless_departure_is_a_hint():
+    verdict = check(CORRECT["timer_reset_by_new_term"], 1)
+    assert verdict.has_passed
+    assert "Hint: A refused vote resets the timer" in verdict.text
+
+
+def test_each_rule_that_a_check_names_has_words():
+    source = "".join(path.read_text("utf-8") for path in (ROOT / "raftkv/lab").glob("*.py"))
+    named = re.findall(r'(?:Violation|hint)\(\s*"(.*?)"', source) + re.findall(r'"([A-Z][\w ]+ \d)"', source)
+    assert set(named) - set(RULES) == {"Python"}
+
+
+@slow_test
+def test_manual_shows_a_real_story():
+    assert f"```text\n{check(WRONG['vote_not_saved']).text}\n```" in MANUAL
+
+
+@merge_test
+def test_each_part_of_the_solution_links_to_functions_that_exist():
+    rows = re.findall(r"(?m)^\| (\d\. .*?) \|.*\| (.*) \|$", MANUAL)
+    assert [part for part, _ in rows] == re.findall(r"# (\d\. .*?):", ONE_PAGE)
+    for _, cell in rows:
+        links = re.findall(r"\[`(raft\..*?)`\]\(\.\./\.\./(.*?)\)", cell)
+        assert links
+        assert [(function, code_of(function)["file"]) for function, _ in links] == links

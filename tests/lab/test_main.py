@@ -1,0 +1,70 @@
+"""The command `raftkv lab`."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftkv.lab.main import main
+from tests.lab.samples import ONE_PAGE, WRONG
+from tests.support.long_tests import merge_test
+from tests.support.processes import run
+
+STORY = '{"format": 1, "stage": 1, "size": 3, "steps": [["election_timeout", 1, 0, 0, null]]}'
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("mine.py").write_text(ONE_PAGE)
+    Path("story").write_text(STORY)
+    Path("damaged").write_text(STORY.replace("1, 0, 0", "9, 0, 0"))
+
+
+@merge_test
+def test_skeleton_fails_and_a_solution_passes(tmp_path):
+    for line, status, text in (
+        ("new new.py", 0, "raftkv lab check new.py --stage 1"),
+        ("check new.py", 1, "none is elected"),
+        ("check mine.py --stage 1", 0, "No mistake found in stage 1 (elections).\n"),
+    ):
+        done = run([sys.executable, "-m", "raftkv", "lab", *line.split()], tmp_path, 120)
+        assert (done.status, done.stderr) == (status, "")
+        assert text in done.stdout
+
+
+@merge_test
+def test_story_is_saved_shown_and_replayed_on_changed_code():
+    Path("wrong.py").write_text(WRONG["votes_twice"])
+    assert main(["check", "wrong.py", "--save", "saved", "--page", "page.html"]) == 1
+    assert "has voted for" in Path("page.html").read_text("utf-8")
+    assert main(["check", "wrong.py", "--replay", "saved"]) == 1
+    assert main(["check", "mine.py", "--replay", "saved"]) == 0
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("", "required"),
+        ("new mine.py", "exists already"),
+        ("new no/new.py", "can't write"),
+        ("new new.py --stage 1", "takes no options"),
+        ("check missing.py", "can't read"),
+        ("check .", "can't read"),
+        ("check mine.py --stage 5", "from 1 to 4"),
+        ("check mine.py --replay mine.py", "is not a story"),
+        ("check mine.py --replay damaged", "is not a story"),
+        ("check mine.py --page ./mine.py", "would overwrite your solution"),
+    ],
+)
+def test_wrong_usage_gives_one_line_and_keeps_the_solution(line, text, capsys):
+    assert main(line.split()) == 2
+    [error] = capsys.readouterr().err.splitlines()
+    assert text in error
+    assert Path("mine.py").read_text() == ONE_PAGE
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("cp1252", "\r")])
+def test_solution_may_have_any_encoding_and_line_ends(encoding, newline):
+    Path("mine.py").write_text("# größer…\n" + ONE_PAGE, encoding, newline=newline)
+    assert main(["check", "mine.py", "--replay", "story"]) == 0
