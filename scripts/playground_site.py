@@ -28,13 +28,17 @@ class BuildError(Exception):
 
 def site_files() -> dict[str, bytes]:
     """Path -> content. A path changes with its content, so that a browser's cache can't mix two builds."""
-    with tarfile.open(_package()) as package:
-        runtime = {name: package.extractfile(f"package/{name}").read() for name in RUNTIME}
-    code = _code(runtime)
-    files = {f"pyodide-{VERSION}/{name}": data for name, data in runtime.items()}
+    files = runtime_files()
+    code = _code({Path(path).name: data for path, data in files.items()})
     files[f"{hashlib.sha256(code).hexdigest()[:12]}-raftkv.zip"] = code
     downloads = {path: len(data) for path, data in files.items() if not path.endswith(".mjs")}
     return {**files, f"pyodide-{VERSION}/NOTICE.txt": NOTICE.encode(), "index.html": page(downloads=downloads).encode()}
+
+
+def runtime_files() -> dict[str, bytes]:
+    """Pyodide, which the lab's page loads too."""
+    with tarfile.open(_package()) as package:
+        return {f"pyodide-{VERSION}/{name}": package.extractfile(f"package/{name}").read() for name in RUNTIME}
 
 
 def _package() -> Path:

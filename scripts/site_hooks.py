@@ -13,6 +13,7 @@ from mkdocs.structure.files import File, Files
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))  # the page comes from this clone, whatever is installed
 
+from scripts.lab_site import lab_files
 from scripts.playground_site import BuildError, site_files
 
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
@@ -36,10 +37,11 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add the playground, and a page for each file of the repository that a page links to. Point the links there."""
+    """Add the playground, the lab, and a page for each other file that a page links to. Point the links there."""
     try:
-        for path, content in site_files().items():
-            files.append(File.generated(config, f"playground/{path}", content=content))
+        for folder, contents in (("playground", site_files()), ("lab", lab_files())):
+            for path, content in contents.items():
+                files.append(File.generated(config, f"{folder}/{path}", content=content))
     except BuildError as error:
         raise PluginError(str(error)) from None
     root = Path(config.docs_dir).parent
