@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the tests. Arguments go to pytest, and its exit status is returned.
 #
-#   scripts/test.sh                              all but the slow ones, five files at a time, since most tests wait
-#   scripts/test.sh tests/raft -k lease          some; paths are relative to the repository's directory
-#   RAFTKV_LONG_TESTS=1 scripts/test.sh          also those that take long
+#   scripts/test.sh                              the quick tests
+#   scripts/test.sh tests/raft -k lease          some, also slow ones; paths are relative to the repository's directory
+#   RAFTKV_LONG_TESTS=1 scripts/test.sh          all, in their long form
 #
 # The first run makes .venv and installs the dependencies. `.venv/bin/pytest --help` lists pytest's arguments.
 
@@ -13,17 +13,23 @@
 case "${1:-}" in -h | --help) show_help && exit ;; esac
 # pip and the tests start many processes: each would compile all that it imports.
 unset PYTHONDONTWRITEBYTECODE
-case "${RAFTKV_LONG_TESTS:-0}" in 0 | quick) ensure_environment test ;; *) ensure_environment ci ;; esac
+case "${RAFTKV_LONG_TESTS:-0}" in 0 | quick) extra="test" ;; *) extra=ci ;; esac
+ensure_environment "$extra"
 cd -- "$root"
-if [ $# -eq 0 ]; then
-    if [ ! -d tests/__pycache__ ]; then
-        # Each worker imports all tests, and all would compile them at the same time. So compile them before, in halves.
-        # `-W ignore`: for the tests, a warning about a package's source, which only its compilation gives, is an error.
-        .venv/bin/python -m pytest --collect-only -q -W ignore tests/[a-n]* >/dev/null 2>&1 &
-        .venv/bin/python -m pytest --collect-only -q -W ignore tests/[o-z]* >/dev/null 2>&1 || true
-        wait
-    fi
-    export RAFTKV_LONG_TESTS="${RAFTKV_LONG_TESTS:-quick}"
-    set -- -n 5 --dist loadfile --no-loadscope-reorder
+pytest=(.venv/bin/python -m pytest)
+workers=(-n 3 --dist loadfile --no-loadscope-reorder)
+[ $# -eq 0 ] || exec "${pytest[@]}" "$@"
+[ "$extra" = test ] || exec "${pytest[@]}" "${workers[@]}"
+
+if [ ! -d tests/__pycache__ ]; then
+    # Each worker imports all tests, and all would compile them at the same time. So compile them before, in halves.
+    # `-W ignore`: for the tests, a warning about a package's source, which only its compilation gives, is an error.
+    for half in a-q r-z; do
+        "${pytest[@]}" --tier=quick --collect-only -qq -W ignore --ignore-glob="tests/[$half]*" >/dev/null 2>&1 &
+    done
+    wait
 fi
-exec .venv/bin/python -m pytest "$@"
+status=0
+"${pytest[@]}" --tier=quick "${workers[@]}" || status=$?
+echo "These were the quick tests. For more, name a folder (scripts/test.sh tests/client), or run .ci/run."
+exit "$status"

@@ -1,4 +1,4 @@
-"""Settings for all tests, and their selection and order."""
+"""Settings for all tests, and their order."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ import pytest
 
 from raftkv.cli.commands.programs import disable_fork_handlers
 from tests.support.compiled import IS_COMPILED, Patches
-from tests.support.long_tests import IS_QUICK, LONG
+from tests.support.long_tests import LONG
 from tests.support.platforms import needs_linux
 from tests.support.ports import free_addresses
+
+pytest_plugins = ["tests.support.tiers"]
 
 # A client without an address must not reach a cluster that the developer runs at the default address.
 [os.environ["RAFTKV_ADDRESSES"]] = free_addresses(1)
@@ -29,10 +31,6 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     # The same under nohup. A handler is not inherited.
     signal.signal(signal.SIGHUP, lambda *_: None)
-
-# No deadline for an example, since the machine may be busy. A failure prints the line that replays it.
-hypothesis.settings.register_profile("raftkv", deadline=None, print_blob=True, max_examples=100 if LONG else 30)
-hypothesis.settings.load_profile("raftkv")
 
 # Nothing that the collection of tests creates is garbage.
 gc.disable()
@@ -53,27 +51,7 @@ _LONGEST = (
 """These run first, so that all workers end at about the same time."""
 
 
-def _later_variants(items: list[pytest.Item]) -> list[pytest.Item]:
-    first: dict[str, pytest.Item] = {}
-    marked = [item for item in items if item.get_closest_marker("slow_variants")]
-    return [item for item in marked if first.setdefault(item.nodeid.partition("[")[0], item) is not item]
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not LONG:
-        named = tuple(argument for argument in config.args if "::" in argument)
-        left_out = [
-            item
-            for item in items
-            if (item.get_closest_marker("long") and not item.nodeid.startswith(named))
-            or (IS_QUICK and item.get_closest_marker("slow"))
-        ]
-        if IS_QUICK:
-            left_out += _later_variants([item for item in items if item not in left_out])
-        if left_out:
-            config.hook.pytest_deselected(items=left_out)
-            items[:] = [item for item in items if item not in left_out]
-
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.nodeid.startswith(("tests/benchmarks/", "tests/nemesis/test_nemesis.py")):
             item.add_marker(needs_linux)
@@ -100,5 +78,13 @@ def pytest_runtestloop() -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    hypothesis.settings.register_profile(
+        "raftkv",
+        deadline=None,  # the machine may be busy
+        print_blob=True,
+        max_examples=100 if LONG else 30,
+        derandomize="CI" in os.environ and config.getoption("hypothesis_seed", None) is None,  # it would ignore a seed
+    )
+    hypothesis.settings.load_profile("raftkv")
     # Hypothesis looks for the owner of its own generator with `gc.get_referrers`, which does not see frozen objects.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")

@@ -159,7 +159,6 @@ def running_node(environment: Environment, directory: Path) -> Iterator[str]:
             assert node.wait(30) == 0, (directory / "out").read_text()
 
 
-@long_test
 def test_the_wheel_holds_one_importable_name_and_its_types(wheel: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     assert {name.split("/")[0] for name in names} == {"raftkv", wheel.name.rsplit("-", 3)[0] + ".dist-info"}
@@ -167,14 +166,12 @@ def test_the_wheel_holds_one_importable_name_and_its_types(wheel: Path) -> None:
     assert {path.name for path in ROOT.glob("raftkv/wire/*.py*")} <= {Path(n).name for n in names if "/wire/" in n}
 
 
-@long_test
 def test_the_wheel_holds_every_module_and_the_pages_for_browsers(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     pages = [*ROOT.glob("raftkv/view/page/*"), *ROOT.glob("raftkv/playground/page/*")]
     assert {str(path.relative_to(ROOT)) for path in [*ROOT.glob("raftkv/**/*.py"), *pages]} <= names
 
 
-@long_test
 def test_source_distribution_has_no_part_of_the_tests(distributions: tuple[Path, Path]) -> None:
     with tarfile.open(distributions[0]) as archive:
         names = [name.partition("/")[2] for name in archive.getnames()]
@@ -191,7 +188,6 @@ def test_a_program_beside_a_clone_named_raftkv_imports_the_package(tmp_path: Pat
     assert (done.status, done.stdout.strip()) == (0, str(ROOT / "raftkv/storage/__init__.py")), done.stderr
 
 
-@long_test
 def test_installing_puts_one_name_into_site_packages(environment: Environment) -> None:
     (metadata,) = environment.site_packages.glob("raftkv-*.dist-info")
     installed = [line.split(",")[0] for line in (metadata / "RECORD").read_text().splitlines()]
@@ -200,7 +196,6 @@ def test_installing_puts_one_name_into_site_packages(environment: Environment) -
     assert {path.split("/")[0] for path in installed if path not in programs} == {"raftkv", metadata.name}
 
 
-@long_test
 def test_version_says_whether_the_package_is_compiled(environments: dict[str, Environment], tmp_path: Path) -> None:
     """One was installed from the wheel, the other from the source."""
     said = {
@@ -233,7 +228,6 @@ def test_compiled_modules_pass_the_tests(wheel: Path, tmp_path: Path) -> None:
     run_tests("tests/simulation/test_simulation.py")
 
 
-@long_test
 def test_an_installed_package_serves_and_its_client_reads_what_it_wrote(
     environment: Environment, tmp_path: Path
 ) -> None:
@@ -244,7 +238,6 @@ def test_an_installed_package_serves_and_its_client_reads_what_it_wrote(
         assert (done.stdout, done.stderr, done.status) == ("OK\nit's fine\n", "", 0)
 
 
-@long_test
 @pytest.mark.parametrize("form", ["systemd", "compose", "kubernetes"])
 def test_an_installed_package_sets_up_a_cluster(environment: Environment, form: str, tmp_path: Path) -> None:
     done = run(
@@ -253,7 +246,6 @@ def test_an_installed_package_sets_up_a_cluster(environment: Environment, form: 
     assert (done.stderr, done.status) == ("", 0)
 
 
-@long_test
 def test_the_installed_library_warns_of_nothing(environment: Environment, tmp_path: Path) -> None:
     program = (
         "import sys, raftkv\n"
@@ -291,7 +283,6 @@ def test_pytest_finds_the_installed_plugin(environment: Environment, tmp_path: P
     assert "1 passed" in done.stdout, done.stdout
 
 
-@long_test
 def test_the_parts_without_grpc_can_be_imported_without_it(wheel: Path, tmp_path: Path) -> None:
     """The algorithm, the state machine and the client's names: nothing is loaded before it is needed."""
     program = "import sys, raftkv, raftkv.raft.core, raftkv.state.machine; sys.exit('grpc' in sys.modules)"
@@ -341,7 +332,6 @@ def test_description_has_no_relative_link(tmp_path: Path, origin: str) -> None:
     assert ({"docs/images/playground.png", "LICENSE"} <= {*own}) == bool(origin)
 
 
-@long_test
 def test_wheel_has_the_description_of_its_source_distribution(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as files:
         [metadata] = [files.read(name).decode() for name in files.namelist() if name.endswith("/METADATA")]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, quick_test
 
 ROOT = Path(__file__).resolve().parent.parent
 NOT_OURS = {"data", "build", "dist", "generated"}
@@ -90,6 +90,7 @@ def impurities(tree: ast.Module) -> list[str]:
     return found
 
 
+@quick_test
 def test_the_algorithm_is_pure() -> None:
     modules = files(r"raftkv/raft/.*\.py")
     assert "raftkv/raft/core.py" in modules
@@ -117,6 +118,7 @@ def test_pure_source_is_accepted() -> None:
 # ---- the generated code is current -----------------------------------------------------------------------------------
 
 
+@quick_test
 def test_the_generated_code_has_the_checksums_of_its_generation() -> None:
     lines = (ROOT / "raftkv/wire/SHA256SUMS").read_text().splitlines()
     recorded = {name: checksum for checksum, name in (line.split("  ") for line in lines)}

@@ -22,7 +22,7 @@ jobs:
   all:
     name: .ci/run ${{ inputs.part }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 75 # an hour, and the installations
+    timeout-minutes: 75 # 45 minutes, the installations, and a margin for slow runners
     # As root on Debian, .ci/run installs the programs that tests need. Some tests make network namespaces.
     container:
       image: buildpack-deps:bookworm
@@ -40,7 +40,7 @@ jobs:
   # The README's commands on the other Pythons. Without root rights, the tests of file permissions run too.
   quick:
     name: Python ${{ matrix.python }}
-    if: ${{ !inputs.part || inputs.part == 'merge' }}
+    if: ${{ !inputs.part || inputs.part == 'basics' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     strategy:

@@ -14,7 +14,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [merge, long, faults, hosts, newest, oldest, compiled, simulator, mutants]
+        part: [basics, long-1, long-2, long-3, faults, hosts-1, hosts-2, hosts-3, newest-1, newest-2, oldest-1, oldest-2,
+               packages, compiled, simulator, liveness, random, mutants-1, mutants-2]
     uses: ./.github/workflows/tests.yml
     with:
       part: ${{ matrix.part }}

@@ -19,8 +19,11 @@ from raftkv.raft.types import ORIGIN, Entry, EntryKind
 from raftkv.replica.inputs import Input, SeemsStopped
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import FakeNode, fake_node
+from tests.support.long_tests import quick_test
 from tests.support.ports import free_port
 from tests.support.processes import wait_until
+
+pytestmark = quick_test
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
 

@@ -21,8 +21,10 @@ from raftkv.raft.types import Entry, EntryKind, HardState
 from raftkv.state.machine import StateMachine
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.storage import Storage
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, quick_test
 from tests.support.standalone import StandaloneCluster
+
+pytestmark = quick_test
 
 # ---- the figures -----------------------------------------------------------------------------------------------------
 

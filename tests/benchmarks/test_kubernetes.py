@@ -17,6 +17,7 @@ PROGRAMS = programs.INSTALLED / "kubernetes/bin"
 needs_kubernetes = pytest.mark.skipif(not (PROGRAMS / APISERVER).exists(), reason=programs.INSTALL)
 
 
+@pytest.mark.alone
 @long_test
 @needs_kubernetes
 def test_kubernetes_runs_without_a_fault(tmp_path):
@@ -37,6 +38,7 @@ class Restless(Raftkv):
         super().stop(self.leader())
 
 
+@pytest.mark.alone
 @long_test
 @needs_kubernetes
 def test_a_short_history_and_an_election_are_faults(tmp_path):

@@ -13,8 +13,10 @@ from raftkv.cli.client import _parse_arguments
 from raftkv.cli.shell.command_line import split_freely, with_tool_first
 from raftkv.cli.shell.command_table import UsageError, help_by_task, note, parse
 from raftkv.cli.tools import TOOLS
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.processes import ROOT, run
+
+pytestmark = quick_test
 
 
 def meaning(line):

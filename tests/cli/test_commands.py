@@ -3,6 +3,9 @@
 import pytest
 
 from raftkv.cli.shell.command_table import COMMANDS, UsageError, note, parse, pasted
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 @pytest.mark.parametrize(

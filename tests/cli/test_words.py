@@ -6,6 +6,9 @@ import shlex
 import pytest
 
 from raftkv.cli.words import quoted, split
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 @pytest.mark.parametrize(

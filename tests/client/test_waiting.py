@@ -7,7 +7,10 @@ from contextlib import suppress
 from raftkv.client.waiting import Mailbox
 from raftkv.client.worker import Worker
 from tests.support.interrupts import Interrupted, at_line, interrupt
+from tests.support.long_tests import quick_test
 from tests.support.processes import wait_until
+
+pytestmark = quick_test
 
 
 def test_items_come_in_order_even_after_the_deadline():

@@ -9,7 +9,10 @@ import pytest
 from raftkv.config import ConfigError, NodeConfig, list_settings, load_config
 from raftkv.config import fields as kinds
 from raftkv.config.sources import _OF_KUBERNETES, ARGUMENTS, OTHER_VARIABLES, PREFIX
+from tests.support.long_tests import quick_test
 from tests.support.processes import ROOT
+
+pytestmark = quick_test
 
 
 @pytest.fixture

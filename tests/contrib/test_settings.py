@@ -6,6 +6,9 @@ import pytest
 
 from raftkv import WrongValue
 from raftkv.contrib.settings import client_settings
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 @pytest.mark.parametrize(

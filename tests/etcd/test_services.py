@@ -12,9 +12,11 @@ from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.http_errors import raises_status
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.platforms import needs_linux
 from tests.support.processes import Cluster, cpu_seconds, free_port, wait_until
+
+pytestmark = quick_test
 
 PUT, DELETE = 0, 1
 

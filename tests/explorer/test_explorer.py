@@ -11,7 +11,7 @@ from tests.explorer.former_rules import FORMER_RULES
 from tests.explorer.search import BEGINNINGS, PROGRAMS, Found, Setting, explore, quietly, wander
 from tests.explorer.site import Site
 from tests.support.compiled import plain_only
-from tests.support.long_tests import slow_test, slow_variants
+from tests.support.long_tests import quick_test, slow_test, slow_variants
 
 pytestmark = plain_only
 
@@ -63,6 +63,7 @@ def test_violation_is_printed_with_a_shortest_list_of_moves_that_replays_it(caps
     assert "acknowledge writes" in capsys.readouterr().out
 
 
+@quick_test
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_old_members_give_way_to_a_forced_one_and_stay_stopped_without_it(program):
     site = play(program, "stop a b c, force a, start b c, stop a, start b c")
@@ -258,6 +259,7 @@ def test_members_that_were_set_aside_found_no_cluster_and_name_their_add():
     assert any("ADD 3=c:1" in line for line in site["c"].process.cluster.warnings)
 
 
+@quick_test
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_replacement_does_not_begin_beside_the_original(program):
     site = play(program, "replace-original d", size=4)

@@ -7,7 +7,9 @@ import re
 import pytest
 
 from tests.fuzz import TARGETS, files
-from tests.support.long_tests import LONG, slow_variants
+from tests.support.long_tests import LONG, quick_test, slow_variants
+
+pytestmark = quick_test
 
 
 def mutated(rng, data):

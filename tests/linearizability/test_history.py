@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.linearizability.history import BadHistory, Kind, Operation, Outcome, Recorder, dump, load
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 EVERY_SORT = [
     Operation("a", Kind.GET, b"k", 0.0, 1.0, Outcome.OK, result=None),

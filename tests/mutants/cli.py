@@ -30,6 +30,7 @@ from tests.mutants.catalogue import MUTANTS, find
 from tests.mutants.mutant import ROOT, Mutant
 from tests.mutants.records import Records
 from tests.mutants.runner import Verdict, confirm, judge, layer_of, workers
+from tests.support.shards import parse_shard
 
 _NAME_WIDTH: Final = max(len(mutant.name) for mutant in MUTANTS)
 _CONFIRMED_AT_ONCE: Final = 50
@@ -49,12 +50,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--left", action="store_true", help="only those that no earlier run has killed, or that have changed since"
     )
     parser.add_argument("--minutes", type=float, metavar="M", help="as many as there is time for, in random order")
+    parser.add_argument("--shard", type=parse_shard, default="1/1", metavar="K/N", help="every Nth, from the Kth on")
     parser.add_argument("--list", action="store_true", help="name the mutants, and try none")
     jobs = 2 * (os.cpu_count() or 1)  # many tests wait for a timeout
     parser.add_argument("--jobs", type=int, default=jobs, metavar="N", help=f"at the same time (default: {jobs})")
     options = parser.parse_args(arguments)
     try:
-        chosen = find(options.names)
+        chosen = find(options.names)[options.shard]
         if options.since is not None:
             changed = _changed_since(options.since)
             chosen = [mutant for mutant in chosen if mutant.depends_on(changed)]

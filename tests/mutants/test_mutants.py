@@ -13,7 +13,7 @@ from tests.mutants.cli import main, summarize
 from tests.mutants.mutant import ROOT, Mutant, Patch
 from tests.mutants.records import Records
 from tests.mutants.runner import Verdict, confirm, judge, layer_of, workers
-from tests.support.long_tests import LONG, slow_test
+from tests.support.long_tests import LONG, quick_test, slow_test
 
 KILLED_BY = {"an entry of an earlier term commits by counting": ["paper"]}
 if LONG:
@@ -60,7 +60,6 @@ def worker(pool):
 # ---- the catalogue ---------------------------------------------------------------------------------------------------
 
 
-@slow_test
 def test_each_patch_fits_the_code() -> None:
     misfits = {}
     for mutant in MUTANTS:
@@ -72,12 +71,14 @@ def test_each_patch_fits_the_code() -> None:
     assert misfits == {}
 
 
+@quick_test
 def test_each_mutant_names_tests_that_exist() -> None:
     assert [mutant.name for mutant in MUTANTS if not mutant.expected] == []
     tests = {test.partition("::")[0]: mutant.name for mutant in MUTANTS for test in mutant.tests}
     assert {test: name for test, name in tests.items() if not (ROOT / test).exists()} == {}
 
 
+@quick_test
 def test_no_two_mutants_have_the_same_name_or_the_same_bug() -> None:
     for counts in Counter(mutant.name for mutant in MUTANTS), Counter(mutant.patches for mutant in MUTANTS):
         assert [twice for twice, count in counts.items() if count > 1] == []
@@ -240,6 +241,16 @@ def test_the_list_has_a_line_for_each(capsys: pytest.CaptureFixture[str]) -> Non
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == len(MUTANTS) + 1
     assert any("the vote is not written" in line and "tests/storage" in line for line in lines)
+
+
+def test_the_shards_together_have_each_mutant_once(capsys) -> None:
+    def listed(*words: str) -> list[str]:
+        assert main(["--list", *words]) == 0
+        return capsys.readouterr().out.splitlines()[1:]
+
+    first, second = listed("--shard=1/2"), listed("--shard=2/2")
+    assert sorted(first + second) == sorted(listed())
+    assert len(first) - len(second) in (0, 1)
 
 
 def test_an_unknown_name_is_wrong_usage(capsys: pytest.CaptureFixture[str]) -> None:

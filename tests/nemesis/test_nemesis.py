@@ -30,7 +30,7 @@ from tests.nemesis.progress import Progress, connected_majority
 from tests.nemesis.report import DoneFault, Plot, hardly_served, too_seldom
 from tests.nemesis.workload import GIVEN_UP, CancellingWorker, acknowledged_ledger
 from tests.support.fake_cluster import FakeCluster
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, merge_test
 from tests.support.processes import ROOT
 from tests.support.ways import Futures, Tasks
 
@@ -100,7 +100,8 @@ def run_of_its_own(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[N
     run.end()
 
 
-@long_test
+@merge_test
+@pytest.mark.alone
 def test_a_run_with_kills_pauses_and_partitions_ends_well(
     run_of_its_own: NemesisRun,
 ) -> None:
@@ -114,6 +115,7 @@ def test_a_run_with_kills_pauses_and_partitions_ends_well(
     assert (run_of_its_own.kept / "plot.svg").read_text().startswith("<svg")
 
 
+@pytest.mark.alone
 @long_test
 def test_a_run_with_nodes_of_both_transports_ends_well(run_of_its_own: NemesisRun) -> None:
     assert "ALL IS WELL" in run_of_its_own.said()
@@ -121,6 +123,7 @@ def test_a_run_with_nodes_of_both_transports_ends_well(run_of_its_own: NemesisRu
     assert on_grpcio == [True, True, False]
 
 
+@pytest.mark.alone
 @long_test
 def test_a_run_with_users_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
@@ -128,7 +131,8 @@ def test_a_run_with_users_ends_well(run_of_its_own: NemesisRun) -> None:
     assert "no caller without rights was served: 0 calls" not in said
 
 
-@long_test
+@merge_test
+@pytest.mark.alone
 def test_a_run_with_the_files_of_setup_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
     assert "ALL IS WELL" in said
@@ -137,6 +141,7 @@ def test_a_run_with_the_files_of_setup_ends_well(run_of_its_own: NemesisRun) -> 
     assert "no caller without rights was served: 0 calls" not in said
 
 
+@pytest.mark.alone
 @long_test
 def test_a_run_with_harmed_data_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
@@ -144,6 +149,7 @@ def test_a_run_with_harmed_data_ends_well(run_of_its_own: NemesisRun) -> None:
     assert "data were harmed 0 times" not in said
 
 
+@pytest.mark.alone
 @long_test
 def test_a_run_with_a_sick_member_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
@@ -151,6 +157,7 @@ def test_a_run_with_a_sick_member_ends_well(run_of_its_own: NemesisRun) -> None:
     assert "afterwards a failover takes" in said
 
 
+@pytest.mark.alone
 @long_test
 def test_a_run_with_lasting_conditions_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
@@ -158,6 +165,7 @@ def test_a_run_with_lasting_conditions_ends_well(run_of_its_own: NemesisRun) -> 
     assert "progress: 0 writes" not in said
 
 
+@pytest.mark.alone
 @long_test
 @needs_namespaces
 def test_a_run_with_all_faults_in_namespaces_ends_well(run_of_its_own: NemesisRun) -> None:

@@ -135,6 +135,7 @@ def test_proxies_cut_delay_and_reset_connections() -> None:
         check_network(network, conversation)
 
 
+@pytest.mark.alone
 @long_test
 @pytest.mark.skipif(bool(sandbox.why_not()), reason=f"no namespaces: {sandbox.why_not()}")
 def test_the_switch_cuts_delays_and_resets_connections() -> None:

@@ -11,9 +11,11 @@ from raftkv.node import joining
 from raftkv.peers.belonging.types import CannotJoin, Place
 from raftkv.storage.interface import Identity
 from tests.support.fake_cluster import FakeCluster
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.places import find_place
 from tests.support.processes import free_addresses, wait_until
+
+pytestmark = quick_test
 
 CLUSTER = b"the tests' own !"
 

@@ -12,7 +12,10 @@ import pytest
 
 from raftkv.node import clock
 from raftkv.node.replica_lock import ReplicaLock
+from tests.support.long_tests import quick_test
 from tests.support.processes import wait_until
+
+pytestmark = quick_test
 
 NEVER = math.inf
 

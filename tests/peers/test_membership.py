@@ -12,6 +12,9 @@ from raftkv.raft.messages import RequestVote
 from raftkv.raft.types import ORIGIN
 from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 MEMBERS = Membership(1, {1: "h:1", 2: "h:2", 3: "h:3"})
 """As node 1 knows it."""

@@ -17,6 +17,7 @@ from raftkv.raft.types import Configuration
 from raftkv.storage.interface import Identity
 from tests.support.compiled import plain_only
 from tests.support.lone_member import LoneMember
+from tests.support.long_tests import quick_test
 from tests.support.processes import wait_until
 
 FOUNDERS = {1: "a:1", 2: "a:2", 3: "a:3"}
@@ -46,7 +47,7 @@ class FakeSender:
         self.is_closed = True
 
 
-pytestmark = plain_only  # `Node` takes the place of a compiled class
+pytestmark = [quick_test, plain_only]  # `Node` takes the place of a compiled class
 
 
 class Node:

@@ -13,9 +13,11 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.wire import raft_pb2 as wire
 from tests.support.compiled import plain_only
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.processes import wait_until
 from tests.support.sending import BULK, HEARTBEAT, NONE, VOTE, Bench, agree, agree_after, peer_at
+
+pytestmark = quick_test
 
 
 def bulk(number: int) -> AppendEntries:

@@ -29,7 +29,10 @@ from raftkv.storage.interface import SnapshotReader, SnapshotWriter, StorageErro
 from raftkv.storage.snapshot_file import checksum_of
 from raftkv.wire import raft_pb2 as wire
 from tests.support.lone_member import at
+from tests.support.long_tests import quick_test
 from tests.support.memory_storage import MemoryStorage
+
+pytestmark = quick_test
 
 CHUNK = 10
 MEMBERS = encode_configuration(Configuration(frozenset({1, 2, 3})))

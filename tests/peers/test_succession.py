@@ -4,6 +4,9 @@ import pytest
 
 from raftkv.peers.belonging.succession import Phase, Succession
 from raftkv.peers.membership import Membership
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 MEMBERSHIP = Membership(1, {1: "a:1", 2: "b:1"}, b"a founded one...")
 

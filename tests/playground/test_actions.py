@@ -3,6 +3,9 @@
 import pytest
 
 from raftkv.playground.actions import ActionError
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 def test_action_reaches_the_cluster(learner):

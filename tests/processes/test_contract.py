@@ -11,8 +11,11 @@ import grpc
 import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
+from tests.support.long_tests import quick_test
 from tests.support.processes import ROOT, Cluster, Finished, run, wait_until
 from tests.support.settings import STEADY
+
+pytestmark = [pytest.mark.both_transports, quick_test]
 
 # ---- a client that has never seen raft.proto -------------------------------------------------------------------------
 

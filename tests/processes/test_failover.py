@@ -15,10 +15,12 @@ import pytest
 from raftkv import Client, Error, NotApplied
 from raftkv.cli.client import main
 from tests.processes.conftest import MakeCluster
-from tests.support.long_tests import LONG, long_test, slow_test
+from tests.support.long_tests import LONG, long_test, merge_test, quick_test, slow_test
 from tests.support.processes import Cluster, Node, unexpected_in, wait_until
 from tests.support.settings import STEADY
 from tests.support.ways import WAYS, Futures
+
+pytestmark = [pytest.mark.both_transports, quick_test]
 
 FAILOVER_SECONDS = 3.0
 """The limit from kill -9 of the leader to the next acknowledged write."""
@@ -110,7 +112,7 @@ class Chain:
         return [link.result(60.0) for link in links]
 
 
-@slow_test
+@merge_test
 def test_writes_are_applied_once_and_in_order_when_nodes_are_killed(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3)
     cluster.start()
@@ -161,7 +163,7 @@ def test_a_cluster_works_without_a_minority_but_not_without_a_majority(make_clus
     assert four.is_running
 
 
-@slow_test
+@merge_test
 @pytest.mark.parametrize("leases", ["on", "off"] if LONG else ["on"])
 def test_a_leader_that_was_paused_past_its_lease_returns_no_stale_value(make_cluster: MakeCluster, leases: str) -> None:
     """Some reads arrive while the leader is paused, so that it finds them when it resumes; others follow as fast as it

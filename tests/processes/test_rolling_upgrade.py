@@ -8,10 +8,10 @@ from raftkv.cli.client import main
 from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from tests.support.certificates import LOCAL, Authority
 from tests.support.etcd_calls import Calls
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import merge_test, slow_test, slow_variants
 from tests.support.processes import Cluster, Node, free_addresses, unexpected_in, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import BEFORE_DEADLINES, BEFORE_SETUP, LAST_RELEASE, OLDER_RELEASES, program_of
+from tests.support.releases import BEFORE_DEADLINES, OLDER_RELEASES, PEER_RELEASES, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the releases have no other
@@ -57,7 +57,9 @@ class Load:
         self._thread.join()
 
 
-@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_SETUP])
+@merge_test
+@slow_variants
+@pytest.mark.parametrize("release", PEER_RELEASES)
 def test_released_cluster_is_upgraded_node_by_node_under_load(release, tmp_path):
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster:
         now, cluster.program = cluster.program, [str(program_of(release, tmp_path / "released"))]

@@ -15,6 +15,8 @@ from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster, free_addresses, run, unexpected_in, wait_until
 from tests.support.settings import STEADY
 
+pytestmark = pytest.mark.both_transports
+
 
 @slow_variants
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 7] if LONG else [1, 2, 3])

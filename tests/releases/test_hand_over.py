@@ -5,11 +5,9 @@ import pytest
 from tests.nemesis.measure_priority import seconds_until_it_leads
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, unexpected_in
-from tests.support.releases import program_of
+from tests.support.releases import BEFORE_BACKLOGS, program_of
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
-
-BEFORE_BACKLOGS = "e4a27862ec15"
 
 
 @pytest.mark.parametrize("old", [[1], [2, 3]], ids=["old is preferred", "new is preferred"])

@@ -21,7 +21,7 @@ import raftkv.testing
 from raftkv.config import NodeConfig
 from raftkv.wire import raft_pb2 as wire
 from tests.support.certificates import Authority
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
 from tests.support.settings import STEADY
 
@@ -65,6 +65,7 @@ def broken_calls(old, function):
             yield f"{name} is new and required"
 
 
+@quick_test
 def test_library_has_all_names_and_accepts_all_calls():
     broken = {}
     for interface in INTERFACES:
@@ -87,7 +88,6 @@ def test_incompatible_signature_is_noticed(function):
     assert [*broken_calls([["a", "POSITIONAL_OR_KEYWORD", False], ["b", "POSITIONAL_OR_KEYWORD", True]], function)]
 
 
-@slow_test
 def test_programs_have_all_flags():
     @cache
     def flags_of(program):
@@ -106,10 +106,12 @@ def test_client_has_all_commands():
     assert released("command") - set(re.findall(r"^\w+", listed, re.MULTILINE)) == set()
 
 
+@quick_test
 def test_node_has_all_settings():
     assert released("setting") - {field.name.upper() for field in dataclasses.fields(NodeConfig)} == set()
 
 
+@quick_test
 def test_wire_has_all_rpcs_and_fields():
     messages = wire.DESCRIPTOR.message_types_by_name
     fields = {f"{name}.{field.name}={field.number}" for name in messages for field in messages[name].fields}

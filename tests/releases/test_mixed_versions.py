@@ -10,7 +10,7 @@ import pytest
 from raftkv import Client
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_variants
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
 from tests.support.releases import (
     OLDER_RELEASES,
@@ -19,7 +19,7 @@ from tests.support.releases import (
 )
 from tests.support.settings import STEADY
 
-pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
+pytestmark = [slow_variants, pytest.mark.builtin_transport]  # the release has no other
 
 SETTINGS = {**STEADY, "BCRYPT_COST": 4, "SEGMENT_BYTES": 8192, "SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 1}
 OLD, NEW = 1, 2

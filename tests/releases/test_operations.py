@@ -23,7 +23,7 @@ from raftkv.state.term_settings import encode_settings, encode_version
 from tests.releases import released_machine
 from tests.state import test_quotas
 from tests.state.coordination.test_rows import draw_operation
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_variants
 from tests.support.releases import FROZEN_MACHINES, program_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import Workplace
@@ -32,6 +32,7 @@ RELEASED = json.loads(Path(__file__).with_name("operations.json").read_text())
 VERSION = max(FROZEN_MACHINES)
 
 
+@quick_test
 def test_released_versions_have_exactly_their_operations():
     claimed = {name: row for name, row in released_machine.table().items() if row[1] <= VERSION}
     assert claimed == RELEASED, f"a new operation needs version={VERSION + 1}, and a released one must not change"
@@ -67,7 +68,7 @@ def random_log(version, limit):
         yield proposal.kind, proposal.payload.hex()
 
 
-@slow_test
+@slow_variants
 @pytest.mark.parametrize("limit", [0, 2500])
 @pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, reverse=True))
 def test_release_has_this_table_and_the_same_effects(version, limit, tmp_path):

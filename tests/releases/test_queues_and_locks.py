@@ -8,9 +8,9 @@ from raftkv import QueueStats
 from raftkv.protocol.versions import STATE_VERSION
 from tests.releases.workers import Workers
 from tests.storage.test_released_data import SAMPLES, unpack
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
-from tests.support.releases import BEFORE_DEADLINES, BEFORE_SETUP, LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_DEADLINES, BEFORE_SETUP, PEER_RELEASES, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -18,6 +18,7 @@ pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no ot
 RELEASE = "41fb915f8c18"
 
 
+@merge_test
 def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
     unpack(SAMPLES / RELEASE / "data.tar.xz", tmp_path)
     with Cluster(tmp_path / "cluster", 1, is_forked=True) as cluster:
@@ -37,7 +38,7 @@ def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("commit", "older_workers"), [(LAST_RELEASE, RELEASE), (BEFORE_SETUP, RELEASE), (BEFORE_SETUP, BEFORE_DEADLINES)]
+    ("commit", "older_workers"), [*((each, RELEASE) for each in PEER_RELEASES), (BEFORE_SETUP, BEFORE_DEADLINES)]
 )
 def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(commit, older_workers, tmp_path):
     released = program_of(commit, tmp_path / "released")

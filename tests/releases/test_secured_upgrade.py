@@ -7,14 +7,14 @@ from raftkv.cli.cluster.folder import read_ca, write_certificate
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_variants
 from tests.support.processes import ROOT, unexpected_in, wait_until
-from tests.support.releases import BEFORE_SETUP, LAST_RELEASE, program_of
+from tests.support.releases import PEER_RELEASES, program_of
 from tests.support.rolling import has_caught_up, takes_over
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import STEADY
 
-pytestmark = [slow_test, pytest.mark.builtin_transport]
+pytestmark = [slow_variants, pytest.mark.builtin_transport]
 
 
 def start_release(cluster, source):
@@ -50,7 +50,7 @@ def hash_of(node, revision):
     return node.call("/etcdserverpb.Maintenance/HashKV", HashKVRequest(revision=revision), HashKVResponse, 60).hash
 
 
-@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_SETUP])
+@pytest.mark.parametrize("release", PEER_RELEASES)
 def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(release, tmp_path):
     released = program_of(release, tmp_path / "released").parent
     with SecuredCluster(tmp_path / "cluster", settings={**STEADY, "BCRYPT_COST": 4}) as cluster:

@@ -11,7 +11,10 @@ from raftkv.rpc import frames, messages
 from raftkv.rpc.call import STREAM_WINDOW, WIDE_STREAM_WINDOW, Call
 from raftkv.rpc.frames import END_STREAM, frame
 from tests.support.bare_rpc import Bare, Noted, Serving, message, payloads, serving
+from tests.support.long_tests import quick_test
 from tests.support.processes import wait_until
+
+pytestmark = quick_test
 
 WINDOW = 1000
 """Bytes of a call that may be under way to the server."""

@@ -8,6 +8,9 @@ from hypothesis import strategies as st
 
 from raftkv.rpc import frames, messages
 from raftkv.rpc.frames import ProtocolError
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 STREAMS = st.integers(0, frames.LARGEST_WINDOW)
 

@@ -12,7 +12,9 @@ from hypothesis import strategies as st
 
 from raftkv.rpc.frames import COMPRESSION_ERROR, ProtocolError
 from raftkv.rpc.hpack import _STATIC, Decoder
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
+
+pytestmark = quick_test
 
 TEXTS = st.one_of(st.binary(max_size=40), st.sampled_from([b"a", b"b", b"x" * 2000, b"y" * 5000]))
 FIELDS = st.lists(st.tuples(TEXTS.filter(bool), TEXTS, st.booleans()), max_size=8)

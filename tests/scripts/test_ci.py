@@ -1,7 +1,11 @@
 """Which Pythons .ci/run takes, what it runs on them, and how it reports. Stand-ins record its commands."""
 
+import os
 import re
+import shlex
 import shutil
+import sys
+from collections import Counter
 from fnmatch import fnmatch
 from functools import cache
 
@@ -10,16 +14,17 @@ import yaml
 
 from tests.scripts.conftest import assert_one_line
 from tests.support.copies import ROOT
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import merge_test, slow_test
 from tests.support.platforms import needs_linux
 from tests.support.processes import run
+from tests.support.tiers import TIERS
 
 pytestmark = [needs_linux, slow_test]
 
 WORKFLOWS = ROOT / ".github/workflows"
 TOOLS = "bash basename cat cksum cp dirname git id ln mkdir mktemp rm sed tar touch"
 RECORD = """
-line="$("$PYTHON" -c print) ${RAFTKV_LONG_TESTS:+long }${0##*/} $*"
+line="$("$PYTHON" -c print) ${RAFTKV_LONG_TESTS:+long }${RAFTKV_TRANSPORT:+grpcio }${0##*/}${1+$(printf ' %q' "$@")}"
 echo "$line" >>"$HOME/commands"
 [[ ! $line =~ $FAILING ]]
 """
@@ -67,8 +72,8 @@ class Machine:
         for name in TOOLS.split():
             (self.programs / name).symlink_to(shutil.which(name))
 
-    def run(self, *words, failing="^$"):
-        env = {"PATH": str(self.programs), "HOME": str(self.home), "FAILING": failing}
+    def run(self, *words, failing="^$", **variables):
+        env = {"PATH": str(self.programs), "HOME": str(self.home), "FAILING": failing, **variables}
         return run([str(self.clone / ".ci/run"), *words], self.home, 120, env=env)
 
     def commands(self):
@@ -109,62 +114,113 @@ def test_a_machine_that_cannot_get_a_python_is_told_what_is_missing(machine):
 def test_all_stages_run_and_the_last_line_names_those_that_failed(machine):
     done = machine.run(failing="mypy|3.15 start_cluster|3.10 test")
     readme = "the README's commands on Python"
-    assert (done.status, done.stdout.splitlines()[-1]) == (1, f"== FAILED: mypy; {readme} 3.15; {readme} 3.10")
+    assert (done.status, done.stdout.splitlines()[-1]) == (
+        1,
+        f"== FAILED: mypy and the manual; {readme} 3.15; {readme} 3.10",
+    )
 
 
-find = cache(re.findall)
+def test_a_broken_manual_fails_beside_mypy(machine):
+    assert machine.run(failing="mkdocs").stdout.splitlines()[-1] == "== FAILED: mypy and the manual"
 
 
-def selects(command, test):
-    """Whether pytest would run the test, which is named as `file::function`."""
+KINDS = {
+    "unmarked": "",
+    **{tier: f"@{tier}_test" for tier in TIERS},
+    **{f"{tier}_alone": f"@{tier}_test\n@pytest.mark.alone" for tier in TIERS[1:]},
+}
+FILES = [f"tests/{folder}/test_{folder}_{n}.py" for folder in ("raft", "storage", "new", "hosts") for n in range(4)]
+FILES += ["tests/test_packaging.py"]
+TESTS = [f"{file}::test_{kind}" for file in FILES for kind in KINDS if "packaging" not in file or "alone" not in kind]
+WITHOUT_HOSTS = [test for test in TESTS if "hosts" not in test]
 
-    def is_below(pattern):
-        return [f"{test}/".startswith((f"{path}/", f"{path}::")) for path in find(pattern, command)]
 
-    assert not find(r" -[km]|--ignore-glob", command)
-    is_default = not test.startswith("tests/hosts/")
-    is_left_out = any(is_below(r"--ignore=(\S+)")) or test.startswith(tuple(find(r"--deselect=(\S+)", command)))
-    return any(is_below(r" (tests/\S+)") or [is_default]) and not is_left_out
+@pytest.fixture(scope="module")
+def selected(tmp_path_factory):
+    """How often pytest selects each of TESTS in those of the recorded commands that begin with a pattern."""
+    project = tmp_path_factory.mktemp("project")
+    for test in TESTS:
+        file, kind = test.split("::test_")
+        (project / file).parent.mkdir(parents=True, exist_ok=True)
+        with (project / file).open("a") as source:
+            source.write(f"from tests.support.long_tests import *\n{KINDS[kind]}\ndef test_{kind}(): ...\n")
+    shutil.copy(ROOT / "pyproject.toml", project)
 
+    @cache
+    def collect(is_long, arguments):
+        words = [word for word in shlex.split(arguments) if not word.startswith("--cov")] or ["--tier=quick"]
+        words += [] if "tests/hosts" in words else ["--ignore=tests/hosts"]  # as the conftest.py there does
+        env = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTKV_LONG_TESTS": "1" if is_long else "0"}
+        command = [sys.executable, "-m", "pytest", "-p", "tests.support.tiers", "--collect-only", "-q", *words]
+        done = run(command, project, 120, env=env)
+        assert done.status in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED), done
+        return re.findall(r"^\S+::\S+$", done.stdout, re.M)
 
-def files_of_tests():
-    return [path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py")]
+    def selected(machine, pattern):
+        commands = [line.split("test.sh") for line in machine.commands() if re.match(f"{pattern} test.sh", line)]
+        return Counter(test for before, arguments in commands for test in collect("long" in before, arguments))
+
+    return selected
 
 
 def weekly_parts():
     return yaml.safe_load((WORKFLOWS / "weekly.yml").read_text())["jobs"]["tests"]["strategy"]["matrix"]["part"]
 
 
-def test_every_file_of_tests_runs_before_a_merge(machine):
+@merge_test
+def test_every_test_that_is_neither_slow_nor_long_runs_once_before_a_merge(machine, selected):
     assert machine.run().status == 0
-    commands = [line for line in machine.commands() if re.match("3.13 (long )?test.sh", line)]
-    files = ["tests/new/test_new.py", *map(str, files_of_tests())]
-    assert [file for file in files if not any(selects(command, file) for command in commands)] == []
+    expected = [test for test in WITHOUT_HOSTS if not re.search("::test_(slow|long)", test)]
+    assert selected(machine, "3.13( long)?") == Counter(expected)
 
 
-def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine):
+@merge_test
+def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine, selected):
     assert {machine.run(part).status for part in weekly_parts()} == {0}
-    commands = [line for line in machine.commands() if line.startswith("3.13 long test.sh")]
-    tests = ["tests/new/test_new.py::test_new"]
-    for file in files_of_tests():
-        names = re.findall(r"def (test_\w+)", (ROOT / file).read_text())
-        tests += [f"{file}::{name}" for name in ["test_new", *names]]
-    assert [test for test in tests if sum(selects(command, test) for command in commands) != 1] == []
+    assert selected(machine, "3.13 long") == Counter(TESTS)
+    assert {*selected(machine, "3.13").values()} == {1}
+    named = {*re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))}
+    assert named == {"tests/raft", "tests/storage", "tests/hosts", "tests/test_packaging.py"}, "use a marker"
+
+
+@pytest.mark.parametrize("version", ["3.10", "3.15"])
+def test_a_release_runs_the_usual_tests_once_on_another_python(machine, selected, version):
+    assert machine.run("--all").status == 0
+    usual, long = selected(machine, version), selected(machine, f"{version} long")
+    assert {*usual, *long} == {test for test in WITHOUT_HOSTS if "::test_long" not in test or "packaging" in test}
+    assert {*usual.values(), *long.values()} == {1}
+
+
+def test_a_merge_repeats_its_seeds_and_the_weekly_run_draws_new_ones_that_can_be_replayed(machine):
+    def seeded(*words, **options):
+        (machine.home / "commands").write_text("")
+        return machine.run(*words, **options).stdout, [line for line in machine.commands() if "seed" in line]
+
+    assert seeded()[1] == seeded()[1] != []
+    output, drawn = seeded("random", failing="hypothesis")
+    [seed] = re.findall(r"RAFTKV_SEED=(\d+) .ci/run random", output)
+    assert re.search(rf"replay with: .*scripts/test.sh .*--hypothesis-seed={seed}$", output, re.M)
+    assert [seed in line for line in drawn] == [True] * 3
+    assert seeded("random", RAFTKV_SEED=seed)[1] == drawn != seeded("random")[1]
 
 
 def test_the_weekly_workflow_and_the_help_have_all_parts(machine):
     def stages(*words):
         return re.findall(r"== (.*): passed", machine.run(*words).stdout)
 
-    assert "mutants" in stages("--all") == stages(*weekly_parts())
-    assert re.findall(r"^    (\w+)  ", machine.run("--help").stdout, re.M) == weekly_parts()
-    assert re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M) == weekly_parts()
+    names = [*dict.fromkeys(part.partition("-")[0] for part in weekly_parts())]
+    assert "mutants, 2/2" in stages("--all") == stages(*weekly_parts()) == stages(*names)
+    listed = re.findall(r"^    (\w+)(?:-1..(\d))?  ", machine.run("--help").stdout, re.M)
+    assert [
+        f"{name}-{n + 1}" if last else name for name, last in listed for n in range(int(last or 1))
+    ] == weekly_parts()
+    assert re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M) == ["merge", *names]
 
 
-@pytest.mark.parametrize("failing", ["-m slow", "long test.sh"])
+@pytest.mark.parametrize("failing", ["-m not", "-m alone"])
 def test_either_half_fails_the_part_of_another_python(machine, failing):
-    done = machine.run("oldest", failing=failing)
-    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: slow tests and packages on Python 3.10")
+    done = machine.run("oldest-1", failing=failing)
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: tests on Python 3.10, 1/2")
 
 
 @pytest.mark.parametrize("part", ["oldest", "newest"])
@@ -175,7 +231,7 @@ def test_the_part_of_another_python_has_the_installed_programs(machine, part):
     assert (machine.clone / ".venv-clients/etcd").exists()
 
 
-@pytest.mark.parametrize("word", ["mutant", "long faults", "--all"])
+@pytest.mark.parametrize("word", ["mutant", "long faults", "long-4", "--all"])
 def test_an_unknown_part_is_refused_before_any_runs(machine, word):
     assert_one_line(machine.run("long", word), 2, f"unknown argument: {word}")
 

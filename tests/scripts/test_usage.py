@@ -6,8 +6,10 @@ import pytest
 
 from tests.scripts.conftest import assert_one_line
 from tests.support.copies import copy_project
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.processes import run
+
+pytestmark = quick_test
 
 
 @pytest.mark.parametrize(

@@ -1,25 +1,23 @@
-"""Tests that take long, and for which the suite has a quick one of each kind.
+"""The markers of the tiers, and the long form of tests.
 
-    from tests.support.long_tests import LONG, long_test, slow_test
+    @quick_test       scripts/test.sh; the default in the QUICK_FOLDERS of tiers.py
+    @merge_test       .ci/run; the default elsewhere
+    @slow_test        before a release, and if its folder or file is named
+    @slow_variants    the same for all but its first parameters
+    @long_test        before a release, in a long run, and if it is named by its node id
 
-    @pytest.mark.parametrize("seed", range(500 if LONG else 10))    # more cases in a long run
-    @long_test                                                      # only in a long run, or when named by its node id
-    @slow_test                                                      # not if scripts/test.sh runs everything
-    @slow_variants                                                  # the same for all but its first parameters
+A function's marker overrides its module's `pytestmark`. Of a function's and its parameter's, the later tier counts.
 
-RAFTKV_LONG_TESTS=1 in the environment asks for a long run. `.ci/run` has the slow tests, and so has `scripts/test.sh`
-with any argument. `.ci/run --all` has all long tests.
+RAFTKV_LONG_TESTS=1 in the environment asks for a long run, in which a test of any tier may have more cases:
+
+    @pytest.mark.parametrize("seed", range(500 if LONG else 10))
 """
 
 import os
 
 import pytest
 
-_ASKED_FOR = os.environ.get("RAFTKV_LONG_TESTS", "0")
-IS_QUICK = _ASKED_FOR == "quick"
-"""scripts/test.sh runs everything."""
-LONG = _ASKED_FOR not in ("", "0", "quick")
+LONG = os.environ.get("RAFTKV_LONG_TESTS", "0") not in ("", "0", "quick")
 
-merge_test = pytest.mark.merge
-long_test, slow_test, slow_variants = pytest.mark.long, pytest.mark.slow, pytest.mark.slow_variants
-"""tests/conftest.py leaves these tests out."""
+quick_test, merge_test, slow_test, long_test = pytest.mark.quick, pytest.mark.merge, pytest.mark.slow, pytest.mark.long
+slow_variants = pytest.mark.slow_variants

@@ -19,7 +19,7 @@ from raftkv.protocol.versions import STATE_VERSION
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from raftkv.wire.raft_pb2 import StatusReply
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.processes import wait_until
 
 
@@ -37,6 +37,7 @@ def cluster(session_cluster):
     session_cluster.close_clients()
 
 
+@quick_test
 def test_client_reads_what_it_wrote(cluster):
     client = cluster.client()
     client.set("k", "v")
@@ -69,6 +70,7 @@ def test_node_that_ends_while_the_cluster_starts_is_named(cluster, monkeypatch):
         cluster.restore()
 
 
+@quick_test
 def test_killed_leader_is_replaced_and_comes_back_with_its_data(cluster):
     client = cluster.client()
     client.set("k", "v")

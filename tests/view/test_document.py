@@ -6,6 +6,9 @@ import re
 import pytest
 
 from raftkv.view.document import document, security_headers
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 @pytest.mark.parametrize("kind", ["node", "playground", "recording"])

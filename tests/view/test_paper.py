@@ -12,7 +12,10 @@ import pytest
 from raftkv.view.moment import EVENT_KINDS
 from raftkv.view.paper import EVENTS, code_of, explanations
 from raftkv.view.rules import RULES
+from tests.support.long_tests import quick_test
 from tests.support.processes import ROOT
+
+pytestmark = quick_test
 
 ROWS = re.findall(
     r"(?m)^\| \*\*(.*)\*\* \((.*?)\) \| (.*) \| (.*) \| (.*) \|$", (ROOT / "docs/learning/paper.md").read_text("utf-8")

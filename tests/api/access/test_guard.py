@@ -28,7 +28,10 @@ from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import LIMITS, FakeHost, offline_listener
+from tests.support.long_tests import quick_test
 from tests.support.request_machine import Machine
+
+pytestmark = quick_test
 
 RANGE, PUT, REVOKE = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseRevoke"
 SERVE, STREAM, BACKUP = "/RaftNode/ServeClient", "/RaftNode/ServeClientStream", "/RaftNode/Backup"

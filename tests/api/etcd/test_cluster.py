@@ -13,6 +13,9 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.profiles import Profile
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import LIMITS, UNCHECKED
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 class Follower:

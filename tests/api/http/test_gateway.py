@@ -10,6 +10,9 @@ from raftkv.api.http.gateway import Gateway
 from raftkv.api.http.session import HttpRequest
 from raftkv.rpc.connection import RpcMethod
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 class Server:

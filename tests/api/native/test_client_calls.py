@@ -17,7 +17,10 @@ from raftkv.state.record import KEY_OVERHEAD_BYTES
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import LIMITS, FakeNode, fake_node, plain_call
+from tests.support.long_tests import quick_test
 from tests.support.processes import wait_until
+
+pytestmark = quick_test
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
 

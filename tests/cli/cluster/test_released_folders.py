@@ -13,7 +13,7 @@ from raftkv.client.access.profile import choose_target
 from raftkv.node.certificates import common_name, hosts_of
 from tests.cli.cluster.make_sample import CLUSTER_ID, SAMPLES, host, write_folder
 from tests.support.aging import age_certificates
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import merge_test, slow_test
 from tests.support.setup_folders import contents, set_up
 
 pytestmark = [pytest.mark.usefixtures("without_machines"), slow_test]
@@ -56,6 +56,7 @@ def load_profile(profile):
     return [*target.addresses]
 
 
+@merge_test
 def test_profiles_load_as_they_are(folder):
     profiles = {path.parent: common_name(path.read_bytes()) for path in folder.rglob("client.pem")}
     assert {*profiles.values()} == {"root", "shop", "raftkv.backup"}
@@ -63,6 +64,7 @@ def test_profiles_load_as_they_are(folder):
         assert load_profile(profile) == (profile / "addresses").read_text().split()
 
 
+@merge_test
 def test_repeated_setup_keeps_the_cluster_and_finds_no_edits(folder):
     def kept():
         cluster = read_description(folder / "admin")
@@ -103,6 +105,7 @@ def test_added_machine_gets_the_next_id_and_a_place_in_the_profiles(folder):
     leaves(own)[own / "server.pem"].verify_directly_issued_by(ca)
 
 
+@merge_test
 def test_each_format_has_a_sample():
     def formats(folder):
         return {(path.name, json.loads(path.read_text())["format"]) for path in folder.rglob("*.json")}

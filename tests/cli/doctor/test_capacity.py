@@ -5,6 +5,9 @@ import pytest
 from raftkv.client.failures import AT_LIMIT
 from raftkv.protocol.capacity import SHORTAGES
 from tests.cli.doctor.test_findings import cluster, findings, silent
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 @pytest.mark.parametrize("error", AT_LIMIT)

@@ -16,8 +16,10 @@ from raftkv.client.coordination import leases
 from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.real_nodes import call_lease
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.processes import free_addresses, wait_until
+
+pytestmark = quick_test
 
 
 def test_end_of_the_block_deletes_the_keys(client):

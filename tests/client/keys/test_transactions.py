@@ -7,8 +7,10 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, Delete, Equals, Exists, Get, Put, Unchanged
 from raftkv.client.errors import WrongType, WrongValue
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import quick_test, slow_test
 from tests.support.processes import Cluster
+
+pytestmark = quick_test
 
 
 def test_operations_are_carried_out_if_all_conditions_hold(client):

@@ -19,8 +19,11 @@ from raftkv.raft.types import EntryKind
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 from tests.support.interrupts import Interrupted, at_line, interrupt
+from tests.support.long_tests import quick_test
 from tests.support.machines import record_of
 from tests.support.state_driver import SETTINGS, Driver
+
+pytestmark = quick_test
 
 TIMEOUT = 10.0
 

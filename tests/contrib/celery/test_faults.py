@@ -1,7 +1,11 @@
-"""Workers on a secured cluster under faults. These tests need both cores, so .ci/run runs them alone."""
+"""Workers on a secured cluster under faults."""
+
+import pytest
 
 from benchmarks.celery_tasks import run_with_kills, run_with_restarts
 from tests.support.long_tests import long_test, slow_test
+
+pytestmark = pytest.mark.alone
 
 
 @slow_test

@@ -4,10 +4,10 @@ import pytest
 
 from tests.state.coordination.test_rows import IN_SESSIONS, each
 from tests.state.guards.checks import GUARDS
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import merge_test
 
 
-@slow_test
+@merge_test
 @each(IN_SESSIONS)
 @pytest.mark.parametrize("guard", GUARDS)
 def test_effect_passes_the_guard(guard, code):

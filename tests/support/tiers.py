@@ -1,0 +1,50 @@
+"""A plugin of pytest that selects tests by their tiers. long_tests.py has the markers."""
+
+from pathlib import Path
+
+from tests.support.long_tests import LONG
+from tests.support.shards import parse_shard
+
+TIERS = ("quick", "merge", "slow", "long")
+QUICK_FOLDERS = tuple(f"tests/{name}/" for name in ("raft", "storage", "state", "replica", "server", "simulation"))
+"""Here a test without a marker is quick. Elsewhere it runs before a merge, so that the quick tier stays small."""
+
+
+def pytest_addoption(parser):
+    parser.addoption("--tier", action="append", choices=TIERS, help="only the tests of this tier; can be repeated")
+    parser.addoption("--shard", type=parse_shard, metavar="K/N", help="only every Nth file, beginning with the Kth")
+
+
+def pytest_ignore_collect(collection_path: Path, config):
+    """Importing all files would take each worker a tenth of the quick tier's time."""
+    if config.getoption("tier") != ["quick"] or not collection_path.match("test_*.py"):
+        return None
+    in_quick_folder = any(collection_path.is_relative_to(config.rootpath / folder) for folder in QUICK_FOLDERS)
+    return None if in_quick_folder or b"quick_test" in collection_path.read_bytes() else True
+
+
+def pytest_collection_modifyitems(config, items):
+    wanted = config.getoption("tier") or (TIERS if LONG else TIERS[:-1])
+    named = tuple(argument for argument in config.args if "::" in argument)
+    chosen = [item for item, tier in _with_tiers(items) if tier in wanted or item.nodeid.startswith(named)]
+    if shard := config.getoption("shard"):
+        files = {*sorted({item.path for item in chosen})[shard]}
+        chosen = [item for item in chosen if item.path in files]
+    config.hook.pytest_deselected(items=[*{*items} - {*chosen}])
+    items[:] = chosen
+
+
+def _with_tiers(items):
+    first_variants = {}
+    for item in items:
+        tier = _marked_tier(item)
+        if tier in ("quick", "merge") and item.get_closest_marker("slow_variants"):
+            tier = tier if first_variants.setdefault(item.nodeid.partition("[")[0], item) is item else "slow"
+        yield item, tier
+
+
+def _marked_tier(item):
+    for node in reversed(item.listchain()):
+        if marked := [marker.name for marker in node.own_markers if marker.name in TIERS]:
+            return max(marked, key=TIERS.index)
+    return "quick" if item.nodeid.startswith(QUICK_FOLDERS) else "merge"
