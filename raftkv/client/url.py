@@ -1,4 +1,6 @@
-"""Reads a client's arguments from a URL: `raftkv://[user[:password]@]host:port[,host:port...][?option=value&...]`.
+"""Reads a client's arguments from a URL: `raftkv://[user[:password]@]host:port[?members=host:port,...&option=value...]`.
+
+Further addresses may also follow the first after commas, but `urllib.parse` refuses such a URL.
 
 No error quotes the URL or a part of it, since any part of a mistyped one may be the password.
 """
@@ -14,7 +16,7 @@ from raftkv.client.errors import WrongValue
 from raftkv.protocol.addresses import AddressError, parse_members
 
 _SCHEME: Final = "raftkv://"
-_FORM: Final = "raftkv://[user:password@]host:port[,host:port...][?option=value&...]"
+_FORM: Final = "raftkv://[user:password@]host:port[?members=host:port,...&option=value...]"
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 _OPTIONS: Final[dict[str, Callable[[str], object]]] = {
     "tls": lambda text: _BOOLEANS[text.lower()],
@@ -38,15 +40,18 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
     places, _, query = rest.partition("?")
     # A login without a host is more likely a mistake than meant for the default address.
     hosts = places.rstrip("/").split(",") if places.rstrip("/") or (login and "profile=" not in query) else []
+    options = [option.partition("=")[::2] for option in query.split("&") if option]
+    hosts += [host for name, value in options if name == "members" and value for host in unquote(value).split(",")]
     try:
         addresses = [address for place in hosts for address in parse_members([place]).values()]
     except AddressError:
         raise WrongValue(f"the URL must have the form {_FORM}, without a path; write @ in an option as %40") from None
     arguments: dict[str, Any] = {}
-    for option in filter(None, query.split("&")):
-        name, _, value = option.partition("=")
+    for name, value in options:
+        if name == "members":
+            continue
         if name not in _OPTIONS:
-            raise WrongValue(f"the URL has an unknown option; the options are {', '.join(_OPTIONS)}")
+            raise WrongValue(f"the URL has an unknown option; the options are {', '.join(_OPTIONS)}, members")
         try:
             arguments[name.removesuffix("_file")] = _OPTIONS[name](unquote(value, errors="surrogateescape"))
         except (KeyError, ValueError):

@@ -276,7 +276,7 @@ class Transport(virtual.Transport):
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
         if len(client.alt) > 1:
-            raise ValueError("give one URL, with commas between its addresses: raftkv://host1:50051,host2:50051")
+            raise ValueError("give one URL, with commas between its further addresses: raftkv://a:1?members=b:2,c:3")
         login, _, rest = client.hostname.rpartition("@")
         if login.count(":") > 1:  # `celery inspect stats` shows the host name, but not the password
             scheme, user, password = login.split(":", 2)

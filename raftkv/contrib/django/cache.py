@@ -14,8 +14,9 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, NotApplied
-from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage
+from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
+from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 _STEP_KEYS: Final = 500
@@ -80,6 +81,8 @@ class Cache(BaseCache):
     def __init__(self, location: str | Iterable[str], params: dict[str, Any]) -> None:
         """`OPTIONS` other than those below are arguments of `Client`."""
         super().__init__(params)
+        if breaks_sentry(location):  # the check needs INSTALLED_APPS, and a WSGI server runs no checks
+            warn_once(f"{SENTRY_PROBLEM}: {SENTRY_HINT}")
         options = dict(params.get("OPTIONS", {}))
         self._ignores_outages = options.pop("IGNORE_EXCEPTIONS", options.pop("ignore_exceptions", False))
         self._max_bytes = options.pop("MAX_BYTES", options.pop("max_bytes", None))

@@ -18,6 +18,9 @@ SECRET = "s3cret"
     ("url", "addresses", "arguments"),
     [
         ("raftkv://a:1", ["a:1"], {}),
+        ("raftkv://a:1?members=b:2,[::1]:3&tls=1", ["a:1", "b:2", "[::1]:3"], {"tls": True}),
+        ("raftkv://a:1/?members=b%3A2%2Cc%3A3&members=d:4&members=", ["a:1", "b:2", "c:3", "d:4"], {}),
+        ("raftkv://?members=kv-{0..1}:3", ["kv-0:3", "kv-1:3"], {}),
         ("RAFTKV://a:1,[::1]:2,kv-{0..1}:3//\n", ["a:1", "[::1]:2", "kv-0:3", "kv-1:3"], {}),
         ("raftkv://a%40b:p%25+/?#,:@@a:1", ["a:1"], {"user": "a@b", "password": "p%+/?#,:@"}),
         ("raftkv://ann@a:1/?password_file=/run/p", ["a:1"], {"user": "ann", "password": Path("/run/p")}),
