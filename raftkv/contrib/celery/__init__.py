@@ -1,19 +1,26 @@
-"""Importing this package makes `raftkv://` a broker and a result backend of Celery."""
+"""Importing this package makes `raftkv://` a broker and a result backend of Celery.
+
+Celery also imports it by itself: for the setting `broker_transport` before the signal `worker_init`, but for the
+backend's entry point only when it first needs a result. So a worker is also prepared if that signal has passed.
+"""
 
 from __future__ import annotations
 
 import os
 import signal
+import sys
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 from celery import signals
 from celery.app.backends import BACKEND_ALIASES
+from celery.utils.log import current_process, current_process_index
 from kombu.transport import TRANSPORT_ALIASES
 
 from raftkv.contrib.celery.broker import note_next_task
 from raftkv.contrib.celery.calls import unless_full
-from raftkv.contrib.common import become_worker
+from raftkv.contrib.common import become_worker, is_worker
 
 TRANSPORT_ALIASES["raftkv"] = "raftkv.contrib.celery.transport:Transport"
 BACKEND_ALIASES["raftkv"] = "raftkv.contrib.celery.results:Backend"
@@ -29,12 +36,13 @@ def _stop_worker(main_process: int) -> None:
             os.kill(main_process, signal.SIGTERM)
 
 
-def _prepare_worker(**_: object) -> None:
+def _prepare_worker() -> None:
     from celery.worker.consumer import Mingle  # here, because only workers need these
 
     from raftkv.contrib.celery.guard import guard
 
-    become_worker(partial(_stop_worker, os.getpid()))
+    main_process = os.getpid() if current_process_index() is None else current_process()._parent_pid  # noqa: SLF001
+    become_worker(partial(_stop_worker, main_process))
     signals.task_received.connect(guard)
     # A new worker asks the others which tasks are revoked, but only with the brokers that Celery knows.
     if "raftkv" not in Mingle.compatible_transports:
@@ -42,11 +50,30 @@ def _prepare_worker(**_: object) -> None:
         Mingle.sync = unless_full("asking the others")(Mingle.sync)  # only workers can empty a full store
 
 
+def _on_worker_init(sender: Any, **_: object) -> None:
+    _prepare_worker()
+    if __name__ not in (settings := sender.app.conf).include:  # for the processes of a pool that spawns them
+        settings.include = (*settings.include, __name__)
+
+
+def _on_task_received(**_: object) -> None:
+    """A worker that a program embeds does not show in `_has_worker_begun`."""
+    if not is_worker():
+        _prepare_worker()
+
+
+def _has_worker_begun() -> bool:
+    return bool(getattr(sys.modules.get("celery.app.trace"), "_localized", None))
+
+
 def _prepare_child(**_: object) -> None:
     """A process of the pool that is spawned inherits nothing."""
     become_worker()
 
 
-signals.worker_init.connect(_prepare_worker)
+signals.worker_init.connect(_on_worker_init)
+signals.task_received.connect(_on_task_received)
 signals.worker_process_init.connect(_prepare_child)
 signals.task_prerun.connect(note_next_task)
+if _has_worker_begun():
+    _prepare_worker()
