@@ -13,16 +13,12 @@ form=systemd
 
 . ./install_age.sh
 
+. ./install_places.sh
+
 # ---- the installation ------------------------------------------------------------------------------------------------
 
 is_copy_only() {
     [ -n "${DESTDIR-}" ]
-}
-
-check_is_same_member() {
-    [ ! -e "$target/node.env" ] || is_same_member "$target" ||
-        fail "$target belongs to another member or cluster; check that this is the machine for $name. To replace" \
-            "that member, run raftkv-machine uninstall, and then move $target and its data away"
 }
 
 # The first folder makes the machine this member's, and `raftkv-node --check` binds no port. An override may be for NAT.
@@ -32,16 +28,6 @@ check_has_address() {
     case $address in '' | 0.0.0.0 | ::) return ;; *:*) family=-6 ;; *) family=-4 ;; esac
     routes=$(ip $family route show table local match "$address" 2>/dev/null) || return 0
     [ -n "$routes" ] || fail "this folder is for $address, which is no address of this machine; install it on that one"
-}
-
-# place_of FILE
-place_of() {
-    case ${staged+staged}:$1 in
-    staged:*) echo "$staged/$1" ;;
-    :raftkv-machine) echo "$script" ;;
-    *.service | *.timer) echo "$unit_folder/$1" ;;
-    *) echo "$target/$1" ;;
-    esac
 }
 
 # A running node reads its certificates again, so no file is replaced until all are written.
@@ -86,6 +72,16 @@ keep_former_settings() {
     done
 }
 
+# By these, `raftkv apply` knows that the node needs a restart, and what to go back to if that fails.
+save_running_settings() {
+    is_running && ! has_saved_settings || return 0
+    mkdir -p "$target/running"
+    for file in node.env backup.env $services; do
+        [ ! -e "$(place_of "$file")" ] || cp "$(place_of "$file")" "$target/running"
+    done
+    node_instance >"$target/running/instance"
+}
+
 check_memory() {
     needed=$(sed -n '1s/^#.* for \([0-9]*\) MiB.*/\1/p' "$here/node.env")
     total=$(awk '/^MemTotal:/ { print int($2 / 1024) }' /proc/meminfo 2>/dev/null) || return 0
@@ -112,12 +108,10 @@ case $* in
 --force) force=true ;;
 *) fail "its only option is --force" ;;
 esac
-if [ $form = systemd ]; then
-    owner=raftkv manager=systemctl services="raftkv.service raftkv-backup.service raftkv-backup.timer"
-else
-    owner=10001 manager=docker services=compose.yaml
-fi
-certificates="server.pem peer.pem backup/client.pem ca.pem peer-ca.pem"
+[ -s "$here/node.env" ] || fail "$here/node.env is missing; repeat raftkv setup, and copy the whole folder"
+check_lines "$here/node.env"
+read_folder
+needs_restart=false timeout=${RAFTKV_MACHINE_TIMEOUT-$timeout}
 # node.env follows the files that it names.
 files="ca.pem peer-ca.pem backup/ca.pem server.key server.pem peer.key peer.pem backup/client.key backup/client.pem
     backup/addresses backup.env node.env $services ask_cluster.py raftkv-machine"
@@ -127,11 +121,7 @@ done
 for file in $files; do
     [ -s "$here/$file" ] || fail "$here/$file is missing; repeat raftkv setup, and copy the whole folder"
 done
-check_lines "$here/node.env"
 check_lines "$here/backup.env"
-name=$(setting NAME "$here") id=$(setting ID "$here") needs_restart=false
-[ $form = systemd ] || [ -n "$name" ] || fail "$here/node.env has no RAFTKV_NAME; delete it, and repeat raftkv setup"
-if [ $form = systemd ]; then target=$root/etc/raftkv; else target=$root/etc/raftkv/$name; fi
 check_is_same_member
 select_form
 check_not_expired
@@ -150,8 +140,14 @@ if ! is_copy_only; then
 fi
 
 keep_former_settings
+if $needs_restart && ! is_copy_only; then save_running_settings; fi
 put_files
 [ -e "$here/dropped-cas.pem" ] || rm -f "$target/dropped-cas.pem"
+# `raftkv apply` sets this if it restarts the node next.
+if [ -n "${RAFTKV_MACHINE_RESTARTS-}" ]; then
+    enable_services
+    exit
+fi
 if $needs_restart && { is_copy_only || is_running; }; then
     echo "The node uses that after a restart. Run on one machine at a time: $machine restart"
 fi

@@ -30,6 +30,10 @@ node_state() {
     esac
 }
 
+node_instance() {
+    container node
+}
+
 node_pid() {
     inspect node '{{.State.Pid}}'
 }

@@ -14,6 +14,11 @@ node_state() {
     esac
 }
 
+# Changes whenever the node reads its settings again.
+node_instance() {
+    unit_property InvocationID
+}
+
 node_pid() {
     unit_property MainPID
 }
