@@ -51,7 +51,7 @@ class BaseClient:
         """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
         `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
         127.0.0.1:50051, where `raftkv serve` listens. A URL can hold the other arguments too, and then replaces them:
-        `raftkv://ann:secret@host1:50051,host2:50051?ca=ca.pem`.
+        `raftkv://ann:secret@host1:50051?members=host2:50051&ca=ca.pem`.
 
         `profile` is a folder that `raftkv setup` or `raftkv app add` has written. It supplies the addresses, `ca`,
         `cert` and `key`, unless they are given. The default is the variable RAFTKV_PROFILE; `False` ignores that.
