@@ -85,7 +85,8 @@ class _HealedCluster:
         return has_ended
 
     def _wait(self) -> None:
-        heartbeats = 40 + 6 * self._longest_log
+        pending = len(self._cluster.writes[self._leader]) + len(self._cluster.reads[self._leader])
+        heartbeats = 40 + 6 * (self._longest_log + pending)
         while violation := self._stall():
             if heartbeats <= 0:
                 raise violation

@@ -39,6 +39,7 @@ class Promises:
         self._acknowledged: dict[tuple[int, int], list[Entry]] = {}
         """(follower, term) -> the longest log that it has acknowledged."""
         self._promised_term: dict[int, int] = {}
+        self._replied_term: dict[int, int] = {}
         self._reads_at_last_message: dict[int, int] = {}
         self.hints: dict[str, str] = {}
         """Text -> rule."""
@@ -50,6 +51,8 @@ class Promises:
         id, rule = node.id, "Persistent state"
         if node.term < (term := self._promised_term.get(id, 0)):
             raise Violation(rule, f"S{id} has forgotten term {term}, in which it has sent a request or said yes.")
+        if node.term < self._replied_term.get(id, 0):
+            self.hint(rule, "A node says no in a term that it has not saved.")
         if node.vote is None and (id, node.term) in self._votes:
             raise Violation(rule, f"S{id} has forgotten its vote in term {node.term}.")
         self._check_acknowledged(node, rule)
@@ -61,8 +64,9 @@ class Promises:
         """The node has handled a request."""
         id = node.id
         self._reads_at_last_message[id] = len(self._properties.reads)
-        if reply.term != node.term:
+        if reply.term != node.term and not before.term <= reply.term == request.term < node.term:
             raise Violation("Terms", f"S{id} is in term {node.term}, but its reply says {reply.term}.")
+        self._replied_term[id] = reply.term
         if reply[1]:
             if request.term < before.term:
                 rule = "RequestVote 1" if isinstance(request, RequestVote) else "AppendEntries 1"
@@ -94,6 +98,8 @@ class Promises:
             raise Violation("Terms", f"The term of S{node.id} has gone back from {before.term} to {node.term}.")
         if node.role == LEADER and not before.leads(node.term):
             self._check_elected(before, node)
+            if not effects.sent:
+                self.hint("Leaders 1", "A new leader sends no heartbeats at once, so another node may time out first.")
         for read, commit in effects.answered:
             self._properties.check_read(node.id, read, commit)
             self._check_confirmed(node, read)
@@ -149,7 +155,9 @@ class Promises:
             for state in (node, before):
                 if state.holds(*request[1:3]) and _entries_held(state, request) == len(request.entries):
                     return
-            raise Violation("Leaders 3", f"S{id} sends {request}, which does not match its own log.")
+            prev, prev_term = request[1:3]
+            what = "other entries after it" if node.holds(prev, prev_term) else "no such entry"
+            raise Violation("Leaders 3", f"S{id} sends AppendEntries with prev {prev}:{prev_term}, but has {what}.")
 
     def _check_vote(
         self, before: State, node: State, peer: int, request: RequestVote, reply: VoteReply, effects: Effects
@@ -203,6 +211,8 @@ class Promises:
         if held < len(entries) and prev >= before.commit and not (held and reply.note):
             rule = "AppendEntries 3" if end < len(before.log) else "AppendEntries 4"
             raise Violation(rule, f"S{id} says yes, but does not have the leader's entry at index {end}.")
+        if held < len(entries):
+            self.hint("AppendEntries 4", "A node says yes without taking all entries. Its leader must not count them.")
         if end > len(self._acknowledged.get((id, term), ())):
             self._acknowledged[id, term] = node.log[:end]
 

@@ -83,12 +83,15 @@ class Scenarios:
             yield from self._clients(1, self._pick((1, 2)))
             yield from self._replicate(1, ids)
         yield from self._clients(1, self._pick((1, 3, 5)))
-        for id in self._pick(([2], [2], [2, 3])):
+        for id in self._pick(([2], [2, 3])):
             yield from self._elect(id, ids[1:])
             yield from self._clients(id, self._pick((1, 2)))
             yield from self._replicate(id, ids[1:], rounds=2)
         if self._draw() < 0.5:
-            yield from self._replicate(id, [1], self._pick((0, 0, 1, None)), rounds=3)
+            yield from self._replicate(id, [1], self._pick((0, 0, 1, 1, None)), rounds=self._pick((1, 3)))
+            for _ in range(self._pick((0, 3))):  # messages of the repair arrive again
+                yield Step("append_entries", 1, id, self._pick(range(3)), self._pick((0, 1, None)))
+                yield Step("append_reply", id, 1, self._pick(range(6)))
         elif self._draw() < 0.5:  # the next leader needs the vote of S1
             yield from (Step("stop", id), Step("stop", ids[-1]), Step("heal"))
 

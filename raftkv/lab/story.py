@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from raftkv.lab.cluster import ELECTIONS, STAGES, Cluster, Step
 from raftkv.lab.interface import LEADER, Entry, Reply, Request, RequestVote
 from raftkv.lab.program import Program
-from raftkv.lab.properties import State, Violation
+from raftkv.lab.properties import State, Violation, names
 from raftkv.view import rules
 from raftkv.view.rules import Rule
 
@@ -90,7 +90,7 @@ class Story(Cluster):
 
     def scenes(self, violation: Violation | None) -> dict[int, Scene]:
         """Those worth telling, by position. Of the many after "heal": the leader, its last client, and the end."""
-        scenes = self._scenes
+        scenes = self._scenes if self.stage == ELECTIONS else [*_with_short_elections(self._scenes)]
         healed = next((at + 1 for at, each in enumerate(scenes) if each.step.kind == "heal"), len(scenes))
         later = range(healed, len(scenes))
         elected = [at for at in later if _leaders(scenes[at]) - _leaders(scenes[at - 1])]
@@ -130,6 +130,40 @@ def conclusion(violation: Violation) -> str:
     if violation.rule == "Python":
         return violation.text
     return f"Mistake: {violation.text}\nRule: {RULES[violation.rule].text} ({cite(violation.rule)})"
+
+
+def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
+    """Tells an election in which nothing else happens as one step."""
+    at = 0
+    while at < len(scenes):
+        scene = scenes[at]
+        at += 1
+        if scene.step.kind == "election_timeout" and (
+            votes := _plain_votes(scene, scenes[at : min(at + 8, len(scenes) - 1)])
+        ):
+            at += len(votes)
+            voters = sorted({each.step.node for each in votes} - {scene.step.node})
+            text = f"{scene.text}, and is elected with the vote{'s' * (len(voters) > 1)} of {names(voters)}"
+            scene = scene._replace(text=text, states=votes[-1].states)
+        yield scene
+
+
+def _plain_votes(timeout: Scene, later: list[Scene]) -> list[Scene]:
+    """The scenes up to the candidate's win, if they only grant it votes and bring it these; otherwise none."""
+    id, granted = timeout.step.node, set()
+    for count, (step, _, printed, states) in enumerate(later, 1):
+        if printed or step.age:
+            break
+        voter = states.get(step.node)
+        if voter and step == Step("request_vote", voter.id, id) and (voter.term, voter.vote) == (states[id].term, id):
+            granted.add(voter.id)
+        elif step[:2] == ("vote_reply", id) and step.peer in granted:
+            granted.remove(step.peer)
+        else:
+            break
+        if states[id].role == LEADER:
+            return later[:count]
+    return []
 
 
 def _leaders(scene: Scene) -> set[int]:

@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from raftkv.lab.cluster import Step
+from raftkv.lab.judge import Run
 from raftkv.lab.story import RULES
 from raftkv.lab.verdict import check, parse_story
 from raftkv.view.paper import code_of
@@ -38,11 +40,18 @@ def test_mistake_gets_a_story_that_a_correct_solution_survives(name):
     assert check(ONE_PAGE, replay=story).has_passed
 
 
-@merge_test
 def test_harmless_departure_is_a_hint():
     verdict = check(CORRECT["timer_reset_by_new_term"], 1)
     assert verdict.has_passed
     assert "Hint: A refused vote resets the timer" in verdict.text
+
+
+@pytest.mark.parametrize(("stage", "replies", "steps"), [(2, [2, 3], 2), (1, [2, 3], 6), (2, [2, 2, 3], 7)])
+def test_plain_election_is_one_step_after_the_first_stage(stage, replies, steps):
+    votes = [Step("request_vote", 2, 1), Step("request_vote", 3, 1), *(Step("vote_reply", 1, id) for id in replies)]
+    text = check(ONE_PAGE, replay=Run(stage, 5, [Step("election_timeout", 1), *votes, Step("write", 1)])).text
+    assert f"{steps}. S1 gets the write w1" in text
+    assert ("is elected with the votes of S2 and S3" in text) == (steps == 2)
 
 
 def test_each_rule_that_a_check_names_has_words():
@@ -56,7 +65,6 @@ def test_manual_shows_a_real_story():
     assert f"```text\n{check(WRONG['vote_not_saved']).text}\n```" in MANUAL
 
 
-@merge_test
 def test_each_part_of_the_solution_links_to_functions_that_exist():
     rows = re.findall(r"(?m)^\| (\d\. .*?) \|.*\| (.*) \|$", MANUAL)
     assert [part for part, _ in rows] == re.findall(r"# (\d\. .*?):", ONE_PAGE)

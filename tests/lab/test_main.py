@@ -7,7 +7,6 @@ import pytest
 
 from raftkv.lab.main import main
 from tests.lab.samples import ONE_PAGE, WRONG
-from tests.support.long_tests import merge_test
 from tests.support.processes import run
 
 STORY = '{"format": 1, "stage": 1, "size": 3, "steps": [["election_timeout", 1, 0, 0, null]]}'
@@ -21,7 +20,6 @@ def folder(tmp_path, monkeypatch):
     Path("damaged").write_text(STORY.replace("1, 0, 0", "9, 0, 0"))
 
 
-@merge_test
 def test_skeleton_fails_and_a_solution_passes(tmp_path):
     for line, status, text in (
         ("new new.py", 0, "raftkv lab check new.py --stage 1"),
@@ -33,7 +31,6 @@ def test_skeleton_fails_and_a_solution_passes(tmp_path):
         assert text in done.stdout
 
 
-@merge_test
 def test_story_is_saved_shown_and_replayed_on_changed_code():
     Path("wrong.py").write_text(WRONG["votes_twice"])
     assert main(["check", "wrong.py", "--save", "saved", "--page", "page.html"]) == 1

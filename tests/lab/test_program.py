@@ -7,7 +7,9 @@ from raftkv.lab.cluster import Step
 from raftkv.lab.judge import Run
 from raftkv.lab.program import Program
 from raftkv.lab.verdict import check
+from tests.support.long_tests import quick_test
 
+pytestmark = quick_test
 START = "from raftkv.lab import *\nclass Node(Server):\n    def on_election_timeout(self):\n        "
 TIMEOUT = Run(1, 3, [Step("election_timeout", 1)])
 
