@@ -21,8 +21,9 @@ from raftkv.cli.top.live import text_of
 from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
 from raftkv.client.keys.entries import Entry
-from raftkv.client.keys.space import Quota, Usage, UsagePart
+from raftkv.client.keys.space import Quota, Usage
 from raftkv.client.watches.feed import Event
+from raftkv.doctor.applications import ClientRow, show_age, show_hold
 from raftkv.doctor.report import Report, lease_wait_text
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.protocol.packages import falls_back
@@ -45,10 +46,22 @@ class HeldLock(NamedTuple):
     """The id of the holder's lease, as LEASE takes it."""
     token: int
     waiting: int
+    holder: str = ""
+    """Its host, process and program, as far as they are known."""
+    held: float | None = None
+    """In seconds; None if that is not known, or if the ticket only waits for a semaphore."""
+    is_at_least: bool = False
+
+
+class HeldJob(NamedTuple):
+    id: bytes
+    attempts: int
+    holder: str
+    held: float
 
 
 class QueueRow(NamedTuple):
-    """A row of QUEUES: a name, and its `QueueStats`."""
+    """A row of QUEUES: a name, its `QueueStats`, and parts of its `QueueHealth` (raft.proto)."""
 
     name: bytes
     waiting: int
@@ -56,6 +69,29 @@ class QueueRow(NamedTuple):
     delayed: int
     failed: int
     oldest_age: float
+    longest_hold: float
+    expired: int
+    retried: int
+    most_attempts: int
+    most_attempted: bytes
+    holds: list[HeldJob]
+    """Only if the command names the queue."""
+
+
+class BusyKey(NamedTuple):
+    key: bytes
+    rate: float
+    client: str
+
+
+class ClientList(NamedTuple):
+    """The result of CLIENTS."""
+
+    clients: list[ClientRow]
+    more_clients: int
+    keys: list[BusyKey]
+    missing: list[str]
+    """The members whose clients are not known, each with the reason."""
 
 
 class ExitStatus(int):
@@ -76,7 +112,7 @@ class Results(NamedTuple):
 
 
 Row = bytes | None | Entry | HeldLock | QueueRow | Quota | NodeStatus | ClusterMember
-Value = str | bytes | None | int | Event | LockHolder | Results | Report | Usage | Moment | Sequence[Row]
+Value = str | bytes | None | int | Event | LockHolder | Results | Report | Usage | ClientList | Moment | Sequence[Row]
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
 
@@ -103,6 +139,8 @@ class TextPrinter:
                 self._write(value.key + b"\n")
             case Usage():
                 self._write(_usage_lines(value))
+            case ClientList():
+                self._clients(value)
             case Results():
                 for each in (value.succeeded, *value.values):
                     self.value(each)
@@ -161,6 +199,22 @@ class TextPrinter:
         table = [([str(row.id), row.address, kinds[row.id]], styles.get(kinds[row.id])) for row in rows]
         self._table(("id", "address", "role"), table)
 
+    def _clients(self, found: ClientList) -> None:
+        table: list[tuple[list[str], str | None]] = []
+        for row in found.clients:
+            names = printable(row.user.encode()), row.address, row.host, row.pid, row.program, row.library
+            rates = [f"{rate:.1f}" for rate in (row.reads, row.writes, row.errors)]
+            table.append(([*(str(name or "-") for name in names), *rates], "red" if row.denied else None))
+        self._table(("user", "address", "host", "pid", "program", "library", "reads/s", "writes/s", "errors/s"), table)
+        lines = [] if found.clients else ["no clients"]
+        lines += [f"and {found.more_clients} more, which --limit N shows"] * bool(found.more_clients)
+        lines += [row.denials for row in found.clients if row.denied]
+        lines += ["the busiest keys, from a sample:"] * bool(found.keys)
+        for key, rate, client in found.keys:
+            lines.append(f"{rate:8.0f}/s  {printable(key)}{client and '  mostly by '}{client}")
+        lines += [f"without the clients of {member}" for member in found.missing]
+        self._write(b"".join(to_bytes(line) + b"\n" for line in lines))
+
     def _table(self, headings: Sequence[str], rows: list[tuple[list[str], str | None]]) -> None:
         """Draw a table. Each row has its words and its style."""
         if not rows:
@@ -188,7 +242,7 @@ class TextPrinter:
         self._out.flush()
 
 
-_TEXT_COLUMNS: Final = ("address", "role")
+_TEXT_COLUMNS: Final = ("address", "role", "user", "host", "program", "library")
 
 
 def _plain_table(rows: Sequence[Sequence[str]]) -> str:
@@ -259,17 +313,24 @@ def _usage_lines(usage: Usage) -> bytes:
 def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     if isinstance(row, HeldLock):
         text = f" lease {row.lease} token {row.token} waiting {row.waiting}"
+        text += "" if row.held is None else f" {show_hold(row.holder, row.held, row.is_at_least)}"
     elif isinstance(row, Quota):
         text = f" uses {show_bytes(row.size)} of its quota of {show_bytes(row.max_bytes)}{', and evicts' * row.evict}"
     else:
         text = f" waiting {row.waiting} running {row.running} delayed {row.delayed} failed {row.failed}"
         text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""  # nodes of 1.0.0 know no age
+        text += f" longest hold {show_age(row.longest_hold)}" if row.longest_hold >= 1 else ""
+        text += f" expired {row.expired}" if row.expired else ""
+        if row.retried:
+            text += f" retried {row.retried} ({printable(row.most_attempted)} has had {row.most_attempts} attempts)"
+        for job in row.holds:
+            text += f"\n  {printable(job.id)} attempt {job.attempts} {show_hold(job.holder, job.held)}"
     return _words(row[0]).removesuffix(b"\n") + text.encode() + b"\n"
 
 
 def _as_json(value: Value | Row) -> Any:
     match value:
-        case Entry() | Event() | HeldLock() | QueueRow() | LockHolder() | Results() | Usage() | UsagePart() | Quota():
+        case tuple() if hasattr(value, "_asdict") and not isinstance(value, Report):
             return {name: _as_json(item) for name, item in value._asdict().items()}
         case list():
             return [_as_json(item) for item in value]

@@ -15,6 +15,9 @@ from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.keys.signs_of_life import has_lease as has_lease
 from raftkv.client.keys.signs_of_life import make_leases as make_leases
 from raftkv.client.keys.signs_of_life import touch_lease as touch_lease
+from raftkv.protocol.celery_jobs import POINTER as POINTER
+from raftkv.protocol.celery_jobs import TAKES_PER_MOVE as TAKES_PER_MOVE
+from raftkv.protocol.celery_jobs import piece_keys as piece_keys
 
 if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
     from google.protobuf.message import Message

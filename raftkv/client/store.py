@@ -33,6 +33,7 @@ from raftkv.client.pipeline.driver import Driver
 from raftkv.client.tasks import Scheduler, Signal, Task, current_scheduler
 from raftkv.client.waiting import NEVER
 from raftkv.protocol import errors
+from raftkv.protocol.client_identity import process_name
 from raftkv.protocol.operations import MAX_TTL_S, Operation
 from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_RENEWALS, RequestKind, put_operation, request_operation
 from raftkv.protocol.versions import QUEUES_VERSION
@@ -220,16 +221,17 @@ class RemoteStore:
         """How many leases one request may renew. A leader of 1.1.0 lacks RenewLeases."""
         return MAX_RENEWALS if self._driver.state_version > QUEUES_VERSION else 1
 
-    async def renew_leases(self, ids: list[int]) -> Sequence[int]:
+    async def renew_leases(self, ids: list[int], elections: Sequence[int] = ()) -> Sequence[int]:
         """Returns the `ttls` of a `RenewLeasesResponse`."""
-        deadline, is_single = monotonic() + self.timeout, len(ids) == 1
+        deadline, is_single = monotonic() + self.timeout, len(ids) == 1 and not (elections and self.max_renewals > 1)
         method = "LeaseKeepAlive" if is_single else "RenewLeases"
-        request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else wire.RenewLeasesRequest(ids=ids)
+        of_all = wire.RenewLeasesRequest(ids=ids, elections=elections)
+        request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else of_all
         while True:
             had_leader = self.cluster.search.leader is not None
             seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
             try:
-                return _renewal_of(await self._call(method, request, NOT_DONE, monotonic() + seconds), ids).ttls
+                return _renewal_of(await self._call(method, request, NOT_DONE, monotonic() + seconds), is_single).ttls
             except Error as error:
                 if error.code != "DEADLINE_EXCEEDED" or monotonic() >= deadline:
                     raise
@@ -238,7 +240,7 @@ class RemoteStore:
             # Large messages may block the shared connection for longer than the lease lasts. A restored copy of the
             # cluster may respond on a new one: it may have the lease, but not its keys.
             data = await self._call_on_new_connection(method, request, deadline)
-            if data and self.cluster.search.is_own_cluster((renewal := _renewal_of(data, ids)).cluster_id):
+            if data and self.cluster.search.is_own_cluster((renewal := _renewal_of(data, is_single)).cluster_id):
                 return renewal.ttls
 
     async def _call_on_new_connection(self, method: str, request: Message, deadline: float) -> bytes | None:
@@ -271,10 +273,16 @@ class RemoteStore:
         data = await self._call("LeaseLeases", rpc.LeaseLeasesRequest(), NOT_READ)
         return [lease.ID for lease in rpc.LeaseLeasesResponse.FromString(data).leases]
 
-    async def queues(self, name: bytes = b"") -> Sequence[wire.QueuesResponse.Queue]:
+    async def queues(self, name: bytes = b"", holds: int = 0) -> Sequence[wire.QueuesResponse.Queue]:
         """Count the jobs of a queue, or of all that the user may read."""
-        data = await self._call("Queues", wire.QueuesRequest(name=name), NOT_READ)
+        data = await self._call("Queues", wire.QueuesRequest(name=name, holds=holds), NOT_READ)
         return wire.QueuesResponse.FromString(data).queues
+
+    async def locks(self, tickets: Sequence[bytes]) -> Sequence[wire.Hold]:
+        """Ask who holds locks, as in `LocksRequest`."""
+        return wire.LocksResponse.FromString(
+            await self._call("Locks", wire.LocksRequest(tickets=tickets), NOT_READ)
+        ).holds
 
     async def old_keys(self, request: wire.OldKeysRequest) -> wire.OldKeysResponse:
         """Read a page of the keys as they were at an earlier revision."""
@@ -380,15 +388,15 @@ class RemoteStore:
                 task.cancel()
 
 
-def _renewal_of(data: bytes, ids: list[int]) -> wire.RenewLeasesResponse:
-    if len(ids) > 1:
+def _renewal_of(data: bytes, is_single: bool) -> wire.RenewLeasesResponse:
+    if not is_single:
         return wire.RenewLeasesResponse.FromString(data)
     response = rpc.LeaseKeepAliveResponse.FromString(data)
     return wire.RenewLeasesResponse(ttls=[response.TTL], cluster_id=response.header.cluster_id)
 
 
 def this_process() -> bytes:
-    return os.fsencode(f"{socket.gethostname()}, process {os.getpid()}")
+    return os.fsencode(process_name(socket.gethostname(), os.getpid()))
 
 
 def new_lease_id() -> int:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from raftkv.doctor import capacity_checks, cluster_checks, member_checks, space_checks, speed_checks
+from raftkv.doctor import application_checks, capacity_checks, cluster_checks, member_checks, space_checks, speed_checks
 from raftkv.doctor.report import LEVELS, WARNING, Finding, Report
 from raftkv.doctor.view import ExaminedCluster, look
 
@@ -53,6 +53,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     cluster_checks.check_versions,
     cluster_checks.check_settings,
     member_checks.check_bugs,
+    application_checks.check_applications,
     speed_checks.check_lease,
     cluster_checks.check_clock_times,
 )

@@ -14,6 +14,8 @@ WARNING: Final = "warning"
 NOTICE: Final = "notice"
 """Worth knowing."""
 LEVELS: Final = (CRITICAL, WARNING, NOTICE)
+_OF_APPLICATIONS: Final = ("no_worker", "jobs_expired", "job_returns", "long_hold", "denied")
+"""These leave the exit status 0: a long task must not stop a script that restarts the members."""
 
 
 def lease_wait_text(milliseconds: int) -> str:
@@ -54,7 +56,9 @@ class Report(NamedTuple):
 
     @property
     def has_failed(self) -> bool:
-        return any(each.level != NOTICE or not self.allows_notices for each in self.findings)
+        return any(
+            each.level != NOTICE or not (self.allows_notices or each.name in _OF_APPLICATIONS) for each in self.findings
+        )
 
     def text(self) -> str:
         if not self.findings:

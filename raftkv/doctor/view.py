@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client.access.relay import RelayAddress
@@ -25,6 +26,10 @@ if TYPE_CHECKING:
 
 PAUSE_S: Final = 1.0
 """The pause between two status calls to a member. The times in the two responses show how fast its clock runs."""
+_CLIENTS: Final = 100
+
+CallStatus = Callable[[int, StatusRequest], bytes]
+"""Calls `Status` of the member with an id, or raises RpcError."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +147,11 @@ class ExaminedCluster:
 
 def look(client: Client) -> ExaminedCluster:
     """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
+    return ExaminedCluster(ask_members(client, partial(examine, names_clients=True)), client)
+
+
+def ask_members(client: Client, ask: Callable[[int, str, CallStatus], ExaminedMember]) -> list[ExaminedMember]:
+    """Call `ask` with the id and the address of each member that responds, all at the same time."""
     rows = client.status()
     cluster = cluster_of(client)
     members = cluster.search.members
@@ -164,21 +174,20 @@ def look(client: Client) -> ExaminedCluster:
         if row.role == "unreachable" or row.id not in known:
             reason, advice = failures.get(row.error, MemberFailure(row.error))
             return ExaminedMember(row.id, row.address, error=reason, advice=advice)
-        return replace(examine(row.id, row.address, call, certificates=True), relayed_by=row.relayed_by)
+        return replace(ask(row.id, row.address, call), relayed_by=row.relayed_by)
 
-    return ExaminedCluster([each.result() for each in [start(look_at, row) for row in rows]], client)
+    return [each.result() for each in [start(look_at, row) for row in rows]]
 
 
-def examine(
-    id: int, address: str, call: Callable[[int, StatusRequest], bytes], certificates: bool = False
-) -> ExaminedMember:
-    """`call` calls `Status` of the member with an id, or raises RpcError. `certificates` is as in the request."""
+def examine(id: int, address: str, call: CallStatus, names_clients: bool = False) -> ExaminedMember:
+    """`names_clients`: also ask for the certificates and the load, which depend on the caller's rights."""
     clocks: list[ClockReading] = []
     try:
         for pause in (0.0, PAUSE_S):
             time.sleep(pause)
             asked = time.monotonic()
-            request = StatusRequest(examine=True, certificates=certificates and bool(clocks))
+            wants_clients = names_clients and bool(clocks)
+            request = StatusRequest(examine=True, certificates=wants_clients, clients=_CLIENTS * wants_clients)
             reply = StatusReply.FromString(call(id, request))
             if not reply.HasField("examination"):
                 return ExaminedMember(id, address, error="too old", advice=f"member {id} {TOO_OLD}")

@@ -264,7 +264,8 @@ def test_queues_show_their_jobs_by_state_and_odd_names_stay_text(visit, client):
         click(page, "Queues")
         wait_for_text(page, ".queues", "RETRY name --all")
         first, second = page.run(rows)
-        assert (first[:5], second) == ([MARKUP, "3", "1", "0", "2"], ["odd\\xff\\x0a", "0", "0", "1", "0", ""])
+        assert (first[:5], second) == ([MARKUP, "3", "1", "0", "2"], ["odd\\xff\\x0a", "0", "0", "1", "0", "", ""])
+        assert first[6].endswith(f" by {socket.gethostname()}, process {os.getpid()}")
         page.wait_for(f"parseInt({rows}[0][5]) >= 2")
     page.wait_for(f"{rows}[0][2] === '0'")
     assert page.run("document.querySelectorAll('main :is(img, b, script)').length") == 0

@@ -13,7 +13,8 @@ from raftkv.client.client import Client
 from raftkv.client.coordination.elections import Election
 from raftkv.client.coordination.locks import Lock
 from raftkv.client.errors import NotHeld
-from raftkv.protocol.lock_keys import key_of
+from raftkv.doctor.applications import read_locks, show_process
+from raftkv.protocol.lock_keys import MAX_TICKETS, key_of
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 _TTL_S: Final = 10
@@ -39,10 +40,16 @@ def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
         if item.lease and item.key == key_of(name, item.lease):
             lines.setdefault(name, []).append(item)
     holders = {name: min(places, key=lambda place: place.create_revision) for name, places in sorted(lines.items())}
-    return [
-        HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)
+    rows = {
+        holder.key: HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)
         for name, holder in holders.items()
-    ]
+    }
+    tickets = [*rows]
+    for first in range(0, len(tickets), MAX_TICKETS):
+        for hold in read_locks(client, tickets[first : first + MAX_TICKETS]):
+            process, seconds = show_process(hold.process, hold.program), hold.held_ms / 1000
+            rows[hold.name] = rows[hold.name]._replace(holder=process, held=seconds, is_at_least=hold.is_at_least)
+    return [*rows.values()]
 
 
 def elect(

@@ -5,28 +5,39 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raftkv.cli.commands.keys import scan_keys
-from raftkv.cli.responses import QueueRow
+from raftkv.cli.responses import HeldJob, QueueRow
 from raftkv.cli.words import UsageError, shown
 from raftkv.client.client import Client
-from raftkv.client.coordination.queues import QueueStats
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
 from raftkv.client.store import RemoteStore
+from raftkv.doctor.applications import read_queues, show_process
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.queue_keys import FAILED, is_failed_job
+from raftkv.wire.raft_pb2 import QueuesResponse
 
 FAILED_SHOWN: Final = 100
+_HOLDS_SHOWN: Final = 100
 _RETRIED_AT_ONCE: Final = 200
 
 
 def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
-    found = client.queues() if name is None else {name: client.queue(name).stats()}
-    return [_row(name, stats) for name, stats in found.items()]
+    if name is None:
+        return [_row(queue)._replace(holds=[]) for queue in read_queues(client)]
+    client.queue(name)  # checks the name
+    return [*map(_row, read_queues(client, name, _HOLDS_SHOWN) or [QueuesResponse.Queue(name=name)])]
 
 
-def _row(name: bytes, stats: QueueStats) -> QueueRow:
-    return QueueRow(name, stats.waiting, stats.running, stats.delayed, stats.failed, stats.oldest_age)
+def _row(queue: QueuesResponse.Queue) -> QueueRow:
+    health = queue.health
+    holds = [
+        HeldJob(hold.name, hold.attempts, show_process(hold.process, hold.program), hold.held_ms / 1000)
+        for hold in health.holds
+    ]
+    stats = queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000
+    attempts = health.retried, health.most_attempts, health.most_attempted
+    return QueueRow(queue.name, *stats, holds[0].held if holds else 0.0, health.expired, *attempts, holds)
 
 
 def priority(text: str) -> int:

@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn
 from raftkv.cli import words
 from raftkv.cli.arguments import LIKE_AN_ADDRESS, program_name
 from raftkv.cli.commands import backups
+from raftkv.cli.commands.clients import CLIENTS_SHOWN, clients
 from raftkv.cli.commands.exports import EXPORT_DETAILS, export_keys, import_keys
 from raftkv.cli.commands.keys import get, read_range, watch
 from raftkv.cli.commands.leases import ACTIONS as LEASE_ACTIONS
@@ -278,7 +279,7 @@ COMMANDS: Final = {
             runs_program=True,
             waits_for="another client holds the lock",
         ),
-        Command("LOCKS [prefix]", "the locks and elections that are held, and how many wait", locks, (0, 1)),
+        Command("LOCKS [prefix]", "who holds each lock and election, and how many wait", locks, (0, 1)),
         Command(
             "ELECT name [value] [--ttl SECONDS] [--timeout SECONDS] [-- program ...]",
             "win an election among clients; without a value: show who has won",
@@ -288,7 +289,7 @@ COMMANDS: Final = {
             runs_program=True,
             waits_for="another client has won the election",
         ),
-        Command("QUEUES [name]", "how many jobs wait, run, are delayed and have failed", queues, (0, 1)),
+        Command("QUEUES [name]", "how many jobs are in each state; with a name: who holds them", queues, (0, 1)),
         Command(
             "ENQUEUE name value [--priority N] [--delay SECONDS] [--expires SECONDS] [--id ID]",
             "put a job into a queue; its id",
@@ -323,6 +324,14 @@ COMMANDS: Final = {
             (0, 0),
             options={"production": None},
             details="--production: also check the checklist for production, and name the points that are left to you",
+        ),
+        Command(
+            "CLIENTS [--limit N]",
+            "the busiest processes and keys, and who is denied",
+            clients,
+            (0, 0),
+            options={"limit": number},
+            details=f"It lists {CLIENTS_SHOWN} processes, or N. Only root sees those of all users.",
         ),
         Command("USAGE [prefix]", "keys and bytes for each next part of the name, largest first", Client.usage, (0, 1)),
         Command(
@@ -473,6 +482,7 @@ _ELSEWHERE: Final = {
     **dict.fromkeys(("SCAN", "LIST", "LS"), "KEYS"),
     **dict.fromkeys(("PING", "INFO", "ENDPOINT", "HEALTH", "CLUSTER", "DBSIZE"), "STATUS"),
     "NODES": "MEMBERS",
+    **dict.fromkeys(("CLIENT", "HOTKEYS"), "CLIENTS"),
     **dict.fromkeys(("SUBSCRIBE", "PSUBSCRIBE"), "WATCH"),
     **dict.fromkeys(("ACL", "USERS", "PASSWD"), "USER"),
     **dict.fromkeys(("MEMORY", "DU"), "USAGE"),

@@ -35,6 +35,12 @@ async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyVa
         request.limit *= 16  # the program has keys of its own under this name
 
 
+class _Candidacy(LockTicket):
+    async def _enter(self, waits: bool) -> int:
+        self.lease._is_for_election = True
+        return await super()._enter(waits)
+
+
 class AsyncElection(AsyncHolding):
     """An election, for the tasks of an event loop.
 
@@ -52,7 +58,7 @@ class AsyncElection(AsyncHolding):
         self._store, self._ttl = renewer.store, ttl
 
     def _new_ticket(self, value: bytes) -> Ticket:
-        return LockTicket(self._renewer, self._name, self._ttl, value)
+        return _Candidacy(self._renewer, self._name, self._ttl, value)
 
     async def __aenter__(self) -> AsyncElection:
         return self

@@ -86,6 +86,8 @@ class KeptLease:
     """If not, the lease counts as alive until the cluster says that it has ended."""
     loop: asyncio.AbstractEventLoop | None = None
     """The holder's event loop; None for a thread."""
+    _is_for_election = False
+    """Renewals tell the leader, which otherwise would report a lock that is held for too long."""
     _is_lost = False
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
@@ -408,8 +410,9 @@ class LeaseRenewer:
             self._senders -= 1
 
     async def _renew(self, ids: dict[KeptLease, int]) -> None:
+        elections = [id for lease, id in ids.items() if lease._is_for_election]
         try:
-            sent, ttls = now(), await self.store.renew_leases([*ids.values()])
+            sent, ttls = now(), await self.store.renew_leases([*ids.values()], elections)
         except Error:
             await sleep(_AGAIN_S)
             self._due.update(dict.fromkeys(ids))

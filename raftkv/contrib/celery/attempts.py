@@ -13,14 +13,13 @@ import re
 from typing import Any, Final
 
 from raftkv import AsyncClient, AsyncJob, Delete, NotApplied, NotHeld, Put
+from raftkv.client.internal import TAKES_PER_MOVE
 from raftkv.contrib.celery.calls import CONTROL_RESERVE
 from raftkv.contrib.common import LOG
 
 JOBS: Final = b"/.jobs/"
 FAILED: Final = b"/.failed/"
 _PRIORITY: Final = b"/.taken/.priority/"
-_TAKES_PER_MOVE: Final = 3
-"""Every third take moves the job instead of running it, and so does not count as an attempt."""
 _MOVED: Final = re.compile(r"\+(\d{1,18})$")
 _UNMOVED_S: Final = 30
 """The delay of a job that is too large for a transaction, or for the space that is left."""
@@ -32,11 +31,11 @@ def first_id(id: str) -> str:
 
 def earlier_attempts(job: AsyncJob[bytes]) -> int:
     takes, moved = job.attempts - 1, _MOVED.search(job.id)
-    return takes - takes // _TAKES_PER_MOVE + (int(moved[1]) if moved else 0)
+    return takes - takes // TAKES_PER_MOVE + (int(moved[1]) if moved else 0)
 
 
 def must_move_to_end(job: AsyncJob[bytes]) -> bool:
-    return job.attempts % _TAKES_PER_MOVE == 0
+    return job.attempts % TAKES_PER_MOVE == 0
 
 
 async def move_to_end(client: AsyncClient, job: AsyncJob[bytes]) -> None:

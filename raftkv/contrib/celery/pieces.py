@@ -5,13 +5,13 @@ The pieces are written before the pointer, under a random name, so a reader neve
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 from uuid import uuid4
 
 from raftkv import Client, Delete, Error, OutcomeUnknown, Put
+from raftkv.client.internal import POINTER, piece_keys
 
 T = TypeVar("T")
 
@@ -19,9 +19,9 @@ _LIMIT_MIB: Final = 16
 _FRAMING_BYTES: Final = 256 << 10
 """What Celery may add to an argument or a result of the largest size."""
 _PIECE_BYTES: Final = 512 << 10
-_POINTER: Final = re.compile(rb"\0raftkv pieces ([0-9a-f]{32}) (\d{1,4})")
 MARGIN_S: Final = 60
 """Pieces expire so much later than their pointer."""
+keys: Final = piece_keys
 
 
 def store(
@@ -58,13 +58,7 @@ def store(
 
 def name_of(value: bytes | None) -> str | None:
     """The random name in a pointer; None for any other value."""
-    return match[1].decode() if (match := _POINTER.fullmatch(value or b"")) else None
-
-
-def keys(prefix: bytes, value: bytes | None) -> list[bytes]:
-    """The keys of a pointer's pieces; none for any other value."""
-    match = _POINTER.fullmatch(value or b"")
-    return [b"%s%s/%d" % (prefix, match[1], number) for number in range(int(match[2]))] if match else []
+    return match[1].decode() if (match := POINTER.fullmatch(value or b"")) else None
 
 
 def join(found: Sequence[bytes | None]) -> bytes | None:

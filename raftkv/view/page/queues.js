@@ -3,18 +3,19 @@
 (() => {
   const { element, setText, store } = raft;
   const COUNTS = ["waiting", "running", "delayed", "failed"];
-  const table = store.makeTable("Queues", ["Name", "Waiting", "Running", "Delayed", "Failed", "Oldest"]);
+  const table = store.makeTable("Queues", ["Name", "Waiting", "Running", "Delayed", "Failed", "Oldest", "Longest hold"]);
   const advice = element("p", { class: "scale" });
 
   /** The rows are made only if the names change: a row that is drawn anew loses the selected text. */
   const draw = (queues) => {
     const shown = store.pageOf(table, queues);
-    const row = ({ name }) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(name))), [...COUNTS, "oldest"].map(() => element("td")));
+    const row = ({ name }) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(name))), [...COUNTS, "oldest", "hold"].map(() => element("td")));
     raft.redraw(table.body, shown.map(({ name }) => name), () => shown.map(row));
     shown.forEach((queue, n) => {
       const [, ...cells] = table.body.rows[n].cells;
       const age = queue.waiting ? store.duration(Math.floor(queue.oldest_age)) : "";
-      [...COUNTS.map((count) => queue[count].toLocaleString()), age].forEach((text, column) => setText(cells[column], text));
+      const [hold = ""] = queue.holds.map(({ process, held }) => `held for ${store.duration(Math.floor(held))} by ${process ? store.nameOf(atob(process)) : "an unknown process"}`);
+      [...COUNTS.map((count) => queue[count].toLocaleString()), age, hold].forEach((text, column) => setText(cells[column], text));
       cells[COUNTS.indexOf("failed")].classList.toggle("failed", queue.failed > 0);
     });
     setText(advice, queues.some(({ failed }) => failed) ? "At the prompt, FAILED name lists the failed jobs, and RETRY name --all puts them back." : "");

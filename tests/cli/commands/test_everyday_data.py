@@ -1,5 +1,8 @@
 """The commands INCR, TTL and LOCKS."""
 
+import os
+import re
+
 from raftkv.cli.commands import keys
 
 
@@ -21,7 +24,8 @@ def test_locks_lists_holders_and_counts_those_who_wait(say, values, client, monk
         client.put(f"jobs/a/{waiter.id:x}", "", lease=waiter)
         client.put("jobs/a/data", "", lease=waiter)
         lease = lock.compare().key.decode().rpartition("/")[2]
-        assert say("LOCKS jobs/") == f"jobs/a lease {lease} token {lock.token} waiting 1\n"
+        held = rf"held for \d+ s by \S+, process {os.getpid()} \(\S+\)"
+        assert re.fullmatch(f"jobs/a lease {lease} token {lock.token} waiting 1 {held}\n", say("LOCKS jobs/"))
         [rows] = values("LOCKS")
         assert [(row["name"], row["waiting"]) for row in rows] == [("b", 0), ("jobs/a", 1)]
     assert say("LOCKS") == ""

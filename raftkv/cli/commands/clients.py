@@ -1,0 +1,48 @@
+"""The command CLIENTS. It asks all members, since each serves clients of etcd's API."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.cli.responses import BusyKey, ClientList
+from raftkv.client.client import Client
+from raftkv.client.errors import NotApplied
+from raftkv.doctor.applications import merge_clients
+from raftkv.doctor.view import CallStatus, ExaminedMember, ask_members
+from raftkv.rpc.errors import RpcError
+from raftkv.wire import raft_pb2 as wire
+
+CLIENTS_SHOWN: Final = 20
+_KEYS_SHOWN: Final = 10
+_MAX_ASKED: Final = 1 << 20
+
+
+def clients(client: Client, limit: int = CLIENTS_SHOWN) -> ClientList:
+    def ask(id: int, address: str, call: CallStatus) -> ExaminedMember:
+        request = wire.StatusRequest(clients=min(limit + CLIENTS_SHOWN, _MAX_ASKED))
+        try:
+            reply = wire.StatusReply.FromString(call(id, request))
+        except RpcError as error:
+            return ExaminedMember(id, address, error=error.details)
+        return ExaminedMember(id, address, reply, "" if reply.HasField("load") else "too old for CLIENTS: upgrade it")
+
+    members = ask_members(client, ask)
+    loads = [member.reply.load for member in members if member.reply.HasField("load")]
+    missing = [f"{member.name}: {member.error}" for member in members if not member.reply.HasField("load")]
+    if not loads:
+        raise NotApplied(f"no member has listed its clients: {'; '.join(missing)}", "UNAVAILABLE")
+    rows = merge_clients(loads)
+    shown = rows[:limit] + [row for row in rows[limit:] if row.denied][:limit]
+    more = len(rows) - len(shown) + sum(load.more_clients for load in loads)
+    return ClientList(shown, more, _merge_keys(loads)[:_KEYS_SHOWN], missing)
+
+
+def _merge_keys(loads: list[wire.Load]) -> list[BusyKey]:
+    groups: dict[bytes, list[wire.Load.Key]] = {}
+    for each in (key for load in loads for key in load.keys):
+        groups.setdefault(each.key, []).append(each)
+    keys = [
+        BusyKey(key, round(sum(each.rate for each in group), 1), max(group, key=lambda each: each.rate).client)
+        for key, group in groups.items()
+    ]
+    return sorted(keys, key=lambda each: -each.rate)

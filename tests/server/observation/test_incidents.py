@@ -1,0 +1,277 @@
+"""From an application's mistake to the metrics, the log and the commands, on members with users."""
+
+import json
+import logging
+import os
+import socket
+import subprocess
+import sys
+from collections import Counter
+from urllib.request import urlopen
+
+import pytest
+
+from raftkv import Client, Delete, NotApplied, Put
+from raftkv.cli.client import main
+from raftkv.cli.commands.clients import clients
+from raftkv.cli.commands.locks import locks
+from raftkv.cli.commands.queues import queues
+from raftkv.client.internal import run_on_store
+from raftkv.doctor import application_checks, view
+from raftkv.doctor.applications import read_locks
+from raftkv.doctor.report import Report
+from raftkv.protocol.operations import Code, Operation, encode_operations
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import lock_pb2
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.api.access.members import members_with_users, outcome_of, token_of
+from tests.support.hidden_cluster import hidden_cluster
+from tests.support.long_tests import merge_test, slow_test
+from tests.support.nodes import metrics_of
+from tests.support.processes import wait_until
+from tests.support.programs import run_main
+from tests.support.releases import program_of
+
+BEFORE_OBSERVATION = "136a45262885"
+
+
+def me():
+    return f"{socket.gethostname()}, process {os.getpid()}"
+
+
+def address_of(node):
+    return node.membership.address_of(node.member_id)
+
+
+@pytest.fixture(scope="module")
+def members():
+    with members_with_users(3) as members:
+        yield members
+
+
+def connect(members, user):
+    return Client([address_of(members.leader())], user=user, password=user, timeout=60)
+
+
+@pytest.fixture
+def alice(members):
+    with connect(members, "alice") as client:
+        yield client
+        client.transaction(then=Delete(prefix="a/"))
+
+
+@pytest.fixture
+def root(members):
+    with connect(members, "root") as client:
+        yield client
+
+
+@pytest.fixture
+def say(members, monkeypatch):
+    monkeypatch.setenv("RAFTKV_PASSWORD", "root")
+    return lambda *words: run_main(main, address_of(members.leader()), "--user", "root", *words).out.decode()
+
+
+@pytest.fixture
+def logged(members, caplog):
+    """Waits for a line with these parts. No line may have a secret."""
+    caplog.set_level(logging.INFO, "raftkv")
+    for node in members.nodes.values():
+        node.server.traffic.log.end_period()
+
+    def await_line(*parts):
+        wait_until(lambda: any(all(part in line for part in parts) for line in caplog.messages), f"logged: {parts}")
+        assert "secret" not in caplog.text
+
+    return await_line
+
+
+@merge_test
+def test_operations_are_counted_by_kind_and_outcome(members, alice, root):
+    root.set_quota("a/full/", 2000)
+    alice.set("a/k", "v")
+    before = Counter(metrics_of(members.leader()))
+    for _ in range(3):
+        alice.get("a/k")
+    futures = [alice.get_async(key) for key in ["a/k", "b/k"] * 20]
+    futures += [alice.set_async(key, bytes(3000)) for key in ["a/k", "b/k", "a/full/k"] * 5]
+    assert sum(future.exception() is None for future in futures) == 25
+    alice.transaction(then=Put("a/k", "w"))
+    alice.range(prefix="a/")
+    grown = Counter(metrics_of(members.leader())) - before
+    counts = {" ".join(name.split('"')[1::2]): n for name, n in grown.items() if name.startswith("raftkv_operations_")}
+    of_sets = {"set ok": 5, "set denied": 5, "set no_space": 5}
+    assert counts == {"get ok": 23, "get denied": 20, **of_sets, "txn ok": 1, "range ok": 1}
+    assert grown["raftkv_denied_operations_total"] == 25
+    assert grown['raftkv_operation_duration_seconds_count{kind="get"}'] >= 1
+
+
+@merge_test
+def test_refusal_is_logged_with_the_prefix_that_is_denied(alice, logged):
+    attempts = {
+        "get in 'b/'": lambda: alice.get("b/secret/x"),
+        "set of a key without a prefix": lambda: alice.set("secret", "secret"),
+        "txn in 'c/'": lambda: alice.transaction(then=[Put("a/secret", "secret"), Put("c/secret", "")]),
+        "keys in 'd/'": lambda: alice.keys("d/secret"),
+        "range in 'e/'": lambda: alice.entry("e/secret"),
+        "put_job in 'f/'": lambda: alice.queue("f/secret").put("secret"),
+        "transfer_leadership": alice.transfer_leadership,
+    }
+    for what, attempt in attempts.items():
+        with pytest.raises(NotApplied):
+            attempt()
+        logged(f"refused request: {what}: permission denied; user 'alice', client {me()} (")
+
+
+@merge_test
+def test_client_of_etcd_at_a_follower_is_logged_and_listed(members, root, logged):
+    channel, token = members.channel_to(members.followers()[0]), token_of(members, "bob")
+    login = "/etcdserverpb.Auth/Authenticate"
+    for path, request, *parts in [
+        ("/etcdserverpb.KV/Put", rpc.PutRequest(key=b"/x/secret"), "put in '/x/'", "user 'bob'"),
+        (login, rpc.AuthenticateRequest(name="bob", password="secret"), "authenticate", "user 'bob'"),
+        (login, rpc.AuthenticateRequest(name="secret", password="secret"), "authenticate", "no user"),
+        ("/etcdserverpb.Watch/Watch", rpc.WatchRequest(create_request={"key": b"w/secret"}), "watch in 'w/'"),
+        ("/v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"y/secret"), "lock in 'y/'"),
+    ]:
+        outcome_of(channel, path, request.SerializeToString(), token)
+        logged(*parts, "permission denied", "client 127.0.0.1 (grpc-python/")
+    [row] = [row for row in clients(root).clients if row.user == "bob" and not row.pid]
+    assert (row.address, row.denied, row.last_denied) == ("127.0.0.1", 4, "lock in 'y/'")
+
+
+@merge_test
+def test_changes_of_an_administrator_are_logged(members, root, logged):
+    channel, token = members.channel_to(members.leader()), token_of(members, "root")
+    grant = rpc.AuthRoleGrantPermissionRequest(name="a", perm={"key": b"z/secret"})
+    added = rpc.AuthUserAddRequest(name="carol", password="secret")
+    batch = encode_operations([Operation(Code.SET_QUOTA, b"r/", b"", bytes(24))], 0, 0)
+    for path, request, what in [
+        ("/etcdserverpb.Auth/UserAdd", added, "user_add name='carol'"),
+        ("/etcdserverpb.Auth/RoleGrantPermission", grant, "role_grant_permission name='a' in 'z/'"),
+        ("/RaftNode/ServeClient", wire.ServeClientRequest(batch=batch), "quota 'r/' max_bytes=0"),
+    ]:
+        outcome_of(channel, path, request.SerializeToString(), token)
+        logged(f"administrative request: {what}", "done; user 'root'")
+    root.set_quota("q/", 5000)
+    logged("administrative request: quota 'q/' max_bytes=5000 evicts=0: done; user 'root'", me())
+
+
+@merge_test
+def test_slow_request_is_logged_by_its_quota_or_its_first_part(members, alice, root, logged, monkeypatch):
+    root.set_quota("a/cache:", 5000)
+    monkeypatch.setattr(members.leader().server.traffic, "slow_s", 0)
+    alice.set("a/cache:secret", "secret")
+    alice.get("a/secret")
+    request = rpc.RangeRequest(key=b"g/secret").SerializeToString()
+    outcome_of(members.channel_to(members.leader()), "/etcdserverpb.KV/Range", request, token_of(members, "root"))
+    logged("slow request: set in 'a/cache:': took ", "user 'alice'", me())
+    logged("slow request: get in 'a/': took ")
+    logged("slow request: range in 'g/': took ")
+
+
+@merge_test
+def test_clients_names_the_busiest_process_and_its_key_to_those_who_may_know(members, alice, say):
+    for _ in range(1000):
+        alice.get("a/hot")
+    found = json.loads(say("--json", "-c", "CLIENTS"))["value"]
+    assert (found["clients"][0]["user"], found["clients"][0]["pid"], found["missing"]) == ("alice", os.getpid(), [])
+    text = say("-c", "CLIENTS --limit 1")
+    assert text.splitlines()[1].split()[:4] == ["alice", "127.0.0.1", socket.gethostname(), str(os.getpid())]
+    assert f"/s  a/hot  mostly by {me()} (" in text
+    with connect(members, "bob") as bob, alice.lock("a/lock", ttl=600) as lock:
+        assert [*read_locks(bob), *read_locks(bob, [lock.compare().key])] == []
+        assert ({row.user for row in clients(bob).clients}, clients(bob).keys) == ({"bob"}, [])
+
+
+@merge_test
+def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatch):
+    monkeypatch.setattr(application_checks, "_LONG_MS", 1)
+    monkeypatch.setattr(view, "PAUSE_S", 0)
+    crashing, hung = alice.queue("a/crashing", ttl=600), alice.queue("a/hung", ttl=600)
+    for queue in crashing, hung, alice.queue("a/unserved"):
+        queue.put(1, id="job")
+    alice.queue("a/codes").put(1, expires=1)
+    for delay in 0, 0, 0, 0, 600:
+        crashing.take().release(delay)
+    assert alice.get_async("wrong/key").exception()
+    with hung.take(), alice.lock("a/stuck", ttl=600), alice.election("a/leader", ttl=600) as election:
+        election.campaign("me")
+        wait_until(lambda: " expired 1" in say("-c", "QUEUES"), "the job has expired")
+        findings = [*application_checks.check_applications(view.look(root))]
+        assert f" s by {me()} (" in say("-c", "QUEUES a/hung").partition("\n  job attempt 1 held for ")[2]
+    expected = [
+        ("no_worker", "'a/unserved'"),
+        ("jobs_expired", "'a/codes'"),
+        ("job_returns", "'a/crashing'", "5 attempts", me()),
+        ("long_hold", "'a/hung'", me()),
+        ("long_hold", "'a/stuck'", me()),
+        ("denied", "get in 'wrong/'", me()),
+    ]
+    for finding, (name, *parts) in zip(findings[:6], expected, strict=True):
+        assert (finding.name, [part for part in parts if part not in finding.problem]) == (name, [])
+    assert not Report(findings, "").has_failed
+
+
+@slow_test
+def test_election_without_a_value_is_no_lock_once_its_lease_is_renewed(alice):
+    with alice.lock("a/lock", ttl=600) as lock, alice.election("a/leader") as election:
+        election.campaign()
+        wait_until(lambda: [hold.name for hold in read_locks(alice)] == [lock.compare().key], "only the lock counts")
+        assert election.is_leader
+
+
+@merge_test
+def test_metrics_time_holds_and_report_zero_for_an_emptied_queue(members, alice):
+    def figures():
+        with urlopen(f"http://{address_of(members.leader())}/metrics") as response:
+            lines = response.read().decode().splitlines()
+        return [float(line.split()[1]) for line in lines if "longest_hold" in line and not line.startswith("#")]
+
+    queue = alice.queue("a/jobs", ttl=600)
+    queue.put(1)
+    with queue.take(), alice.lock("a/lock", ttl=600), alice.lease(600) as waiter:
+        alice.put(f"a/lock/{waiter.id:x}", "", lease=waiter)
+        wait_until(lambda: [each > 0 for each in figures()] == [True, True], "both holds have an age")
+    wait_until(lambda: figures() == [0, 0], "both series stay")
+
+
+FORKING = """
+import os, sys, raftkv
+client = raftkv.Client(sys.argv[1:], timeout=60)
+client.set("parent", str(os.getpid()))
+if not os.fork():
+    client.set("child", str(os.getpid()))
+    os._exit(0)
+os.wait()
+"""
+
+
+@slow_test
+@pytest.mark.parametrize("transport", ["builtin", "grpcio"])
+def test_clients_are_known_through_a_relay_and_after_a_fork(tmp_path, transport):
+    with hidden_cluster(tmp_path, {"TRANSPORT": transport}) as hidden:
+        hidden.lead(2)
+        proxy = hidden.proxy(1)
+        with Client([proxy.address], timeout=60) as client:
+            environment = os.environ | {"RAFTKV_TRANSPORT": "builtin"}
+            subprocess.run([sys.executable, "-c", FORKING, proxy.address], check=True, env=environment)
+            found = clients(client)
+            pids = {int(client.get(key)) for key in ("parent", "child")}
+    assert {row.pid for row in found.clients if row.program == "python"} >= pids
+    assert any("member 3" in line for line in found.missing)
+
+
+@slow_test
+def test_commands_work_with_a_leader_that_observes_nothing(tmp_path):
+    programs = {2: [program_of(BEFORE_OBSERVATION, tmp_path / "old")]}
+    with hidden_cluster(tmp_path, programs=programs) as hidden, hidden.inside() as client:
+        hidden.lead(2)
+        client.queue("jobs").put(1)
+        with client.lock("lock", ttl=600), client.lease(600) as lease:
+            assert [(row.name, row.held) for row in locks(client)] == [(b"lock", None)]
+            assert run_on_store(client, lambda store: store.renew_leases([lease.id], [lease.id])) == [600]
+        assert [(row.waiting, row.holds) for row in queues(client, b"jobs")] == [(1, [])]
+        [missing] = clients(client).missing
+        assert missing.startswith("member 2 ")
+        assert missing.endswith("upgrade it")
