@@ -28,7 +28,7 @@ LAYERS = {
     ),
     "api": ("http", "standard", "relay", "native", "etcd"),
     "cli": ("cluster", "shell", "top", "commands", "etcd", "daemon"),
-    "cli/cluster": ("members", "editing", "texts"),
+    "cli/cluster": ("rollout", "members", "editing", "planning", "texts"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),

@@ -38,6 +38,12 @@ TOOLS_BY_TASK: Final = {
             "raftkv.cli.cluster.setup",
             ("--renew", "--force"),
         ),
+        Tool(
+            "apply",
+            "bring the machines to what that folder says, over ssh",
+            "raftkv.cli.cluster.apply",
+            ("--dry-run", "--yes", "--overwrite", "--no-backup"),
+        ),
         Tool("init", "found the cluster that setup has described, once its nodes run", "raftkv.cli.cluster.init"),
         Tool("app add", "give an application its user, quotas and profile", "raftkv.cli.cluster.apps"),
         Tool("cert", "make certificates for TLS, if you do not use setup", "raftkv.cli.cert"),

@@ -40,13 +40,19 @@ class Cluster:
         host = self[number]
         if self.form == "compose":
             return boot_with_images(host)
+        return self._boot(host, program or this_tree())
+
+    def boot_bare(self, number):
+        return self._boot(self[number], None)
+
+    def _boot(self, host, program):
         # This machine's clock may count as not synchronized, and the unit would then wait for 30 s.
         host.prepare("/etc/tmpfiles.d/clock.conf", "f /run/raftkv/waited\n")
-        return host.boot(program or this_tree())
+        return host.boot(program)
 
-    def prepare(self, size=3, is_old=False):
+    def prepare(self, size=3, is_old=False, program=None):
         """Boot the machines, and write the folder. `is_old`: all is done by 1.3.0."""
-        program = release() if is_old else None
+        program = release() if is_old else program
         for number in range(1, size + 1):
             self.boot(number, program)
         self.admin.use(program)
@@ -56,12 +62,11 @@ class Cluster:
         for host in self.hosts:
             self.allow_for_a_busy_machine(host)
 
-    def set_up(self, size=3, is_old=False):
-        """Also start the cluster, and add the application. Returns what the last command has printed."""
-        self.prepare(size, is_old)
-        _, *installations, init = commands("setup.md", "Start the cluster")
-        for line in *installations[:size], init:
-            self.admin.run(line)
+    def set_up(self, size=3, is_old=False, program=None):
+        """Also start the cluster by hand, and add the application. Returns what the last command has printed."""
+        self.prepare(size, is_old, program)
+        self.install()
+        self.admin.run(commands("setup.md", "Start the cluster")[-1])
         return self.admin.run(commands("setup.md", "Run a task")[0])
 
     def folder(self, host):
@@ -80,7 +85,7 @@ class Cluster:
 
     def installation(self, host):
         """The command that installs its folder."""
-        return commands("setup.md", "Start the cluster")[1].replace("10.0.0.1", host.address)
+        return commands("setup.md", "Without apply")[0].replace("10.0.0.1", host.address)
 
     def install(self, *hosts):
         for host in hosts or self.hosts:

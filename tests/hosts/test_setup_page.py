@@ -98,13 +98,14 @@ def test_worker_outlives_a_renewal_and_a_replaced_machine(cluster):
 
         old, new = cluster[2], cluster.boot(4)
         old.run("raftkv-machine backup")
-        for line in commands("setup.md", "Add or replace a machine"):
-            cluster.admin.run(line)
-            if "--add" in line:
+        for command in commands("setup.md", "Add or replace a machine")[:2]:
+            printed = cluster.admin.run(command)
+            if "--add" in command:
                 cluster.allow_for_a_busy_machine(new)
-            elif line.endswith("MEMBER LIST"):
-                cluster.wait_for_voters(1, 2, 3, 4)
-        cluster.install(cluster[1], cluster[3], new)
+            for line in re.findall("^  (.*)", printed, re.M):
+                cluster.admin.run(line)
+                if line.endswith("MEMBER LIST"):
+                    cluster.wait_for_voters(1, 2, 3, 4)
         report = old.run("raftkv-machine uninstall")
         cluster.wait_for_voters(1, 3, 4)
     assert cluster.admin.run(TASK) == "3\n"

@@ -1,1 +1,1 @@
-"""The commands that set up a secured cluster: `raftkv setup`, `raftkv init` and `raftkv app`."""
+"""The commands that set up a secured cluster: `raftkv setup`, `raftkv apply`, `raftkv init` and `raftkv app`."""

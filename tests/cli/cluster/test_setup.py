@@ -16,7 +16,8 @@ from raftkv.cli.cluster.setup import main
 from raftkv.cli.daemon.arguments import parse_arguments
 from raftkv.config import NodeConfig, load_config, unusual
 from raftkv.protocol.units import parse_bytes
-from tests.support.long_tests import merge_test, slow_test, slow_variants
+from tests.hosts.manual import commands
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.pods import IMAGE
 from tests.support.processes import ROOT
 from tests.support.programs import run_main
@@ -95,10 +96,10 @@ def test_node_has_the_same_settings_under_compose_as_under_systemd():
 
 
 def test_command_prints_the_next_steps_of_the_manual():
-    first, *others = re.search(r"```sh\n(.*?)```", (ROOT / "docs/operating/setup.md").read_text("utf-8"), re.S)[
-        1
-    ].splitlines()
-    assert re.findall("^  (.*)", set_up(*first.split()[2:]), re.M) == others
+    first, apply, init = commands("setup.md", "Start the cluster")
+    [by_hand], printed = commands("setup.md", "Without apply"), set_up(*first.split()[2:])
+    assert f"`{apply}`" in printed.replace("WHEELS", "wheels")
+    assert re.findall("^  (.*)", printed, re.M) == [*(by_hand.replace(".0.1", f".0.{n}") for n in (1, 2, 3)), init]
 
 
 def test_hosts_may_have_any_spelling():
@@ -223,7 +224,6 @@ def test_replaced_machine_leaves_the_profiles_but_not_the_list_of_founders():
     assert read_description(ADMIN).cluster_id == "ab" * 16
 
 
-@merge_test
 @pytest.mark.parametrize("has_got_another_id", [False, True])
 def test_removal_of_a_member_is_taken_back(has_got_another_id, monkeypatch):
     set_up_with_app()
@@ -240,7 +240,6 @@ def test_removal_of_a_member_is_taken_back(has_got_another_id, monkeypatch):
     assert "kv-0 will be member" in set_up(DIR, "--add", "kv-0"), "a revoked machine stays removed"
 
 
-@merge_test
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_common_settings_reach_each_machine_and_its_own_override_them(encoding):
     set_up(DIR, "a", "b")
@@ -258,7 +257,6 @@ def test_common_settings_reach_each_machine_and_its_own_override_them(encoding):
     assert (config_of("a").leases, contents(DIR, "*.old")) == (True, {})
 
 
-@merge_test
 def test_setting_that_only_the_new_machine_lacks_is_named():
     set_up(DIR, "a", "b")
     for name, own in ("a", "RAFTKV_LEADER_PRIORITY=1"), ("b", ""):

@@ -46,7 +46,7 @@ def texts_in(folder):
     return {
         name: (text, os.access(folder / name, os.X_OK))
         for name, text in contents(folder).items()
-        if not name.endswith((".pem", ".key", "secrets.yaml", "cluster.json"))
+        if not name.endswith((".pem", ".key", "secrets.yaml", "cluster.json", "history.json"))
     }
 
 

@@ -20,6 +20,8 @@ from raftkv.cli.cluster.folder import (
     Machine,
     read_certificates,
 )
+from raftkv.cli.cluster.planning import assumed
+from raftkv.cli.cluster.planning.steps import Action, Step
 from raftkv.cli.cluster.texts.machines import KEPT_BACKUPS
 from raftkv.cli.cluster.texts.node_settings import limits_for
 from raftkv.cli.cluster.texts.variables import missing_settings
@@ -50,8 +52,8 @@ class Report:
             yield f"The nodes' further names: {' '.join(cluster.names) or 'none'}"
         added = find_machine(cluster.members, arguments.add) if arguments.add else None
         if added and added in self._before.removed and added not in cluster.removed:
-            yield f"{added.name} is member {added.id} again. Install the folders:"
-            yield from self._install(cluster.members)
+            yield f"{added.name} is member {added.id} again. Install the folders."
+            yield from self._install()
             yield from self._copy_profiles()
         elif added and not added.is_founder:
             yield from self._added(added)
@@ -83,38 +85,35 @@ class Report:
         if cluster.form != "kubernetes":
             backups = show_bytes((KEPT_BACKUPS + 1) * limits.snapshot)
             yield f"A full node needs {show_bytes(limits.disk)} of disk space, and {backups} for its backups."
-        yield "The folder's keys give access to all data: keep it secret, and keep a copy. Next:"
-        yield from self._install(cluster.members)
+        yield "The folder's keys give access to all data: keep it secret, and keep a copy."
+        yield from self._install()
         if cluster.cluster_id is None:
+            yield "Then found the cluster:"
             if cluster.form == "kubernetes":
                 yield f"  {_word(self._directory / ADMIN / 'forward.sh')} &"
             yield f"  raftkv init {self._profile}"
 
     def _added(self, machine: Machine) -> Iterator[str]:
         yield from (f"Warning: {each}" for each in missing_settings(self._directory, self._cluster, machine))
-        yield f"{machine.name} will be member {machine.id}. Add it, start it, and wait until it is a voter:"
-        yield f"  raftkv {self._profile} MEMBER ADD {quote(f'{machine.id}={machine.peer_address}')}"
-        yield from self._install([machine])
-        yield f"  raftkv {self._profile} MEMBER LIST"
+        yield f"{machine.name} will be member {machine.id}. Add it, start it, and wait until it is a voter."
+        yield from self._steps(assumed.to_add(self._cluster, machine))
         yield from self._copy_profiles()
 
     def _removed(self, machine: Machine) -> Iterator[str]:
-        cluster, remove = self._cluster, f"  raftkv {self._profile} MEMBER REMOVE {machine.id}"
+        cluster = self._cluster
         if machine in unrevoked_machines(cluster):
-            yield f"{machine.name} was member {machine.id}. Remove it, and repeat this command, which revokes them:"
-            yield remove
-            yield f"  {self._removal(machine)}"
+            yield f"{machine.name} was member {machine.id}. It has to be removed, and then revoked."
+            yield from self._steps(assumed.to_remove(cluster, machine, revokes=True))
         elif not any(each.holder == machine.holder for each in cluster.issued):
             why = (
                 "pods share their certificates" if cluster.form == "kubernetes" else "the folder lacks its certificates"
             )
-            yield f"{machine.name} was member {machine.id}. Remove it, and update the others:"
-            yield remove
-            yield from self._install(cluster.members)
+            yield f"{machine.name} was member {machine.id}. Remove it, and update the others."
+            yield from self._steps(assumed.to_remove(cluster, machine, revokes=False))
             yield f"Then delete its data. Nothing is revoked, since {why}; if they have leaked, use --replace-cas."
         else:
-            yield f"The certificates of {machine.name} and its backups are revoked. Install the lists:"
-            yield from self._install(cluster.members)
+            yield f"The certificates of {machine.name} and its backups are revoked. Install the lists."
+            yield from self._install()
             if not find_machine(cluster.members, machine.name):
                 yield f"If {machine.name} still runs, run `raftkv-machine uninstall` there, and delete its data."
             yield from self._limits_of_revocation()
@@ -133,8 +132,8 @@ class Report:
     def _moved(self) -> Iterator[str]:
         members = self._cluster.members
         if not (moving := [each for each in members if each.moving_from]):
-            yield "The move is complete. Install the files without the old addresses; no node needs a restart:"
-            yield from self._install(members)
+            yield "The move is complete. Install the files without the old addresses; no node needs a restart."
+            yield from self._install()
             yield from self._copy_profiles()
             yield "Then run `raftkv-machine backup` on a machine, since the earlier backups have the old addresses."
             return
@@ -145,19 +144,19 @@ class Report:
             yield f"  raftkv {self._profile} MEMBER MOVE {quote(f'{each.id}={each.peer_address}')}"
             yield self._on(each, each.hosts[-1], "stop")
             yield f"  # give the machine its new address, {_host(each.client_address)}"
-            yield from self._install([each])
+            yield from self._by_hand([Step(Action.START, each)])
         yield "Or, if a majority changes its addresses at once, run this when they have the new ones:"
         addresses = [f"{each.id}={each.peer_address}" for each in members]
         yield from (self._on(each, each.host, "stop") for each in members)
         yield from (self._on(each, each.host, "set-addresses", *addresses) for each in members)
-        yield from self._install(members)
+        yield from self._by_hand(assumed.to_install(self._cluster))
 
     def _renewed(self) -> Iterator[str]:
         cluster = self._cluster
         leaves = all_leaves(self._directory / ADMIN, cluster)
         end = min(each.not_valid_after_utc for leaf in leaves for each in read_certificates(leaf.path))
-        yield f"All certificates are valid until {end:%Y-%m-%d}. Install them; no node needs a restart:"
-        yield from self._install(cluster.members)
+        yield f"All certificates are valid until {end:%Y-%m-%d}. Install them; no node needs a restart."
+        yield from self._install()
         yield from self._copy_profiles()
         if end < datetime.now(timezone.utc) + timedelta(cluster.days - 1) and not cluster.ca_step:
             yield f"Warning: a CA ends on that day. Replace both before then: {self._setup} --replace-cas trust"
@@ -169,8 +168,8 @@ class Report:
             yield f"Warning: if that folder has leaked, only new CAs help: {self._setup} --replace-cas {AT_ONCE}"
         elif (profile := self._directory / APPS / user) in app_folders(self._directory, self._cluster):
             yield f"First copy {_word(profile)}, which has a new key, to the application."
-        yield "Install the lists, which lock the old key out:"
-        yield from self._install(self._cluster.members)
+        yield "Install the lists, which lock the old key out."
+        yield from self._install()
         yield from self._limits_of_revocation()
 
     def _limits_of_revocation(self) -> Iterator[str]:
@@ -183,8 +182,8 @@ class Report:
 
     def _replaced_cas(self, step: str) -> Iterator[str]:
         yield _AFTER_STEP[step]
-        yield "Install the files; no node needs a restart:"
-        yield from self._install(self._cluster.members)
+        yield "Install the files; no node needs a restart."
+        yield from self._install()
         if step not in ("trust", "servers"):
             yield from self._copy_profiles()
         if not self._cluster.ca_step:
@@ -203,17 +202,38 @@ class Report:
         if apps := app_folders(self._directory, self._cluster):
             yield f"These profiles have changed too; copy them to their applications: {' '.join(map(_word, apps))}"
 
-    def _install(self, machines: Sequence[Machine]) -> Iterator[str]:
-        directory = self._directory
+    def _install(self) -> Iterator[str]:
+        return self._steps(assumed.to_install(self._cluster))
+
+    def _steps(self, steps: Sequence[Step]) -> Iterator[str]:
+        cluster = self._cluster
+        if cluster.form != "kubernetes" and not any(each.moving_from for each in cluster.members):
+            is_new = not cluster.cluster_id or any(step.action is Action.ADD for step in steps)
+            package = " --package WHEELS" if is_new and cluster.form == "systemd" else ""
+            yield f"Run `raftkv apply {_word(self._directory)}{package}`, or take its steps by hand:"
+        yield from self._by_hand(steps)
+
+    def _by_hand(self, steps: Sequence[Step]) -> Iterator[str]:
+        return (f"  {command}" for command in dict.fromkeys(map(self._command, steps)))
+
+    def _command(self, step: Step) -> str:
+        directory, machine = self._directory, step.machine
+        match step.action:
+            case Action.ADD:
+                return f"raftkv {self._profile} MEMBER ADD {quote(f'{machine.id}={machine.peer_address}')}"
+            case Action.AWAIT_VOTE:
+                return f"raftkv {self._profile} MEMBER LIST"
+            case Action.REMOVE:
+                return f"raftkv {self._profile} MEMBER REMOVE {machine.id}"
+            case Action.REVOKE:
+                return self._removal(machine)
+        assert step.action in (Action.START, Action.INSTALL), "only a machine's report leads to other steps"
         if self._cluster.form == "kubernetes":
-            yield f"  kubectl apply -f {_word(directory / KUBERNETES)}"
-            return
-        for each in machines:
-            if is_loopback(each.peer_address):
-                yield f"  sudo {_word(directory / each.name / 'install.sh')}"
-            else:
-                there = f"tar -xo && {each.name}/install.sh"
-                yield f"  tar -cC {_word(directory)} {each.name} | ssh root@{each.host} '{there}'"
+            return f"kubectl apply -f {_word(directory / KUBERNETES)}"
+        if is_loopback(machine.peer_address):
+            return f"sudo {_word(directory / machine.name / 'install.sh')}"
+        there = f"tar -xo && {machine.name}/install.sh"
+        return f"tar -cC {_word(directory)} {machine.name} | ssh root@{machine.host} '{there}'"
 
     def _on(self, machine: Machine, host: str, *words: str) -> str:
         member = ["--member", machine.first_name or machine.name] if self._cluster.form == "compose" else []

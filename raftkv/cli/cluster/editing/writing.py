@@ -12,6 +12,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
+from raftkv.cli.cluster.editing.history import History
 from raftkv.cli.cluster.editing.inventory import (
     NodeLeaves,
     app_folders,
@@ -35,7 +36,7 @@ from raftkv.cli.cluster.folder import (
     write_file,
 )
 from raftkv.cli.cluster.texts import kubernetes
-from raftkv.cli.cluster.texts.updating import Texts
+from raftkv.cli.cluster.texts.updating import Texts, read_record
 from raftkv.client.access.layout import ADMIN
 from raftkv.node.certificates import as_pem, hosts_of
 from raftkv.storage.disk import OS_DISK
@@ -54,6 +55,7 @@ def write_folder(
         write_description(admin, before := cluster)  # so that a repeated command recognizes the folder
     prepare_cas(admin, cluster.ca_step, before.ca_step)
     texts.record_former()
+    _record_settings(directory, before)
     _rename_folders(directory, cluster, before)
     try:
         write_description(admin, cluster)
@@ -76,6 +78,7 @@ def write_folder(
         for folder, owner in other_owners(directory, cluster).items()
         if owner
     ]
+    _record_settings(directory, cluster)
     notes += _missing_names(directory, cluster)
     if cluster.ca_step in ("drop", AT_ONCE):
         cluster = replace(cluster, ca_step="", has_unknown_serials=False)
@@ -83,6 +86,12 @@ def write_folder(
     if not cluster.ca_step:
         clear_next_cas(admin)
     return cluster, notes
+
+
+def _record_settings(directory: Path, cluster: Description) -> None:
+    history = History(directory)
+    history.add_folder(cluster, read_record(directory))
+    history.save()
 
 
 def _write_node(admin: Path, cluster: Description, issuer: Issuer, node: NodeLeaves) -> None:

@@ -44,7 +44,7 @@ class Texts:
 
     def record_former(self) -> None:
         """Call this before the description changes: in a folder of 1.3.0, only that tells what was written."""
-        written = _read_record(self._directory) or self._first
+        written = read_record(self._directory) or self._first
         for key in {_key(name, self._cluster) for name in self._new}.intersection(written).difference(self._former):
             # The machine is taken back, and its folder has the texts of the last one with its name.
             id, _, file = key.partition("/")
@@ -56,7 +56,7 @@ class Texts:
     def write(self, write: Write = write_file) -> list[str]:
         """Returns notes for the user. With another function than the default, it changes no file."""
         directory = self._directory
-        written, notes = _read_record(directory) or {**self._first}, list[str]()
+        written, notes = read_record(directory) or {**self._first}, list[str]()
         for name, text in self._new.items():
             path, key, is_script = directory / name, _key(name, self._cluster), text.startswith("#!")
             base, written[key] = written.get(key, ""), _digest(text) if is_script else text
@@ -78,7 +78,7 @@ def _key(name: str, cluster: Description) -> str:
     return next((f"{each.id}/{file}" for each in cluster.members if each.name == folder), name)
 
 
-def _read_record(directory: Path) -> dict[str, str]:
+def read_record(directory: Path) -> dict[str, str]:
     if not (path := directory / ADMIN / RECORD).exists():
         return {}
     with suppress(ValueError, TypeError, KeyError):

@@ -30,6 +30,11 @@ def read_text(path: Path) -> str:
     return decoded(read_file(path))
 
 
+def effective_lines(content: bytes) -> list[str]:
+    """Of a unit, a manifest or a file of variables."""
+    return [line.rstrip() for line in decoded(content).splitlines() if line.strip()[:1] not in ("", "#", ";")]
+
+
 def common_lines(directory: Path) -> Iterator[str]:
     """In the spelling that both systemd and Compose accept."""
     path = directory / COMMON

@@ -1,0 +1,66 @@
+"""Records the digests of the settings that the folder has had for each machine. All functions raise Failed.
+
+`raftkv apply` overwrites only settings that it finds here. Others were edited on the machine, or come from another copy
+of the folder.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from raftkv.cli.cluster.folder import Description, read_file, write_file
+from raftkv.cli.cluster.texts.variables import effective_lines
+from raftkv.cli.program import Failed
+from raftkv.client.access.layout import ADMIN
+
+NODE_SETTINGS: Final = ("node.env", "raftkv.service", "compose.yaml")
+SETTINGS: Final = (*NODE_SETTINGS, "backup.env", "backup/addresses", "raftkv-backup.service", "raftkv-backup.timer")
+_FORMAT: Final = 1
+
+
+class History:
+    def __init__(self, directory: Path) -> None:
+        self._directory, self._path = directory, directory / ADMIN / "history.json"
+        self._digests: dict[str, set[str]] = {}
+        self.retired: set[int] = set()
+        """The removed machines that are not contacted any more, since others may get their addresses."""
+        if not self._path.exists():
+            return
+        with suppress(ValueError, TypeError, KeyError, AttributeError):
+            found = json.loads(read_file(self._path))
+            self._digests = {key: {*map(str, each)} for key, each in found["settings"].items()}
+            self.retired = {*map(int, found["retired"])}
+            if found["format"] == _FORMAT:
+                return
+        raise Failed(f"{self._path}: it is damaged, or from a later version; restore it from your copy of this folder")
+
+    def knows(self, id: int, name: str, content: bytes) -> bool:
+        return _digest(content) in self._digests.get(f"{id}/{name}", ())
+
+    def add(self, id: int, files: Mapping[str, bytes]) -> None:
+        for name in files.keys() & SETTINGS:
+            self._digests.setdefault(f"{id}/{name}", set()).add(_digest(files[name]))
+
+    def add_folder(self, cluster: Description, generated: Mapping[str, str]) -> None:
+        """Add the present files. `generated` has them without the operator's edits, which may not be installed yet."""
+        for machine in cluster.members if cluster.form != "kubernetes" else ():
+            for name in SETTINGS:
+                if (path := self._directory / machine.name / name).exists():
+                    self.add(machine.id, {name: read_file(path)})
+                    if text := generated.get(f"{machine.id}/{name}"):
+                        self.add(machine.id, {name: text.encode()})
+
+    def save(self) -> None:
+        settings = {key: sorted(each) for key, each in sorted(self._digests.items())}
+        content = {"format": _FORMAT, "settings": settings, "retired": sorted(self.retired)}
+        if settings:
+            write_file(self._path, json.dumps(content, indent=2).encode() + b"\n")
+
+
+def _digest(content: bytes) -> str:
+    return sha256("\n".join(effective_lines(content)).encode(errors="surrogateescape")).hexdigest()[:32]

@@ -1,0 +1,203 @@
+"""Finds the next step in a situation. A plan is the chain of these steps, if each has its expected effect.
+
+`raftkv apply` takes only a plan's first step, and then looks again. So nothing that is merely expected decides a step,
+and a repeated run goes on where an interrupted one has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict, replace
+from typing import Final, NamedTuple
+
+from raftkv.cli.cluster.folder import Machine
+from raftkv.cli.cluster.planning.situation import MachineState, Situation
+from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
+from raftkv.doctor.folder_checks import differences
+
+NO_LEADER: Final = "no leader responds; a majority must run, and this computer must reach their port for clients"
+
+
+class Plan(NamedTuple):
+    steps: list[Step]
+    warnings: list[str]
+    problems: list[str]
+    """What remains wrong after the steps."""
+    is_refused: bool = False
+    """Whether the problems forbid all steps."""
+
+
+def plan(now: Situation) -> Plan:
+    if refusals := [*_refusals(now)]:
+        return Plan([], [], refusals, is_refused=True)
+    steps, warnings, then = [], [*now.notes], now
+    while step := next(_possible_steps(then), None):
+        steps.append(step)
+        if step.action is Action.RESTART and _is_needed(then, step.machine):
+            warnings.append("with fewer than three voters, the cluster does not serve during a restart")
+        if step.action in INSTALLING:
+            warnings += now.lockouts
+        then = _after(then, step)
+        if step.action is Action.REMOVE and len(then.voters) < 3:
+            warnings.append("fewer than three voters remain, so the cluster stops when one fails")
+    if now.leader:
+        found = differences(asdict(now.cluster), {id: each.address for id, each in now.members.items()})
+        mended = {step.machine.id for step in steps if step.action in (Action.ADD, Action.REVOKE, Action.REMOVE)}
+        warnings += [f"{each.problem}. {each.mend}" for each in found if mended.isdisjoint(each.members)]
+    return Plan(steps, [*dict.fromkeys(warnings)], [*_problems(then)])
+
+
+def _refusals(now: Situation) -> Iterator[str]:
+    for machine in now.cluster.members:
+        if machine.moving_from:
+            yield f"{machine.name} is being moved; first complete the steps that `raftkv setup DIR --move` prints"
+    yield from (f"{machine.name}: {state.obstacle}" for machine, state in now.reached if state.obstacle)
+    ids = {machine.name: state.cluster_id for machine, state in now.reached} | {"the leader": now.leaders_cluster_id}
+    if others := [f"{name} has cluster {id[:8]}" for name, id in ids.items() if id not in ("", now.cluster.cluster_id)]:
+        yield (
+            f"{', '.join(others)}, but the folder records {(now.cluster.cluster_id or 'none')[:8]}. If a recovery is "
+            'under way, finish it ("Loss of a majority" in the manual). Else use the latest copy, or run `raftkv init`'
+        )
+
+
+def _possible_steps(now: Situation) -> Iterator[Step]:
+    """The most urgent one first. Changes of the membership precede restarts, which a dead member would block."""
+    usable = [(machine, state) for machine, state in now.reached if _may_run(now, machine)]
+    for machine, state in now.reached:
+        if not state.is_prepared:
+            yield Step(Action.PREPARE, machine)
+    if _lacks_backup(now) and now.leader:
+        upgraded = [(machine, state) for machine, state in usable if state.changes_program and state.cluster_id]
+        if any(not state.is_running or not _why_no_restart(now, machine) for machine, state in upgraded):
+            yield from (Step(Action.BACK_UP, machine) for machine, _ in usable if machine.id in now.voting)
+    usable = [(machine, state) for machine, state in usable if not _awaits_backup(now, state)]
+    for machine, state in usable:
+        if not state.is_running:
+            yield Step(Action.START, machine, state.changes)
+    if now.leader:
+        yield from _changes_of_members(now)
+    for machine, state in sorted(usable, key=lambda each: (each[0].id == now.leader, each[0].id in now.voting)):
+        if state.is_outdated and not _why_no_restart(now, machine):
+            yield Step(Action.RESTART, machine, state.changes)
+    for machine, state in now.reached:
+        if state.is_running and not state.has_files:
+            yield Step(Action.INSTALL, machine, state.changes)
+    for machine in now.cluster.removed:
+        if now.leader and machine.id in now.machines and machine.id not in now.members:
+            yield Step(Action.UNINSTALL, machine)
+
+
+def _changes_of_members(now: Situation) -> Iterator[Step]:
+    for machine, state in now.reached:
+        step, member = Step(Action.AWAIT_VOTE, machine), now.members.get(machine.id)
+        lacks_vote = member is not None and (member.is_learner or not member.has_vote)
+        if lacks_vote and now.is_member(machine) and state.is_running and step not in now.done:
+            yield step
+    for machine, state in now.reached:
+        if machine.id not in now.members and not _why_no_addition(now, state):
+            yield Step(Action.ADD, machine)
+    for machine in sorted(now.cluster.removed, key=lambda each: each.id in now.voting):
+        if machine.id in now.members and not _why_no_removal(now, machine):
+            yield Step(Action.REMOVE, machine)
+        elif machine.id not in now.members and machine.id in now.unrevoked:
+            yield Step(Action.REVOKE, machine)
+
+
+def _may_run(now: Situation, machine: Machine) -> bool:
+    """Without a leader, a start may be the repair. But a new machine has nothing to offer then."""
+    if now.leader:
+        return now.is_member(machine)
+    return machine.is_founder or bool(now.machines[machine.id].cluster_id)
+
+
+def _lacks_backup(now: Situation) -> bool:
+    return now.wants_backup and all(step.action is not Action.BACK_UP for step in now.done)
+
+
+def _awaits_backup(now: Situation, state: MachineState) -> bool:
+    return state.changes_program and bool(state.cluster_id) and _lacks_backup(now)
+
+
+def _is_needed(now: Situation, machine: Machine) -> bool:
+    return machine.id in now.voting and len(now.voting) - 1 <= len(now.voters) // 2
+
+
+def _why_no_restart(now: Situation, machine: Machine) -> str:
+    lockable = now.voters or {each.id for each in now.cluster.members}
+    if len(lockable & now.machines.keys()) <= len(lockable) // 2:
+        return "this run can't lock a majority of the machines"
+    if not now.leader and not now.awaits_init:
+        return "the members can't be asked; if a restart is the repair, run `raftkv-machine restart` there"
+    if _is_needed(now, machine) and (absent := now.voters - now.voting):
+        return f"the cluster would have no majority; first bring back member {min(absent)}"
+    return ""
+
+
+def _why_no_addition(now: Situation, state: MachineState) -> str:
+    if state.cluster_id:
+        return "it has data; stop its node, and run `raftkv-machine recover --set-aside` there"
+    versions = {each.version for each in now.members.values()} - {""}
+    if state.version and versions and state.version not in versions:
+        return f"it has raftkv {state.version}, and the members have {max(versions)}; give all the same version"
+    return ""
+
+
+def _why_no_removal(now: Situation, machine: Machine) -> str:
+    if not now.is_member(machine):
+        return f"member {machine.id} has another address"
+    if now.members[machine.id].is_learner:
+        return ""
+    for other in now.cluster.members:
+        if not now.is_member(other) or other.id not in now.voters:
+            return f"{other.name} is no voter yet"
+    for id in sorted(now.voters - {machine.id}) if machine.id in now.voting else ():
+        if id not in now.voting or now.members[id].has_backlog:
+            return f"member {id} is down or behind"
+    return ""
+
+
+def _problems(now: Situation) -> Iterator[str]:
+    for machine in now.cluster.members:
+        if machine.id in now.unreachable:
+            yield f"{machine.name} can't be reached: {now.unreachable[machine.id]}"
+    if not now.leader and not now.awaits_init:
+        yield NO_LEADER
+    for machine, state in now.reached:
+        if now.leader and not now.is_member(machine):
+            why = "another machine has its id" if machine.id in now.members else _why_no_addition(now, state)
+            yield f"{machine.name} is not added, since {why}"
+        elif state.is_running and state.is_outdated and (why := _why_no_restart(now, machine)):
+            yield f"{machine.name} is not restarted, since {why}"
+        elif _awaits_backup(now, state):
+            yield f"{machine.name} does not get the new version, since no backup can be made; --no-backup goes on"
+        elif now.leader and machine.id not in now.voting:
+            yield f"{machine.name} runs, but does not vote; look at `raftkv-machine logs` there"
+    for machine in now.cluster.removed:
+        if machine.id in now.members:
+            yield f"{machine.name} is not removed, since {_why_no_removal(now, machine)}"
+
+
+def _after(now: Situation, step: Step) -> Situation:
+    id, now = step.machine.id, replace(now, done=(*now.done, step))
+    match step.action:
+        case Action.PREPARE:
+            return now.with_machine(id, is_prepared=True)
+        case Action.INSTALL:
+            return now.with_machine(id, has_files=True, changes=())
+        case Action.START | Action.RESTART:
+            now = now.with_machine(id, is_running=True, is_outdated=False, changes_program=False)
+            now = now.with_machine(id, has_files=True, changes=())
+            return now.with_member(id, is_up=True, version=now.machines[id].version) if now.leader else now
+        case Action.ADD:
+            return now.with_member(id, is_learner=True)
+        case Action.AWAIT_VOTE:
+            return now.with_member(id, is_up=True, is_learner=False, has_vote=True, has_backlog=False)
+        case Action.REMOVE:
+            return replace(now, members={key: each for key, each in now.members.items() if key != id})
+        case Action.REVOKE:
+            for machine, _ in now.reached:
+                now = now.with_machine(machine.id, has_files=False)
+            return replace(now, unrevoked=now.unrevoked - {id})
+        case Action.UNINSTALL:
+            return replace(now, machines={key: each for key, each in now.machines.items() if key != id})
+    return now

@@ -1,0 +1,99 @@
+"""All that a plan depends on. The defaults describe a machine and a member that need nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from raftkv.cli.cluster.folder import Description, Machine
+from raftkv.cli.cluster.planning.steps import Step
+from raftkv.protocol.addresses import canonical
+
+
+@dataclass(frozen=True, slots=True)
+class MachineState:
+    """What a machine has reported, compared with its folder."""
+
+    obstacle: str = ""
+    """Why it must not be changed, with the fix."""
+    is_running: bool = True
+    cluster_id: str = ""
+    """That of its data; empty if it has none."""
+    has_files: bool = True
+    changes: tuple[str, ...] = ()
+    """What installing its folder would change, for people."""
+    is_outdated: bool = False
+    """Whether the running process has other settings or another program than it should."""
+    is_prepared: bool = True
+    """Whether it has the wanted package or image."""
+    changes_program: bool = False
+    version: str = ""
+    """With which its node would start; empty if that is not known yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberState:
+    address: str = ""
+    """For members; empty if it is not known."""
+    is_learner: bool = False
+    is_up: bool = True
+    """Whether it is in contact with the leader."""
+    has_vote: bool = True
+    has_backlog: bool = False
+    version: str = ""
+
+    @property
+    def votes(self) -> bool:
+        return self.is_up and self.has_vote and not self.is_learner
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    cluster: Description
+    machines: Mapping[int, MachineState]
+    """The reachable ones, whose locks a run holds. A removed one is here only while its node is installed."""
+    unreachable: Mapping[int, str] = field(default_factory=dict)
+    """Machine -> why."""
+    leader: int = 0
+    members: Mapping[int, MemberState] = field(default_factory=dict)
+    """Empty without a leader."""
+    leaders_cluster_id: str = ""
+    lease_s: float = 0.0
+    unrevoked: frozenset[int] = frozenset()
+    """The removed machines that the folder's lists lack."""
+    lockouts: tuple[str, ...] = ()
+    """The recent clients that the folder's certificates would lock out."""
+    notes: tuple[str, ...] = ()
+    wants_backup: bool = True
+    done: tuple[Step, ...] = ()
+    """By this run. Only a backup and a wait depend on it, and a repeated run repeats both."""
+
+    @property
+    def reached(self) -> list[tuple[Machine, MachineState]]:
+        """Without the removed machines."""
+        return [(each, self.machines[each.id]) for each in self.cluster.members if each.id in self.machines]
+
+    @property
+    def voters(self) -> set[int]:
+        return {id for id, member in self.members.items() if not member.is_learner}
+
+    @property
+    def voting(self) -> set[int]:
+        return {id for id, member in self.members.items() if member.votes}
+
+    @property
+    def awaits_init(self) -> bool:
+        return not self.cluster.cluster_id
+
+    def is_member(self, machine: Machine) -> bool:
+        """Another copy of the folder may have given the same id to another machine."""
+        if (member := self.members.get(machine.id)) is None:
+            return False
+        return not member.address or canonical(member.address) == canonical(machine.peer_address)
+
+    def with_machine(self, id: int, **changes: Any) -> Situation:
+        return replace(self, machines={**self.machines, id: replace(self.machines[id], **changes)})
+
+    def with_member(self, id: int, **changes: Any) -> Situation:
+        return replace(self, members={**self.members, id: replace(self.members.get(id, MemberState()), **changes)})

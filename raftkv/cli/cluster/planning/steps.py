@@ -1,0 +1,35 @@
+"""The steps that bring a change of the folder to the cluster."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final
+
+from raftkv.cli.cluster.folder import Machine
+
+
+class Action(Enum):
+    PREPARE = "install the new version beside the present one"
+    BACK_UP = "make a backup that is never rotated out"
+    START = "install its folder, and start the node"
+    INSTALL = "install its folder"
+    RESTART = "install its folder, and restart the node"
+    ADD = "add it as member {id}"
+    AWAIT_VOTE = "wait until it is a voter"
+    REMOVE = "remove member {id} from the cluster"
+    REVOKE = "revoke its certificates"
+    UNINSTALL = "uninstall the node, and keep its data"
+
+
+INSTALLING: Final = (Action.START, Action.INSTALL, Action.RESTART)
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    action: Action
+    machine: Machine
+    changes: tuple[str, ...] = field(default=(), compare=False)
+
+    def __str__(self) -> str:
+        return f"{self.machine.name}: {self.action.value.format(id=self.machine.id)}"

@@ -1,0 +1,78 @@
+"""Adds to a situation what the members report."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from cryptography import x509
+
+from raftkv.cli.cluster.folder import CLIENT_CA, Description, read_certificates
+from raftkv.cli.cluster.planning.situation import MemberState, Situation
+from raftkv.client.client import Client
+from raftkv.client.errors import Error, WrongValue
+from raftkv.client.failures import CONNECTION_REFUSED
+from raftkv.doctor.certificates import MemberCertificates, is_issued_by, recent_clients, reported_by
+from raftkv.doctor.folder_checks import peer_addresses
+from raftkv.doctor.view import ExaminedCluster, look
+
+
+def with_members(now: Situation, admin: Path) -> Situation:
+    try:
+        with Client(profile=admin) as client:
+            committed = max(row.commit_index for row in client.status())
+            view = look(client)
+            addresses = peer_addresses(view)
+    except WrongValue:
+        raise
+    except Error:
+        view, addresses, committed = ExaminedCluster([]), {}, 0
+    cas = read_certificates(admin / f"{CLIENT_CA}.pem")
+    now = replace(now, lockouts=(*lockouts(now.cluster, cas, [*map(reported_by, view.responding)]),))
+    if not view.responding and not now.awaits_init and any(state.is_running for _, state in now.reached):
+        now = replace(now, lockouts=("no member says who its clients are; any with an old profile may be locked out",))
+    if (leader := view.leader) is None:
+        return now
+    # For a moment, the leader still counts a member that has stopped as reachable.
+    up = {each.id for each in view.out_of_reach if each.error != CONNECTION_REFUSED}
+    up |= {each.id for each in view.responding if each.reply.leader_id == leader.id}
+    up -= {id for id, state in now.machines.items() if not state.is_running}
+    replies, wiped = {each.id: each.reply for each in view.responding}, {each.id for each in view.wiped}
+    members = {
+        each.id: MemberState(
+            address=addresses[each.id],
+            is_learner=each.is_learner,
+            is_up=each.id in up,
+            has_vote=not each.is_wiped and each.id not in wiped,
+            # `committed` is at least a second older than the responses.
+            has_backlog=each.id not in replies or replies[each.id].applied_index < committed,
+            version=replies[each.id].version if each.id in replies else "",
+        )
+        for each in leader.reply.members
+    }
+    lease_s = max(each.setting("LEASE_DURATION") for each in view.responding)
+    now = replace(now, leader=leader.id, members=members, leaders_cluster_id=leader.reply.cluster_id.hex())
+    for machine, state in now.reached:  # an upgrade by hand leaves the old version running
+        if state.version and machine.id in replies and replies[machine.id].version != state.version:
+            now = now.with_machine(machine.id, is_outdated=True, changes_program=True)
+    return replace(now, lease_s=lease_s)
+
+
+def lockouts(
+    cluster: Description, cas: Sequence[x509.Certificate], members: Sequence[MemberCertificates]
+) -> Iterator[str]:
+    """`cas` are the folder's, the latest last. A client's certificate also stands for the CAs that it trusts."""
+    removed = {each.holder for each in cluster.removed}
+    revoked = {int(each.serial, 16) for each in cluster.issued if each.revoked_at or each.holder in removed}
+    # These get their new files in the same step.
+    holders = {each.holder for each in cluster.members}
+    of_machines = {int(each.serial, 16) for each in cluster.issued if each.holder in holders}
+    sides = [each.for_clients for each in members if each.for_clients]
+    for client in recent_clients(members):
+        certificate, serial = client.certificate, client.certificate.serial_number
+        trusted_now = [ca for side in sides if serial not in (side.revoked or ()) for ca in side.cas]
+        trusted_then = () if serial in revoked else cas[-1:] if cluster.ca_step == "servers" else cas
+        is_served, will_be = (any(is_issued_by(certificate, ca) for ca in each) for each in (trusted_now, trusted_then))
+        if is_served and not will_be and serial not in of_machines:
+            yield f"this locks out {client.name!r} at {client.host}, unless it has got a new profile"

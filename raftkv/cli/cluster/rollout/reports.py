@@ -1,0 +1,95 @@
+"""Compares what scripts/agent.sh reports of a machine with that machine's folder. It does no I/O."""
+
+from __future__ import annotations
+
+import difflib
+from base64 import b64decode
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from hashlib import sha256
+from typing import Any, Final
+
+import yaml
+
+from raftkv.cli.cluster.editing.history import NODE_SETTINGS, SETTINGS
+from raftkv.cli.cluster.planning.situation import MachineState
+from raftkv.cli.cluster.rollout.package import Package
+from raftkv.cli.cluster.texts.variables import PEER_LISTS, decoded, effective_lines
+
+Files = Mapping[str, bytes]
+Facts = Mapping[str, str]
+INSTALLED_FILES: Final = (
+    *SETTINGS,
+    *("ca.pem", "peer-ca.pem", "dropped-cas.pem", "crl.pem", "peer-crl.pem", "backup/ca.pem"),
+    *(f"{name}.{kind}" for name in ("server", "peer", "backup/client") for kind in ("pem", "key")),
+    *("raftkv-machine", "ask_cluster.py"),
+)
+
+
+def facts_in(output: str) -> Facts:
+    lines = (line.removeprefix("fact ").partition(" ") for line in output.splitlines() if line.startswith("fact "))
+    return {key: value.strip() for key, _, value in lines}
+
+
+def node_service(compose: bytes) -> dict[str, Any]:
+    """Empty if the file has a mistake, which Compose then explains."""
+    with suppress(yaml.YAMLError, TypeError, KeyError):
+        return {**yaml.safe_load(decoded(compose))["services"]["node"]}
+    return {}
+
+
+def compare(
+    facts: Facts, files: Files, package: Package | None, is_known: Callable[[str, bytes], bool], overwrites: bool
+) -> MachineState:
+    """`is_known` tells whether the folder has ever had this content in the file with this name."""
+    installed, running = (
+        {name: b64decode(facts[f"{kind}:{name}"]) for name in SETTINGS if f"{kind}:{name}" in facts}
+        for kind in ("installed", "running")
+    )
+    digests = {name: sha256(content).hexdigest() for name, content in files.items()}
+    stale = [name for name in INSTALLED_FILES if facts.get(f"digest:{name}") != digests.get(name)]
+    changes = [line for name in installed for line in _difference(name, installed[name], files.get(name, b""))]
+    if installed and (others := [name for name in stale if name not in SETTINGS]):
+        changes.append(f"new: {' '.join(others)}")
+    changes_program = "changes_program" in facts
+    has_other_settings = any(_for_node(name, running) != _for_node(name, files) for name in NODE_SETTINGS)
+    if "running" in facts and (has_other_settings or "outdated" in facts) and not changes:
+        changes.append("its process was started with other settings")
+    obstacle = facts.get("obstacle", "")
+    if not obstacle and not overwrites:
+        unknown = {name: content for name, content in installed.items() if not is_known(name, content)}
+        obstacle = _why_not_overwritten(unknown, files, facts.get("older", ""))
+    return MachineState(
+        obstacle=obstacle,
+        is_running="running" in facts,
+        cluster_id=facts.get("cluster", ""),
+        has_files=not stale,
+        changes=(*([f"raftkv {package.name}"] if package and changes_program else []), *changes),
+        is_outdated="running" in facts and (has_other_settings or changes_program or "outdated" in facts),
+        is_prepared="unprepared" not in facts,
+        changes_program=changes_program,
+        version=package.version if package else facts.get("version", ""),
+    )
+
+
+def _why_not_overwritten(unknown: Files, files: Files, older: str) -> str:
+    if older:
+        return f"this folder is older than the installed one: {older}. Use its latest copy, or add --overwrite"
+    lines = [line for name in unknown for line in _difference(name, unknown[name], files.get(name, b""))]
+    problem = (
+        "it has settings that this folder has never had. Use the folder's latest copy, or repeat the machine's edits "
+        "in the folder; --overwrite makes these changes:"
+    )
+    return "\n    ".join([problem, *lines]) if lines else ""
+
+
+def _difference(name: str, old: bytes, new: bytes) -> list[str]:
+    lines = difflib.ndiff(effective_lines(old), effective_lines(new))
+    return [f"{name}: {line}" for line in lines if line[0] in "+-"]
+
+
+def _for_node(name: str, files: Files) -> object:
+    """The part of the file that a running node depends on."""
+    if name == "compose.yaml":
+        return node_service(files.get(name, b""))
+    return [line for line in effective_lines(files.get(name, b"")) if line.partition("=")[0] not in PEER_LISTS]

@@ -1,0 +1,217 @@
+"""Looks at the folder, the machines and the members, and carries out steps. All methods raise Failed."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from raftkv.cli.cluster.editing.history import SETTINGS, History
+from raftkv.cli.cluster.editing.inventory import remembered, with_revoked
+from raftkv.cli.cluster.editing.writing import write_folder
+from raftkv.cli.cluster.folder import (
+    REVOCATION_LISTS,
+    Machine,
+    read_description,
+    read_file,
+    read_revocation_lists,
+)
+from raftkv.cli.cluster.members.safety import STILL_A_MEMBER, Members
+from raftkv.cli.cluster.planning.situation import MachineState, Situation
+from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
+from raftkv.cli.cluster.rollout.membership import with_members
+from raftkv.cli.cluster.rollout.package import Package
+from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES, Files, compare, facts_in, node_service
+from raftkv.cli.cluster.rollout.ssh import Remote, Unreachable
+from raftkv.cli.cluster.texts.updating import Texts, read_record
+from raftkv.cli.cluster.texts.variables import missing_settings
+from raftkv.cli.program import Failed
+from raftkv.client.access.layout import ADMIN
+from raftkv.client.client import Client
+from raftkv.client.errors import Error
+from raftkv.client.internal import add_new_member
+from raftkv.client.threads import start
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    ssh_user: str
+    package: Package | None
+    overwrites: bool
+    wants_backup: bool
+    timeout_s: float
+
+
+class SshSite:
+    """The caller holds the folder's lock. Until `begin`, neither the folder nor a machine is changed."""
+
+    def __init__(self, directory: Path, options: Options, say: Callable[[str], None]) -> None:
+        self._directory, self._admin, self._options, self._say = directory, directory / ADMIN, options, say
+        self._read_folder()
+        cluster = self._cluster
+        leaving = [each for each in cluster.removed if each.id not in self._history.retired]
+        machines = sorted((*cluster.members, *leaving), key=lambda each: each.id)
+        self._remotes = {each: Remote(each, options.ssh_user) for each in machines}
+        self._unreachable: dict[int, str] = {}
+        self._has_begun = False
+        self._latest: Situation | None = None
+
+    def _read_folder(self) -> None:
+        """As it is once its texts are up to date. Edits during the run are left to the next one."""
+        directory, updated = self._directory, dict[Path, bytes]()
+
+        def keep(path: Path, content: bytes, mode: int = 0) -> None:
+            updated[path] = content
+
+        def files_of(machine: Machine) -> Files:
+            paths = {name: directory / machine.name / name for name in (*INSTALLED_FILES, "install.sh")}
+            return {name: updated.get(p) or read_file(p) for name, p in paths.items() if p in updated or p.exists()}
+
+        self._cluster = cluster = read_description(self._admin)
+        self._texts = Texts(directory, cluster, cluster)
+        self._texts.write(keep)
+        self._files = {each: files_of(each) for each in (*cluster.members, *cluster.removed)}
+        self._history = History(directory)
+        self._history.add_folder(cluster, read_record(directory))
+        for each in cluster.members:
+            self._history.add(each.id, self._files[each])
+
+    def look(self) -> Situation:
+        cluster, machines = self._cluster, [each for each in self._remotes if each.id not in self._unreachable]
+        if self._latest is None:  # one at a time, since ssh may ask about a host's key
+            states = [*map(self._state_of, machines)]
+        else:
+            states = [each.result() for each in [start(self._state_of, machine) for machine in machines]]
+        found = {machine.id: state for machine, state in zip(machines, states, strict=True) if state}
+        new = [each for each in cluster.members if not each.is_founder and each.id in found]
+        new = [each for each in new if not found[each.id].cluster_id]
+        now = Situation(
+            cluster,
+            found,
+            {**self._unreachable},
+            unrevoked=self._unrevoked(),
+            notes=tuple(note for each in new for note in missing_settings(self._directory, cluster, each)),
+            wants_backup=self._options.wants_backup,
+        )
+        self._latest = with_members(now, self._admin)
+        return self._latest
+
+    def _state_of(self, machine: Machine) -> MachineState | None:
+        is_removed, files, options = machine in self._cluster.removed, self._files[machine], self._options
+        try:
+            facts = facts_in(self._run(machine, "report", self._public_files(machine), *INSTALLED_FILES))
+        except Failed as error:
+            if isinstance(error, Unreachable) or is_removed:
+                self._unreachable[machine.id] = str(error)
+                return None
+            return MachineState(obstacle=str(error))
+        if is_removed:
+            return MachineState(is_running="running" in facts) if facts.get("member") == str(machine.id) else None
+        return compare(facts, files, options.package, partial(self._history.knows, machine.id), options.overwrites)
+
+    def _unrevoked(self) -> frozenset[int]:
+        """By the lists, since an interrupted revocation may have reached only the description."""
+        cluster, holders = self._cluster, set[str]()
+        for machine in cluster.members:
+            paths = (self._directory / machine.name / name for name in REVOCATION_LISTS.values())
+            listed = {entry.serial_number for path in paths for each in read_revocation_lists(path) for entry in each}
+            holders |= {each.holder for each in cluster.issued if int(each.serial, 16) not in listed}
+        return frozenset(each.id for each in cluster.removed if each.holder in holders)
+
+    def begin(self) -> None:
+        for machine, remote in self._remotes.items():  # in the order of their ids, so one of two runs gets all
+            if machine.id not in self._unreachable:
+                remote.lock()
+        self._has_begun = True
+        self._history.save()
+        for note in self._texts.write():
+            self._say(note)
+
+    def take(self, step: Step) -> None:
+        try:
+            self._take(step.action, step.machine)
+        except (Failed, Error) as error:
+            self._say("\n".join(f"    {line}" for line in str(error).splitlines()))
+            raise Failed(f"the step on {step.machine.name} has failed; correct that, and repeat the command") from None
+
+    def _take(self, action: Action, machine: Machine) -> None:
+        if action in (Action.ADD, Action.AWAIT_VOTE, Action.REMOVE):
+            with Client(profile=self._admin, timeout=self._options.timeout_s) as client:
+                if action is Action.ADD:
+                    add_new_member(client, machine.id, machine.peer_address)
+                elif action is Action.REMOVE:
+                    client.remove_member(machine.id)
+                else:
+                    self._await_vote(client, machine)
+        elif action is Action.REVOKE:
+            self._revoke(machine)
+        else:
+            files, words, package = self._public_files(machine), [], self._options.package
+            if action in INSTALLING:
+                files, words = self._files[machine], ["--force"] * self._options.overwrites
+            elif action is Action.PREPARE and package:
+                files = {**files, **{f"wheels/{name}": content for name, content in package.wheels.items()}}
+                words = ["--no-index"] * package.is_complete
+            for line in dict.fromkeys(self._run(machine, action.name.lower(), files, *words).splitlines()):
+                if action not in INSTALLING or "warning" in line:
+                    self._say(f"    {line}")
+
+    def _await_vote(self, client: Client, machine: Machine) -> None:
+        """It gives up when the member stops catching up. The next plan then says what that leaves undone."""
+        least, deadline = math.inf, math.inf
+        while self.time() < deadline:
+            if any(each.id == machine.id and not (each.is_learner or each.is_wiped) for each in client.members()):
+                return
+            rows = client.status()
+            lag = max(row.commit_index for row in rows) - sum(row.applied_index for row in rows if row.id == machine.id)
+            if lag < least:
+                least, deadline = lag, self.time() + self._options.timeout_s
+            self.sleep(0.5)
+
+    def _revoke(self, machine: Machine) -> None:
+        before, timeout_s = remembered(self._admin, self._cluster), self._options.timeout_s
+        members, deadline = Members(self._admin, before, timeout_s), self.time() + timeout_s
+        while why := members.why_not_gone([machine])[machine]:
+            if why != STILL_A_MEMBER or self.time() >= deadline:  # else its removal is not committed yet
+                raise Failed(why)
+            self.sleep(0.5)
+        write_folder(self._directory, with_revoked(before, {machine.holder}), before, renews=False)
+        agreed = self._files
+        self._read_folder()
+        for each, files in agreed.items():
+            self._files[each] = {**self._files[each], **{name: files[name] for name in SETTINGS if name in files}}
+
+    def finish(self) -> None:
+        """Record the settings, which may have been installed by hand, and the removed machines that need no more."""
+        now = self._latest
+        for each in self._cluster.removed:
+            if now and now.leader and each.id not in {*now.members, *now.machines, *now.unrevoked}:
+                if each.id in now.unreachable:
+                    self._say(f"{each.name} can't be reached. If it returns, run `raftkv-machine uninstall` there.")
+                self._history.retired.add(each.id)
+        self._history.save()
+
+    def _public_files(self, machine: Machine) -> Files:
+        return {name: each for name, each in self._files[machine].items() if name.endswith((".pem", "node.env"))}
+
+    def _run(self, machine: Machine, verb: str, files: Files, *words: str) -> str:
+        remote, options, form = self._remotes[machine], self._options, self._cluster.form
+        if self._has_begun and not remote.is_locked:
+            raise Unreachable("the connection that holds its lock has ended")
+        wanted = options.package.name if options.package else ""
+        if form == "compose":
+            wanted = str(node_service(self._files[machine].get("compose.yaml", b"")).get("image", self._cluster.image))
+        return remote.run(files, verb, form, wanted, str(math.ceil(options.timeout_s)), *words)
+
+    def time(self) -> float:
+        return time.monotonic()
+
+    def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def close(self) -> None:
+        for remote in self._remotes.values():
+            remote.close()

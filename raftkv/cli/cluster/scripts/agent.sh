@@ -1,0 +1,161 @@
+#!/bin/sh
+# Reports on this machine for `raftkv apply`, or takes one of its steps. It arrives with the files that the step needs.
+#
+#     agent.sh VERB FORM WANTED TIMEOUT [WORD...]
+#
+# WANTED is the name of the image or the package; it is empty if the installed package stays.
+set -eu
+here=${0%/*} root='' verb=$1 form=$2 wanted=$3
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+cd /
+
+. ./machine_member.sh
+
+. ./install_age.sh
+
+. ./install_places.sh
+
+fact() {
+    printf 'fact %s\n' "$*"
+}
+
+fail() {
+    printf '%s\n' "$*" >&2
+    exit 1
+}
+
+fail_as_older() {
+    fail "$1"
+}
+
+first_version() {
+    grep -oE '[0-9]+[.][0-9][0-9a-z.+]*' | head -n 1
+}
+
+# The settings with which the running process was started, or else the installed ones.
+running_file() {
+    if has_saved_settings; then echo "$target/running/$1"; else place_of "$1"; fi
+}
+
+# do_report FILE...
+do_report() {
+    why=$(check_is_same_member 2>&1) || { fact obstacle "$why" && return; }
+    if installed_members | grep -qxF "$target"; then fact member "$id"; fi
+    if is_running; then fact running; fi
+    has_other_certificates=false
+    for file; do
+        place=$(place_of "$file")
+        [ -f "$place" ] || continue
+        digest=$(sha256sum <"$place")
+        fact "digest:$file" "${digest%% *}"
+        case $file in
+        *.pem) cmp -s "$here/$file" "$place" || has_other_certificates=true ;;
+        *.env | *.service | *.timer | *.yaml | */addresses) fact "installed:$file" "$(base64 -w 0 <"$place")" ;;
+        esac
+    done
+    for file in node.env "${services%% *}"; do
+        place=$(running_file "$file")
+        [ ! -f "$place" ] || fact "running:$file" "$(base64 -w 0 <"$place")"
+    done
+    if $has_other_certificates; then
+        why=$(check_not_expired 2>&1) || fact obstacle "${why#"$here"/}"
+        why=$(check_not_older 2>&1) || fact older "$why"
+    fi
+    data=$(data_folder)
+    cluster=$(cat "$data/decided-recovery/identity" "$data/identity" 2>/dev/null |
+        sed -n 's/.*"cluster_id": "\([0-9a-f]*\)".*/\1/p' | head -n 1)
+    fact cluster "$cluster"
+    report_program
+}
+
+# `BACKUP --keep` deletes only the names that it has given, and a second link takes no space.
+do_back_up() {
+    touch "$work/began"
+    make_backup >"$work/backup" 2>&1 || fail "$(cat "$work/backup" && echo "--no-backup goes on without a backup")"
+    made=$(find "$(backup_folder)/" -maxdepth 1 -name '*.raftkv' -newer "$work/began" | sort | tail -n 1)
+    [ -n "$made" ] || fail "the backup is not in $(backup_folder); keep it yourself, and add --no-backup"
+    kept=${made%.raftkv}-before-upgrade.raftkv
+    ln "$made" "$kept" 2>/dev/null || cp -p "$made" "$kept"
+    sync "$kept" "${kept%/*}"
+    echo "$kept"
+}
+
+do_install() {
+    # On a new machine, --force would only skip the check of its address.
+    [ -e "$target/node.env" ] || set --
+    RAFTKV_MACHINE_TIMEOUT=$timeout sh "$here/install.sh" "$@"
+}
+
+machine_command() {
+    sh "$script" --member "$name" "$@"
+}
+
+do_start() {
+    remember_former
+    switch_program
+    do_install "$@" || go_back
+    drop_old_programs
+}
+
+do_restart() {
+    remember_former
+    switch_program
+    # The old process may be unable to serve, and the restart may be its repair.
+    RAFTKV_MACHINE_RESTARTS=true do_install "$@" || go_back
+    machine_command restart --timeout "$timeout" || go_back
+    drop_old_programs
+}
+
+remember_former() {
+    mkdir "$work/former"
+    state_before=$(node_state)
+    for file in node.env backup.env $services; do
+        place=$(running_file "$file")
+        [ ! -e "$place" ] || cp "$place" "$work/former"
+    done
+    remember_program
+}
+
+# The certificates stay: the former ones may have expired, or lack a revocation.
+go_back() {
+    restore_program
+    [ -e "$work/former/${services%% *}" ] || exit 1
+    for file in "$work/former"/*; do
+        place=$(place_of "${file##*/}")
+        cp "$file" "$place.new"
+        sync "$place.new"
+        mv -f "$place.new" "$place"
+    done
+    echo "$name has its former version and settings back"
+    if [ "$(node_state)" != "$state_before" ]; then
+        restart_node
+        echo "$name $outcome"
+    elif is_running; then
+        enable_services
+    fi
+    exit 1
+}
+
+do_uninstall() {
+    check_is_same_member
+    machine_command uninstall
+}
+
+timeout=$4
+shift 4
+read_folder
+select_form
+if [ "$form" = systemd ]; then
+    . ./agent_package.sh
+else
+    . ./agent_image.sh
+fi
+for each in "$manager" flock; do
+    command -v "$each" >/dev/null || fail "it has no $each; install that"
+done
+prepare_commands
+# The step of an interrupted run goes on, and this waits for its end.
+(umask 077 && touch /run/raftkv-apply.step)
+exec 8</run/raftkv-apply.step
+flock -w 600 8 || fail "a step of another run is still at work; repeat this one later"
+"do_$verb" "$@"

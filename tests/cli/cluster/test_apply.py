@@ -1,0 +1,156 @@
+"""What `raftkv apply` makes of its arguments, its folder and a machine's report. tests/hosts has real machines."""
+
+import shutil
+import zipfile
+from base64 import b64encode
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+from raftkv.cli.cluster.apply import main
+from raftkv.cli.cluster.folder import read_certificates, read_description
+from raftkv.cli.cluster.rollout import site
+from raftkv.cli.cluster.rollout.membership import lockouts
+from raftkv.cli.cluster.rollout.package import read_package
+from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES
+from raftkv.cli.cluster.rollout.ssh import Remote
+from raftkv.doctor.certificates import MemberCertificates, SeenClient, TlsInUse
+from tests.cli.cluster.test_released_folders import SAMPLES, unpack
+from tests.cli.cluster.test_setup import ADMIN, DIR, set_up_with_app
+from tests.support.programs import run_main
+from tests.support.setup_folders import FakeMachine, contents, set_up
+
+pytestmark = pytest.mark.usefixtures("without_machines")
+
+
+@pytest.fixture(autouse=True)
+def installed(monkeypatch):
+    """The files that the machines report, by their paths in the folder."""
+
+    def report(remote, sent, verb, *_):
+        assert verb == "report"
+        assert not any(b"PRIVATE KEY" in each for each in sent.values())
+        lines = ["Welcome!", "fact running"]
+        for name in INSTALLED_FILES:
+            if content := files.get(f"{remote._machine.name}/{name}"):
+                lines += [f"fact {kind}:{name} {b64encode(content).decode()}" for kind in ("installed", "running")]
+                lines.append(f"fact digest:{name} {sha256(content).hexdigest()}")
+        return "\n".join(lines)
+
+    files = {}
+    monkeypatch.setattr(Remote, "run", report)
+    monkeypatch.delattr(Remote, "_start")
+    monkeypatch.setattr(site, "with_members", lambda now, _: now)
+    return files
+
+
+def apply(*words):
+    before = contents(Path())
+    done = run_main(main, *words)
+    assert contents(Path()) == before
+    return done.status, (done.out + done.errors).decode()
+
+
+def write_wheel(name):
+    Path("wheels").mkdir(exist_ok=True)
+    zipfile.ZipFile(path := Path("wheels", f"{name}-py3-none-any.whl"), "w").close()
+    return path
+
+
+@pytest.mark.parametrize("form", ["systemd", "compose"])
+def test_only_a_changed_setting_of_the_node_leads_to_a_restart(form, installed):
+    set_up(DIR, "a", "--for", form)
+    installed |= contents(DIR)
+    assert "nothing to do" in apply(DIR, "--dry-run")[1]
+    set_up(DIR, "--renew")
+    (DIR / "a/node.env").write_bytes(installed["a/node.env"].replace(b"\n", b"\r\n") + b"# a comment")
+    backups = DIR / "a" / ("compose.yaml" if form == "compose" else "raftkv-backup.service")
+    backups.write_text(backups.read_text().replace("--keep 8", "--keep 3"))
+    assert "a: install its folder\n" in apply(DIR, "--dry-run")[1]
+    (DIR / "common.env").write_text("RAFTKV_LEASES=off")
+    assert "restart the node\n       node.env: + RAFTKV_LEASES=off\n" in apply(DIR, "--dry-run")[1]
+    status, said = apply(DIR)
+    assert (status, "add --yes" in said) == (2, True)
+
+
+def test_old_copy_stops_with_the_difference_but_the_latest_may_go_back(installed):
+    set_up(DIR, "a")
+    shutil.copytree(DIR, "copy")
+    (DIR / "common.env").write_text("RAFTKV_LEASES=off")
+    set_up(DIR)
+    installed |= contents(DIR)
+    status, said = apply("copy", "--yes")
+    assert (status, "node.env: - RAFTKV_LEASES=off" in said, "The plan" in said) == (1, True, False)
+    (DIR / "common.env").write_text("")
+    set_up(DIR)
+    assert apply("copy", "--overwrite", "--dry-run") == apply(DIR, "--dry-run")
+
+
+@pytest.mark.parametrize("options", [[], ["--memory", "2GiB"]])
+def test_folder_of_1_4_0_knows_what_it_has_installed(options, installed):
+    installed |= contents(folder := unpack(SAMPLES / "folders-1.4.0.tar.xz", "systemd"))
+    if options:
+        set_up(folder, *options)
+    assert apply(folder, "--dry-run")[1].count("ask_cluster.py") == 4
+
+
+@pytest.mark.parametrize("form", ["systemd", "compose"])
+def test_each_file_that_install_sh_copies_is_compared(form, tmp_path):
+    set_up(DIR, "a", "--for", form)
+    assert FakeMachine(tmp_path / "root").install(tmp_path / DIR / "a").returncode == 0
+    files = contents(DIR / "a")
+    assert {*contents(tmp_path / "root").values()} == {files[name] for name in INSTALLED_FILES if name in files}
+
+
+def test_wrong_arguments_name_the_fix():
+    for form in "systemd", "compose", "kubernetes":
+        set_up(form, "kv-0", "--for", form)
+    write_wheel("raftkv-1.4.0")
+    write_wheel("raftkv-1.5.0").write_text("cut off")
+    for words, fix in {
+        "kubernetes": "kubectl apply -f kubernetes/kubernetes",
+        "systemd/admin": "name the folder",
+        "compose --package wheels": "--image",
+        "systemd --package missing": "No such file",
+        "systemd --package .": "no wheel of raftkv",
+        "systemd --package wheels": "only one version",
+        "systemd --package wheels/raftkv-1.5.0-py3-none-any.whl": "damaged",
+    }.items():
+        status, said = apply(*words.split())
+        assert (status, said.count("\n"), fix in said) == (2, 1, True), said
+
+
+def test_package_needs_no_index_if_it_has_dependencies():
+    alone = read_package(write_wheel("raftkv-1.5.0"))
+    assert (read_package(Path("wheels")), alone.is_complete) == (alone, False)
+    write_wheel("h11-1")
+    whole = read_package(Path("wheels"))
+    assert (whole.is_complete, whole.name == alone.name) == (True, False)
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"format": 2, "settings": {}, "retired": []}'])
+def test_damaged_history_is_named(content):
+    set_up(DIR, "a")
+    (ADMIN / "history.json").write_text(content)
+    assert "history.json: it is damaged" in apply(DIR)[1]
+
+
+@pytest.mark.parametrize(
+    ("change", "names"),
+    [("--renew", []), ("--revoke shop", ["shop"]), ("--replace-cas now", ["shop"]), ("--remove kv-1", ["backup"])],
+)
+def test_clients_that_would_be_locked_out_are_named_until_they_are(change, names):
+    def named(side):
+        found = lockouts(read_description(ADMIN), cas, [MemberCertificates(1, "", "", side, side, clients)])
+        return [line.split("'")[1] for line in found]
+
+    set_up_with_app()
+    profiles = DIR / "apps/shop", DIR / "kv-1/backup"
+    clients = [SeenClient(each.name, "web", *read_certificates(each / "client.pem"), True, 0) for each in profiles]
+    before = TlsInUse(None, read_certificates(ADMIN / "ca.pem"), frozenset())
+    set_up(DIR, *change.split())
+    cas = read_certificates(ADMIN / "ca.pem")
+    assert named(before) == names
+    assert named(replace(before, revoked={each.certificate.serial_number for each in clients})) == []

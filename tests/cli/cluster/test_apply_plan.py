@@ -1,0 +1,290 @@
+"""The plan and the loop of `raftkv apply`, on a model of the machines that checks each step for safety."""
+
+from contextlib import suppress
+from dataclasses import replace
+from itertools import count, product
+
+import pytest
+
+from raftkv.cli.cluster.folder import Description, Machine
+from raftkv.cli.cluster.planning.situation import MachineState, MemberState, Situation
+from raftkv.cli.cluster.planning.steps import Action
+from raftkv.cli.cluster.rollout.loop import Rollout
+from raftkv.cli.program import Failed
+
+ID = "ab" * 16
+LEASE_S = 8
+
+
+def machine(id):
+    return Machine(id, f"kv{id}", f"kv{id}", *(f"kv{id}:{port}" for port in (2380, 2379, 2381, 2379)), id <= 3)
+
+
+class Model:
+    """Each set has the ids of the machines of which that is true."""
+
+    def __init__(self, size=3, added=(), removed=(), upgrade=False, **sets):
+        old = {*range(1, size + 1)}
+        self.ids = {*old, *added}
+        members = tuple(map(machine, sorted(self.ids - {*removed})))
+        self.cluster = Description(members, "systemd", 1 << 30, ID, tuple(map(machine, removed)))
+        self.data, self.running, self.voters, self.unrevoked = dict.fromkeys(old, ID), {*old}, {*old}, {*removed}
+        self.learners, self.no_ssh, self.outdated, self.stale, self.uninstalled = set(), set(), set(), {*added}, set()
+        self.behind, self.broken, self.never_votes = set(), set(), set()
+        self.old_program, self.unprepared = ({*self.ids} if upgrade else set() for _ in range(2))
+        self.leader, self.clock, self.started_at, self.has_backup, self.is_locked = 1, 0, -100, False, False
+        self.overrides, self.addresses, self.options = {}, {}, {}
+        self.taken, self.said, self.questions, self.after_step = [], [], 0, lambda: None
+        vars(self).update(sets)
+
+    def serves(self, without=0):
+        return len(self.voters & self.running - {without}) > len(self.voters) // 2
+
+    def look(self):
+        self.clock += 1
+        machines = {
+            id: MachineState(
+                is_running=id in self.running,
+                cluster_id=self.data.get(id, ""),
+                has_files=id not in self.stale,
+                is_outdated=id in self.running & (self.outdated | self.old_program),
+                is_prepared=id not in self.unprepared,
+                changes_program=id in self.old_program,
+                **self.overrides.get(id, {}),
+            )
+            for id in self.ids - self.no_ssh - self.uninstalled
+        }
+        now = Situation(self.cluster, machines, dict.fromkeys(self.no_ssh, "timeout"), **self.options)
+        if not self.serves():
+            return now
+        if self.leader not in self.voters & self.running:
+            self.leader = min(self.voters & self.running)
+        members = {
+            id: MemberState(
+                self.addresses.get(id, ""), id in self.learners, id in self.running, True, id in self.behind, "1"
+            )
+            for id in self.voters | self.learners
+        }
+        return replace(now, leader=self.leader, members=members, lease_s=LEASE_S, unrevoked=frozenset(self.unrevoked))
+
+    def begin(self):
+        self.is_locked = True
+
+    def take(self, step):
+        id, served = step.machine.id, self.serves()
+        assert self.is_locked
+        assert id not in self.no_ssh or step.action in (Action.REMOVE, Action.REVOKE)
+        self.taken.append(f"{step.action.name.lower()} {id}")
+        getattr(self, step.action.name.lower())(id)
+        assert self.serves() or not served
+        self.after_step()
+
+    def prepare(self, id):
+        self.unprepared.remove(id)
+
+    def back_up(self, id):
+        assert self.serves()
+        self.has_backup = True
+
+    def install(self, id):
+        self.stale.discard(id)
+
+    def start(self, id):
+        assert id not in self.unprepared
+        assert self.has_backup or id not in self.old_program & {*self.data} or "wants_backup" in self.options
+        if id in self.broken:
+            raise Failed("it has ended")
+        self.running.add(id)
+        self.started_at = self.clock
+        for each in self.stale, self.outdated, self.old_program:
+            each.discard(id)
+
+    def restart(self, id):
+        assert id in self.outdated | self.old_program
+        if self.data:
+            assert self.serves(without=id) or (len(self.voters) < 3 and "does not serve" in self.output)
+            assert self.clock > self.started_at + LEASE_S
+            assert len(self.voters - self.no_ssh) > len(self.voters) // 2
+        self.start(id)
+
+    def add(self, id):
+        assert id not in {*self.data, *self.voters, *self.learners}
+        self.learners.add(id)
+
+    def await_vote(self, id):
+        assert id in self.running
+        if id not in self.never_votes:
+            self.learners.remove(id)
+            self.voters.add(id)
+            self.data[id] = ID
+
+    def remove(self, id):
+        assert {each.id for each in self.cluster.members} <= self.voters
+        assert id not in self.running or self.voters <= self.running
+        self.voters.remove(id)
+
+    def revoke(self, id):
+        assert id not in self.voters
+        self.unrevoked.remove(id)
+        self.stale |= {each.id for each in self.cluster.members}
+
+    def uninstall(self, id):
+        assert id not in self.voters | self.unrevoked
+        self.uninstalled.add(id)
+        self.running.discard(id)
+
+    def time(self):
+        return self.clock
+
+    def sleep(self, seconds):
+        self.clock += seconds
+
+    def confirm(self):
+        self.questions += 1
+
+    @property
+    def output(self):
+        return "\n".join(self.said)
+
+    def apply(self):
+        """Returns the steps of this run, and its problems."""
+        before = len(self.taken)
+        problems = Rollout(self, self.said.append, self.confirm).run().problems
+        return ", ".join(self.taken[before:]), "\n".join(problems)
+
+
+def before_init(**sets):
+    model = Model(data={}, voters=set(), **sets)
+    model.cluster = replace(model.cluster, cluster_id=None)
+    return model
+
+
+PREPARE = "prepare 1, prepare 2, prepare 3"
+REPLACE = "add 4, start 4, await_vote 4, remove 2, revoke 2"
+TASKS = {
+    "new cluster": (lambda: before_init(running=set(), upgrade=True), f"{PREPARE}, start 1, start 2, start 3"),
+    "setting before init": (lambda: before_init(outdated={2}), "restart 2"),
+    "upgrade": (lambda: Model(upgrade=True), f"{PREPARE}, back_up 1, restart 2, restart 3, restart 1"),
+    "setting": (lambda: Model(outdated={1, 2, 3}, leader=2), "restart 1, restart 3, restart 2"),
+    "setting of one": (lambda: Model(size=1, outdated={1}), "restart 1"),
+    "stopped node": (lambda: Model(running={1, 2}, outdated={1, 2}), "start 3, restart 2, restart 1"),
+    "renewal": (lambda: Model(stale={1, 2, 3}), "install 1, install 2, install 3"),
+    "live machine": (lambda: Model(added=[4], removed=[2]), f"{REPLACE}, install 1, install 3, install 4, uninstall 2"),
+    "dead machine, and a setting": (
+        lambda: Model(added=[4], removed=[2], running={1, 3}, no_ssh={2}, outdated={1, 3}),
+        f"{REPLACE}, restart 3, restart 1, install 4",
+    ),
+}
+
+
+@pytest.mark.parametrize("task", TASKS)
+def test_run_takes_the_steps_that_it_has_shown_and_a_second_one_takes_none(task):
+    make, steps = TASKS[task]
+    model = make()
+    shown = Rollout(model, print, None).show().steps
+    assert (", ".join(f"{each.action.name.lower()} {each.machine.id}" for each in shown), model.taken) == (steps, [])
+    assert (model.apply(), model.apply(), model.questions) == ((steps, ""), ("", ""), 1)
+    assert "nothing to do" in model.said[-1]
+
+
+@pytest.mark.parametrize("task", TASKS)
+def test_run_that_is_interrupted_after_any_step_goes_on_there(task):
+    def interrupt():
+        if len(model.taken) == limit:
+            raise KeyboardInterrupt
+
+    make, steps = TASKS[task]
+    for limit in range(1, steps.count(",") + 2):
+        model = make()
+        model.after_step = interrupt
+        with pytest.raises(KeyboardInterrupt):
+            model.apply()
+        assert model.apply()[1] == ""
+        assert ", ".join(dict.fromkeys(model.taken)) == steps, limit
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 4])
+def test_no_step_is_unsafe_whichever_machines_are_down(size):
+    ids = range(1, size + 1)
+    for states in product(["well", "stopped", "no ssh", "dead"], repeat=size):
+        running = {id for id in ids if states[id - 1] in ("well", "no ssh")}
+        no_ssh = {id for id in ids if states[id - 1] in ("dead", "no ssh")}
+        model = Model(size, [9], [1], running=running, no_ssh=no_ssh, outdated={*ids})
+        problems = model.apply()[1]
+        assert problems or (model.voters == {*ids, 9} - {1} and model.outdated <= {1} and no_ssh <= {1}), states
+
+
+@pytest.mark.parametrize("victim", [1, 2, 3, 4])
+def test_no_step_is_unsafe_if_a_machine_dies_during_the_run(victim):
+    def die():
+        if len(model.taken) == limit:
+            model.running.discard(victim)
+            model.no_ssh.add(victim)
+
+    for limit in count(1):
+        model = Model(added=[4], removed=[2], upgrade=True)
+        model.after_step = die
+        problems = model.apply()[1]
+        if len(model.taken) < limit:
+            break
+        assert bool(problems) == (victim != 2)
+
+
+@pytest.mark.parametrize(
+    ("sets", "steps", "problem"),
+    [
+        ({"running": {1, 2}, "no_ssh": {3}, "stale": {1, 2}, "outdated": {1}}, "install 1, install 2", "back member 3"),
+        ({"no_ssh": {3}, "outdated": {1, 2, 3}}, "restart 2, restart 1", "kv3 can't be reached"),
+        ({"no_ssh": {2, 3}, "outdated": {1}, "stale": {1}}, "install 1", "can't lock a majority"),
+        ({"no_ssh": {2, 3}, "running": set()}, "start 1", "no leader"),
+        ({"running": set(), "upgrade": True}, PREPARE, "--no-backup"),
+        ({"running": set(), "data": {1: "cd" * 16, 2: ID}}, "", "recovery"),
+        ({"running": set(), "data": {1: "cd" * 16}}, "", "recovery"),
+        ({"stale": {1, 2}, "overrides": {3: {"obstacle": "older"}}}, "", "kv3: older"),
+        ({"added": [4], "removed": [2], "no_ssh": {4}}, "", "kv4 is no voter"),
+        ({"added": [4], "removed": [2], "never_votes": {4}}, "add 4, start 4, await_vote 4", "kv4 is no voter"),
+        ({"added": [4], "removed": [2], "behind": {4}}, "add 4, start 4, await_vote 4", "4 is down or behind"),
+        ({"removed": [2], "running": {1, 2}, "no_ssh": {3}}, "", "3 is down"),
+        ({"added": [4], "overrides": {4: {"version": "2"}}}, "", "the same version"),
+        ({"added": [4], "data": {4: ID}}, "", "it has data"),
+        ({"added": [4], "learners": {4}, "addresses": {4: "other:2380"}}, "", "another machine has its id"),
+        ({"removed": [2], "addresses": {2: "other:2380"}}, "", "another address"),
+    ],
+)
+def test_run_takes_only_the_safe_steps_and_names_what_is_left(sets, steps, problem):
+    taken, problems = Model(**sets).apply()
+    assert (taken, problem in problems) == (steps, True), problems
+
+
+def test_stopped_cluster_is_upgraded_without_a_backup_on_request():
+    model = Model(running=set(), upgrade=True, options={"wants_backup": False})
+    assert model.apply() == (f"{PREPARE}, start 1, start 2, start 3", "")
+
+
+def test_member_that_the_folder_lacks_is_only_reported():
+    model = Model(voters={1, 2, 3, 7}, running={1, 2, 3, 7})
+    assert (model.apply(), "member 7 is not in the folder" in model.output) == (("", ""), True)
+
+
+def test_removal_that_costs_the_fault_tolerance_is_announced():
+    assert "fewer than three voters remain" in Rollout(Model(removed=[2]), print, None).show().warnings[0]
+
+
+def test_first_failure_ends_the_run_before_the_others_get_the_setting():
+    model = Model(outdated={1, 2, 3}, stale={1, 2, 3}, broken={2})
+    with suppress(Failed):
+        model.apply()
+    assert (model.taken, model.stale) == (["restart 2"], {1, 2, 3})
+
+
+def test_restart_without_effect_is_not_repeated():
+    model = Model(outdated={2})
+    model.after_step = lambda: model.outdated.add(2)
+    with pytest.raises(Failed, match="needed again"):
+        model.apply()
+    assert model.taken == ["restart 2"]
+
+
+def test_restart_that_was_not_shown_needs_another_confirmation():
+    model = Model(running={1}, outdated={1})
+    assert (model.apply(), model.questions) == (("start 2, start 3, restart 1", ""), 2)

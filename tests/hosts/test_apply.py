@@ -1,0 +1,244 @@
+"""`raftkv apply` does each task of the manual while an application writes. A boot is dear, so each test has several."""
+
+import re
+import shutil
+import zipfile
+
+import pytest
+
+from tests.hosts.cache import release, this_tree
+from tests.hosts.images import IMAGE, OLD_IMAGE
+from tests.hosts.manual import commands
+from tests.hosts.test_certificates import COPY_THE_PROFILE, check_is_locked_out
+from tests.hosts.test_machine_command import recover
+from tests.hosts.test_restarts import PORT_OF_SSH, TYPO
+from tests.hosts.writer import Writer
+from tests.support.long_tests import long_test
+from tests.support.processes import wait_until
+from tests.support.settings import FAIRLY_STEADY
+
+pytestmark = long_test
+only_systemd = pytest.mark.parametrize("form", ["systemd"])
+BEFORE_APPLY = "136a45262885"
+"""1.4.0"""
+
+
+def apply(cluster, options="", status=0, folder="cluster"):
+    done = cluster.admin.attempt(f"time raftkv apply {folder} --yes {options} 2>&1", 900)
+    assert done.status == status
+    return done.stdout
+
+
+def follow(cluster, lines):
+    for line in lines:
+        cluster.admin.run(f"time {line} --yes" if line.startswith("raftkv apply") else line, 900)
+
+
+def steps_in(output):
+    return re.findall(r"(?m)^10\.0\.0\.\d+: .*", output)
+
+
+def set_common(cluster, *lines):
+    steady = [f"RAFTKV_{key}={value}" for key, value in FAIRLY_STEADY.items()]
+    (cluster.admin.directory / "cluster/common.env").write_text("\n".join([*steady, *lines]))
+
+
+def gather_wheels(cluster, program, name="wheels"):
+    cluster.admin.run(f"mkdir {name}; cp {program.wheel} {program.layers[1].parent}/*.whl {name}")
+
+
+def interrupt_each_step(cluster, options=""):
+    """Kills each run as soon as it has begun a step that no earlier run had begun. Returns these steps."""
+    begun, log = [], cluster.admin.directory / "apply.log"
+    while True:
+        log.unlink(missing_ok=True)
+        process = cluster.admin.start(f"raftkv apply cluster --yes {options}", log.name)
+
+        def has_ended_or_begun(process=process):
+            return process.poll() is not None or {*steps_in(log.read_text())} - {*begun}
+
+        wait_until(has_ended_or_begun, "another step", 600)
+        if process.poll() is None and re.search("install|backup", step := steps_in(log.read_text())[-1]):
+            host = cluster[int(step.partition(":")[0].rpartition(".")[2])]
+            is_at_work = "pgrep -f '[a]gent.sh (prepare|back_up|start|restart|install|uninstall)'"
+            wait_until(
+                lambda h=host, c=is_at_work, s=step: h.succeeds(c) or not log.read_text().endswith(f"{s}\n"), step
+            )
+        cluster.admin.stop(process)
+        print(log.read_text())
+        begun.extend(steps_in(log.read_text()))
+        if process.returncode >= 0:
+            assert process.returncode == 0
+            return begun
+
+
+@only_systemd
+def test_bare_machines_become_a_cluster_in_which_a_live_and_a_dead_one_are_replaced(cluster):
+    for number in 1, 2, 3:
+        cluster.boot_bare(number)
+    gather_wheels(cluster, this_tree())
+    setup, *others = commands("setup.md", "Start the cluster")
+    cluster.admin.run(setup)
+    set_common(cluster)
+    assert apply(cluster, status=1).count("add --package") == 3
+    follow(cluster, [*others, commands("setup.md", "Run a task")[0]])
+    processes = cluster.processes()
+    with Writer(cluster.network):
+        cluster.boot_bare(4)
+        follow(cluster, replacement := commands("setup.md", "Add or replace a machine"))
+        assert (len(replacement), cluster.processes()[:3]) == (3, [processes[0], 0, processes[2]])
+        assert (
+            cluster[2].run("find /etc/raftkv /root /run /tmp -name '*.key'; ls /var/lib/raftkv/identity").count("\n")
+            == 1
+        )
+        cluster[2].cut_power()
+
+        cluster[3].cut_power()
+        set_common(cluster, "RAFTKV_LEASES=off")
+        assert "first bring back member 3" in apply(cluster, status=1)
+        assert cluster.processes()[0] == processes[0]
+        cluster.boot(5)
+        follow(cluster, ["raftkv setup cluster --add 10.0.0.5", "raftkv setup cluster --remove 10.0.0.3"])
+        assert sum("restart" in each for each in steps_in(apply(cluster))) == 2
+        cluster.wait_for_voters(1, 4, 5)
+        assert "nothing to do" in apply(cluster)
+    for number in 2, 3:
+        assert not cluster.admin.succeeds(f"raftkv 10.0.0.1:2379 --profile cluster/10.0.0.{number}/backup KEYS")
+
+
+@only_systemd
+def test_upgrade_from_1_4_0_is_interrupted_at_each_step_and_two_runs_at_once_go_back(cluster):
+    def have_apply():
+        pairs = zip(cluster.hosts, cluster.processes(), strict=True)
+        return {
+            host.succeeds(f"$(cut -d '' -f 1 /proc/{id}/cmdline) -m raftkv.cli.cluster.apply") for host, id in pairs
+        }
+
+    admin, old = cluster.admin, release(BEFORE_APPLY)
+    cluster.set_up(program=old)
+    gather_wheels(cluster, this_tree())
+    gather_wheels(cluster, old, "old")
+    with Writer(cluster.network):
+        admin.use(None)
+        assert sum("restart" in each for each in interrupt_each_step(cluster, "--package wheels")) == 3
+        assert have_apply() == {True}
+        assert "before-upgrade" in cluster[1].run("raftkv-machine backups")
+
+        run = "--yes --package old 2>&1"
+        said = admin.run(f"cp -a cluster copy; raftkv apply copy {run} & raftkv apply cluster {run} & wait", 900)
+        assert (said.count("another `raftkv apply`"), said.count("DOCTOR says"), have_apply()) == (1, 1, {False})
+
+
+@only_systemd
+def test_certificates_change_without_a_restart_and_an_old_copy_changes_nothing(cluster):
+    admin = cluster.admin
+    cluster.set_up()
+    admin.run(f"{COPY_THE_PROFILE}; cp -a cluster copy")
+    processes = cluster.processes()
+    with Writer(cluster.network, "deployed"):
+        follow(cluster, commands("certificates.md", "Renew"))
+        apply(cluster)
+        cluster.wait_for_certificates()
+        said = apply(cluster, folder="copy", status=1)
+        assert (said.count("older than the installed one"), steps_in(said)) == (3, [])
+
+        follow(cluster, commands("certificates.md", "Revoke a key"))
+        assert "locks out 'shop' at 10.0.0.254" in apply(cluster, "--dry-run")
+        admin.run(COPY_THE_PROFILE)
+        apply(cluster)
+        check_is_locked_out(cluster, "copy/apps/shop")
+        for step in commands("certificates.md", "Replace the CAs"):
+            admin.run(f"{step} --timeout 60")
+            assert len(steps_in(apply(cluster))) == 3
+            admin.run(COPY_THE_PROFILE)
+    admin.run("raftkv setup cluster --replace-cas now")
+    apply(cluster)
+    assert cluster.processes() == processes
+
+
+@only_systemd
+def test_replacement_is_interrupted_at_each_step_and_a_recovery_is_left_alone(cluster):
+    cluster.set_up()
+    with Writer(cluster.network) as writer:
+        follow(cluster, commands("setup.md", "Add or replace a machine")[:2])
+        cluster.allow_for_a_busy_machine(cluster.boot(4))
+        interrupt_each_step(cluster)
+        cluster.wait_for_voters(1, 3, 4)
+        assert cluster.processes()[1] == 0
+    cluster[4].run("raftkv-machine stop")
+    drop_in = "mkdir /etc/systemd/system/raftkv-backup.service.d; printf '[Service]\\nUser=nobody' >$_/own.conf"
+    assert "first bring back member 4" in cluster[1].attempt(f"{drop_in}; raftkv-machine restart").stderr
+    for number in 3, 1:
+        cluster[number].run("raftkv-machine stop")
+    recover(cluster[1], "")
+    assert "recovery" in apply(cluster, status=1)
+    assert not any(cluster.processes())
+    for number in 3, 4:
+        recover(cluster[number], "--set-aside")
+    cluster[1].run("raftkv-machine start")
+    assert "--remove 10.0.0.3" in cluster.admin.run("raftkv init --profile cluster/admin")
+    apply(cluster)
+    cluster.wait_for_voters(1, 3, 4)
+    assert not writer.lost()
+
+
+def test_single_node_gets_its_former_settings_back_through_sudo(cluster):
+    cluster.prepare(size=1)
+    host, as_user = cluster[1], "--ssh-user operator1"
+    host.run("useradd --create-home --password '*' operator1")
+    assert "sudo without a password" in apply(cluster, as_user, status=1)
+    host.run("echo 'operator1 ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/operator1")
+    cluster.admin.run(apply(cluster, as_user).splitlines()[-1])  # init
+    settings = f"{cluster.installed(host)}/node.env"
+    before = host.run(f"cat {settings}")
+    for line, complaint in (TYPO, "LEASES"), (PORT_OF_SSH, "cannot listen"), ("RAFTKV_CLIENT_LISTEN=:2397", "refuses"):
+        set_common(cluster, line)
+        plan, _, rest = apply(cluster, as_user, status=1).partition(f"\n{host}: ")
+        assert ("does not serve during a restart" in plan, complaint in rest) == (True, True)
+        assert host.run(f"raftkv-machine status >&2; cat {settings}") == before
+
+    set_common(cluster)
+    host.run(f"echo RAFTKV_LEASES=off >>{settings}")
+    assert "- RAFTKV_LEASES=off" in apply(cluster, status=1)
+    cluster.admin.run(f": >cluster/common.env; raftkv setup cluster; scp root@{host}:{settings} cluster/{host}")
+    assert steps_in(apply(cluster)) == [f"{host}: install its folder, and restart the node"]
+    assert "nothing to do" in apply(cluster)
+    assert host.run("find /home /root /run /tmp -name '*.key'") == ""
+
+
+@only_systemd
+def test_broken_package_is_taken_back(cluster):
+    def broken(code):
+        path = cluster.admin.directory / this_tree().wheel.name
+        with zipfile.ZipFile(this_tree().wheel) as good, zipfile.ZipFile(path, "w") as bad:
+            for name in good.namelist():
+                bad.writestr(name, good.read(name) + code.encode() * (name == "raftkv/cli/node.py"))
+        return f"--package {path.name}"
+
+    cluster.set_up(size=1)
+    host, processes = cluster[1], cluster.processes()
+    for wheel in this_tree().layers[1].parent.glob("*.whl"):
+        shutil.copy(wheel, cluster.network.share)
+    host.run(r"printf '[global]\nno-index=yes\nfind-links=/mnt/share' >/etc/pip.conf")  # in place of a network
+    assert "No module named 'lost'" in apply(cluster, broken("import lost"), status=1)
+    assert cluster.processes() == processes
+    assert "former version" in apply(cluster, broken("if not sys.argv[1:]: sys.exit('broken')"), status=1)
+    assert "nothing to do" in apply(cluster)
+
+
+@pytest.mark.parametrize("form", ["compose"])
+def test_containers_get_another_image_and_a_machine_is_replaced(cluster):
+    cluster.prepare()
+    cluster.admin.run(f"raftkv setup cluster --image {OLD_IMAGE}")
+    follow(
+        cluster, ["raftkv apply cluster", "raftkv init --profile cluster/admin", commands("setup.md", "Run a task")[0]]
+    )
+    with Writer(cluster.network):
+        cluster.admin.run(f"raftkv setup cluster --image {IMAGE}")
+        assert "before-upgrade" in apply(cluster)
+        follow(cluster, commands("setup.md", "Add or replace a machine")[:2])
+        cluster.allow_for_a_busy_machine(cluster.boot(4))
+        assert "restart" not in "".join(steps_in(apply(cluster)))
+        assert "nothing to do" in apply(cluster)
+    images = [host.run("docker ps --format {{.Image}}").split() for host in cluster.hosts]
+    assert images == [[IMAGE, IMAGE], [], [IMAGE, IMAGE], [IMAGE, IMAGE]]
