@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from raftkv.api.call_meter import origin_of
+from raftkv.api.call_meter import CallMeter, origin_of
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, at_end, fail_call
 from raftkv.rpc.errors import RpcError
@@ -47,7 +47,14 @@ class Guard:
     def keep_requiring(self, path: str, call: AnyCall, caller: Caller, permissions: Iterable[Permission] = ()) -> None:
         """Check the caller now, and after each change of users or roles until the call ends. A call that began without
         a user ends when authentication is enabled."""
-        self.keep_checking(call, partial(check_authorization, path, Authorization(caller, permissions)))
+        authorization = Authorization(caller, permissions)
+        try:
+            self.keep_checking(call, partial(check_authorization, path, authorization))
+        except RpcError as refusal:
+            meter = CallMeter(self._traffic, call, kind_of_method(path))
+            meter.caller, meter.permissions, meter.error = caller, authorization.permissions, refusal.new()
+            meter.end()
+            raise
 
     def keep_checking(self, call: AnyCall, check: Callable[[], None]) -> None:
         """Like `keep_requiring`, with a function that raises RpcError to end the call."""

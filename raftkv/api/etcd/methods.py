@@ -74,15 +74,11 @@ class UnaryMethod:
     def _begin_checked(self, call: AnyCall, request: Any, respond: Respond, meter: CallMeter) -> None:
         check_request(request, self._max_txn_ops)  # first, as in etcd
         caller = self._guard.identify(self._path, call)
+        if self._is_long:
+            self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
         authorization = Authorization(caller, permissions_of(request))
         meter.caller, meter.permissions = caller, authorization.permissions
         meter.end_with_call()
-        if self._is_long:
-            try:
-                self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
-            except RpcError as refusal:
-                meter.error = refusal.new()
-                raise
         serve_authorized(partial(self._begin, call), request, authorization, respond)
 
     def _begin(self, call: AnyCall, request: Any, caller: Caller, respond: Respond) -> None:

@@ -7,7 +7,7 @@ from typing import Final, cast
 
 from google.protobuf.message import Message
 
-from raftkv.api.call_meter import origin_of
+from raftkv.api.call_meter import CallMeter, origin_of
 from raftkv.api.etcd.checked_watch_stream import CheckedWatchStream
 from raftkv.api.etcd.cluster import ClusterService
 from raftkv.api.etcd.decoding import TransactionRequest
@@ -20,6 +20,7 @@ from raftkv.api.listener import Listener
 from raftkv.api.ordered_stream import OrderedStreamHandler
 from raftkv.protocol import status_login
 from raftkv.rpc.call import AnyCall, Call, Receiver, at_end
+from raftkv.rpc.errors import RpcError
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.permissions import Administer, permissions_of
 from raftkv.server.methods import Method, Respond
@@ -109,11 +110,16 @@ class EtcdApi:
             self._guard.keep_requiring(_KEEP_ALIVE, call, caller)
 
         def renew(request: rpc.LeaseKeepAliveRequest, respond: Respond) -> None:
-            client = self._server.traffic.clients.find(origin_of(call, caller.name))
-            client.writes += 1
-            note_renewals(caller, client, [request.ID])
+            def end(outcome: object) -> None:
+                meter.caller, meter.error = caller, outcome.new() if isinstance(outcome, RpcError) else None
+                meter.end()
+                respond(outcome)
+
+            traffic = self._server.traffic
+            meter = CallMeter(traffic, call, "lease_keep_alive")
+            note_renewals(caller, traffic.clients.find(origin_of(call, caller.name)), [request.ID])
             serve_authorized(
-                self._server.leases.keep_alive, request, Authorization(caller, permissions_of(request)), respond
+                self._server.leases.keep_alive, request, Authorization(caller, permissions_of(request)), end
             )
 
         return OrderedStreamHandler(call, rpc.LeaseKeepAliveRequest, renew, _RENEWALS_AT_ONCE)

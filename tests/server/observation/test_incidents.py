@@ -126,18 +126,21 @@ def test_refusal_is_logged_with_the_prefix_that_is_denied(alice, logged):
 @merge_test
 def test_client_of_etcd_at_a_follower_is_logged_and_listed(members, root, logged):
     channel, token = members.channel_to(members.followers()[0]), token_of(members, "bob")
+    root.put("leased", "", lease=(lease := root.lease(600).grant()))
     login = "/etcdserverpb.Auth/Authenticate"
     for path, request, *parts in [
         ("/etcdserverpb.KV/Put", rpc.PutRequest(key=b"/x/secret"), "put in '/x/'", "user 'bob'"),
         (login, rpc.AuthenticateRequest(name="bob", password="secret"), "authenticate", "user 'bob'"),
         (login, rpc.AuthenticateRequest(name="secret", password="secret"), "authenticate", "no user"),
         ("/etcdserverpb.Watch/Watch", rpc.WatchRequest(create_request={"key": b"w/secret"}), "watch in 'w/'"),
+        ("/etcdserverpb.Maintenance/Snapshot", rpc.SnapshotRequest(), "snapshot"),
+        ("/etcdserverpb.Lease/LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=lease.id), "lease_keep_alive"),
         ("/v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"y/secret"), "lock in 'y/'"),
     ]:
         outcome_of(channel, path, request.SerializeToString(), token)
         logged(*parts, "permission denied", "client 127.0.0.1 (grpc-python/")
     [row] = [row for row in clients(root).clients if row.user == "bob" and not row.pid]
-    assert (row.address, row.denied, row.last_denied) == ("127.0.0.1", 4, "lock in 'y/'")
+    assert (row.address, row.denied, row.last_denied) == ("127.0.0.1", 6, "lock in 'y/'")
 
 
 @merge_test
