@@ -103,7 +103,7 @@ class NativeApi:
         caller = None
         if not (self._tokens.is_for_status(call.metadata("token")) or self._only_redirects(request)):
             caller = self._identify(_STATUS, request, call)
-        if request.backup_stored and is_root:
+        if request.backup_stored and caller and caller.rights.is_root:
             self.context.host.monitor.note_backup()
         reply = self._cluster.status(request, call)
         if request.clients:
