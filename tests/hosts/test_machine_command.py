@@ -41,3 +41,17 @@ def test_backup_has_the_writes_since_the_start_of_an_hourly_one(cluster):
     host.run("raftkv-machine backup")
     latest = host.run("raftkv-machine backups").split()[-1]
     assert "colour" in host.run(f"/opt/raftkv/bin/raftkv EXPORT --backup /var/lib/raftkv-backup/{latest}")
+
+
+def test_status_names_a_failed_backup_until_one_succeeds(cluster, form):
+    cluster.set_up(size=1)
+    host = cluster[1]
+    wait_until(lambda: host.succeeds("raftkv-machine backup"), "a first backup")
+    part = re.search(r"are in (\S+)", host.run("raftkv-machine backups 2>&1"))[1] + "/raftkv.part"
+    wait_until(lambda: host.succeeds(f"mkdir {part}"), "no backup is under way")
+    in_compose = "docker restart $(docker ps --quiet --filter label=com.docker.compose.service=backup)"
+    host.attempt("systemctl start raftkv-backup" if form == "systemd" else in_compose)
+    failure = "backup has failed: .*raftkv.part: Is a directory"
+    wait_until(lambda: re.search(failure, host.run("raftkv-machine status")), "status names the failure")
+    host.run(f"rmdir {part}; raftkv-machine backup")
+    assert "has failed" not in host.run("raftkv-machine status")

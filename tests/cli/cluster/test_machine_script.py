@@ -187,3 +187,10 @@ def test_nodes_own_words_tell_why_it_cannot_join_yet(member, state, missing, run
 @pytest.mark.parametrize("command", ["", "reboot", "stop now", "logs -n", "logs -n x", "recover --backup="])
 def test_wrong_usage_has_status_2(command, run):
     assert run(command)[0] == 2
+
+
+@pytest.mark.parametrize("reason", ["", "ERROR no space"])
+def test_status_prints_why_the_last_backup_has_failed(reason, run):
+    changes = f"run_client() {{ :; }}; backup_folder() {{ echo .; }}; backup_failure() {{ printf '{reason}'; }}"
+    status, said = run("status", "L", changes=changes)
+    assert (status, said.partition("has failed: ")[2].strip()) == (0, reason)

@@ -63,6 +63,7 @@ do_status() {
     esac
     run_client --timeout 5 STATUS || :
     echo "latest backup: $(list_backups | tail -n 1 | grep . || echo none)"
+    backup_failure | sed 's/^/the last attempt at a backup has failed: /'
     return $status
 }
 

@@ -88,6 +88,12 @@ make_backup() {
     compose run --rm --no-deps -T --entrypoint raftkv backup BACKUP /data --metrics /data/raftkv.prom
 }
 
+# A backup by hand has another container, so only its file of metrics shows that it has succeeded since.
+backup_failure() {
+    set -- "$(container backup)" "$(date -r "$(backup_folder)/raftkv.prom" +%s.%N 2>/dev/null || echo 0)"
+    [ -z "$1" ] || docker logs --tail 1 --since "$2" "$1" 2>&1 | grep -aEv '^(OK|warning):' || :
+}
+
 # folder_of SERVICE VOLUME
 folder_of() {
     inspect "$1" '{{range .Mounts}}{{if eq .Destination "/data"}}{{.Source}}{{end}}{{end}}' | grep . ||

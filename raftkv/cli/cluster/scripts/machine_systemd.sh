@@ -78,6 +78,14 @@ make_backup() {
     return $result
 }
 
+# Prints why the last backup has failed, or nothing.
+backup_failure() {
+    set -- "$(unit_property Result raftkv-backup.service)" "$(unit_property InvocationID raftkv-backup.service)"
+    [ "${1:-success}" != success ] || return 0
+    journalctl --quiet --no-pager --all --output cat --lines 1 "_SYSTEMD_INVOCATION_ID=$2" | grep -a . ||
+        echo "$1; see journalctl --unit raftkv-backup"
+}
+
 data_folder() {
     run_unit "$unit_folder/raftkv.service" '' printenv RAFTKV_DATA_DIR 2>/dev/null || echo "$root/var/lib/raftkv"
 }
