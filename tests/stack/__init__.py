@@ -1,0 +1,1 @@
+"""raftkv beside the programs that a team already runs."""

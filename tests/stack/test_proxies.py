@@ -1,0 +1,186 @@
+"""Clients that reach a cluster only through a real proxy. The manual's configurations have TLS on both sides."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+from raftkv import Client, NotApplied, OutcomeUnknown
+from raftkv.rpc.transports import TRANSPORTS
+from tests.stack.proxies import Haproxy, Nginx, Traefik
+from tests.support.certificates import LOCAL, Authority
+from tests.support.hidden_cluster import hidden_cluster
+from tests.support.long_tests import long_test
+from tests.support.processes import Cluster, free_addresses, run, wait_until
+from tests.support.releases import LAST_RELEASE, program_of
+
+pytestmark = [long_test, pytest.mark.builtin_transport]
+
+
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory):
+    return Authority(tmp_path_factory.mktemp("authority"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, authority):
+    node = authority.issue("node", (*LOCAL, "member.raftkv", "kv.example.com"))
+    settings = {"TLS_CERT": node.cert, "TLS_KEY": node.key, "TLS_CA": authority.ca, "PEER_TLS_NAME": "member.raftkv"}
+    with hidden_cluster(tmp_path_factory.mktemp("cluster"), settings, {"ca": authority.ca}) as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=[Nginx, Haproxy, Traefik])
+def proxy(request, cluster, authority, tmp_path):
+    shutil.copy(authority.ca, tmp_path / "ca.pem")
+    (tmp_path / "proxy.pem").write_text("".join(file.read_text() for file in authority.issue("proxy")))
+    proxy = request.param(tmp_path, *free_addresses(1))
+    cluster.lead(2)
+    with proxy.running(proxy.from_manual([*cluster.published.values()])):
+        wait_until(lambda: curl(proxy, "/readyz") == "ok", "the proxy reaches the cluster", 60)
+        yield proxy
+
+
+def curl(proxy, path, *words):
+    command = ["curl", "-sS", "--noproxy", "*", "--cacert", "ca.pem", *words, f"https://{proxy.address}{path}"]
+    return run(command, proxy.directory).stdout
+
+
+def client_of(proxy, **options):
+    return Client(proxy.address, 30, ca=proxy.directory / "ca.pem", **options)
+
+
+@contextmanager
+def hung(node):
+    node.pause()
+    try:
+        yield
+    finally:
+        node.resume()
+
+
+def test_calls_of_both_transports_and_the_page_work_also_after_a_reload(proxy, tmp_path):
+    for transport in TRANSPORTS:
+        with client_of(proxy, transport=transport) as client, client.lock("lock"):
+            client.set("large", bytes(1 << 20))
+            assert client.get("large") == bytes(1 << 20)
+            assert len(client.members()) == 3
+            client.backup(tmp_path / transport)
+
+    browser = "-b", "cookies", "-c", "cookies", "-H", f"Origin: https://{proxy.address}"
+    assert len({re.search(r"raftkv node \d", curl(proxy, "/", *browser))[0] for _ in range(4)}) == 1
+    assert json.loads(curl(proxy, "/v3/kv/range", *browser, "-d", '{"key": "cmVhZHk="}'))["count"] == "1"
+    assert "etcd_server_has_leader 1" in curl(proxy, "/metrics")
+
+    with client_of(proxy) as client:
+        counts = [client.incr(proxy.name)]
+        before = proxy.workers()
+        proxy.reload()
+
+        def is_reloaded():
+            counts.append(client.incr(proxy.name))
+            return "x-reloaded" in curl(proxy, "/readyz", "-i").lower() and not before & proxy.workers()
+
+        wait_until(is_reloaded, "the new configuration serves, and the old processes have ended", 60)
+        assert [*counts, client.incr(proxy.name)] == [*range(1, len(counts) + 2)]
+
+
+def test_client_keeps_its_lock_and_its_watch_whichever_member_hangs(proxy, cluster):
+    key, lost = f"hung/{proxy.name}", []
+    with client_of(proxy) as client, client.lock(key, ttl=30, on_lost=lost.append), client.mirror(key) as mirror:
+        for count, member in enumerate((1, 3, 2), 1):  # the leader last
+            with hung(cluster.nodes[member]), client_of(proxy) as new:
+                assert client.incr(key + "-count") == count
+                value = b"%d" % count
+                assert new.get(key + "-count") == value
+                wait_until(lambda value=value: value in mirror.values(), "the watch goes on", 60)
+        assert not lost
+
+
+def test_watch_of_etcdctl_goes_on_after_its_node_has_restarted(proxy, cluster, tmp_path):
+    if not shutil.which("etcdctl"):
+        pytest.skip("etcdctl is not there: scripts/install_clients.sh")
+    etcdctl = ["etcdctl", f"--endpoints=https://{proxy.address}", f"--cacert={tmp_path / 'ca.pem'}"]
+    environment, key, seen = {**os.environ, "ETCDCTL_API": "3"}, f"watched/{proxy.name}", tmp_path / "seen"
+
+    def ctl(*words):
+        finished = run([*etcdctl, *words], tmp_path, env=environment)
+        assert finished.status == 0, finished.stderr
+        return finished.stdout
+
+    revision = json.loads(ctl("put", key, "before", "-w", "json"))["header"]["revision"]
+    assert ctl("get", key) == f"{key}\nbefore\n"
+    assert ctl("lock", "a-lock", "echo", "locked") == "locked\n"
+    assert ctl("member", "list").count("started") == 3
+    command = [*etcdctl, "watch", key, f"--rev={revision}"]
+    with seen.open("w") as output, subprocess.Popen(command, env=environment, stdout=output) as watch:
+        try:
+            wait_until(lambda: "before" in seen.read_text(), "the watch has begun")
+            for node in cluster.nodes.nodes:
+                node.terminate()
+                node.wait()
+                cluster.nodes.config = cluster.nodes.config.with_name(f"{node.id}.ini")
+                node.start()
+            with cluster.inside() as client:
+                client.put(key, "after")
+            wait_until(lambda: "after" in seen.read_text() or watch.poll() is not None, "the watch goes on", 90)
+            assert "after" in seen.read_text()
+        finally:
+            watch.kill()
+
+
+# ---- without the manual's settings -----------------------------------------------------------------------------------
+
+
+@contextmanager
+def plain_nginx(directory, *servers, address=None):
+    nginx = Nginx(directory, address or free_addresses(1)[0])
+    upstream = "".join(f"server {server};" for server in servers)
+    text = f"upstream kv {{ {upstream} }} server {{ listen {nginx.address} http2; location / {{ grpc_pass kv; }} }}"
+    with nginx.running(text):
+        yield nginx.address
+
+
+def test_users_get_past_a_hung_member_to_which_the_proxy_still_leads(tmp_path):
+    with hidden_cluster(tmp_path) as cluster, plain_nginx(tmp_path, *cluster.published.values()) as address:
+        with cluster.inside() as client:
+            client.users.add("root", "secret")
+            client.users.enable()
+        with Client(address, 30, user="root", password="secret") as old:
+            old.set("count", "0")
+            for member in 1, 3:
+                with hung(cluster.nodes[member]):
+                    for _ in range(3):
+                        with Client(address, 30, user="root", password="secret") as new:
+                            assert old.incr("count") + 1 == new.incr("count")
+
+
+@pytest.mark.parametrize(("transport", "release"), [("builtin", None), ("grpcio", None), ("builtin", LAST_RELEASE)])
+def test_only_a_value_that_is_too_large_for_nginx_fails(tmp_path, transport, release):
+    [address] = free_addresses(1)
+    with Cluster(tmp_path / "cluster", 1, {"CLIENT_ADVERTISE": address}, is_forked=not release) as cluster:
+        if release:
+            cluster.program = [str(program_of(release, tmp_path / "release"))]
+        cluster.start()
+        with (
+            plain_nginx(tmp_path, *cluster.addresses, address=address),
+            Client(address, 60, transport=transport) as own,
+        ):
+            writes = [(own.set_async(f"small/{i}", bytes(10 << 10)), own.incr_async("count")) for i in range(1024)]
+            large, behind = own.set_async("large", bytes(1 << 20)), own.incr_async("count")
+            assert [(value.result(), count.result()) for value, count in writes] == [(None, i + 1) for i in range(1024)]
+            with pytest.raises(OutcomeUnknown, match=r"proxy .* HTTP status 413.*client_max_body_size"):
+                large.result()
+            assert (behind.result(), own.get("large")) == (1025, None)
+
+
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_error_of_a_proxy_is_named_with_its_status(tmp_path, transport):
+    with plain_nginx(tmp_path, *free_addresses(1)) as address, Client(address, 3, transport=transport) as client:
+        wait_until(lambda: "HTTP status 502" in client.status()[0].error, "the proxy responds")
+        with pytest.raises(NotApplied, match="a proxy or web server responds with HTTP status 502"):
+            client.set("key", "value")
