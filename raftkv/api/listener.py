@@ -103,10 +103,11 @@ class Listener:
         run_queued: Callable[[], None] = lambda: None,
         speak_http1: Callable[[ServerConnection], Receiver] = Http1Refusal,
         speak_http2: Callable[[Call], Receiver] | None = None,
+        user_of: Callable[[Any], str] | None = None,
     ) -> None:
         """`fail` has to stop the node. It gets an exception after which the node's responses could be wrong. A loop
-        calls `run_queued` after it has read all data that had arrived. The last two arguments handle the requests that
-        are not gRPC. None of these three is called before `start`."""
+        calls `run_queued` after it has read all data that had arrived. The next two arguments handle the requests that
+        are not gRPC, and `user_of` is as in `Calls`. None of these four is called before `start`."""
         self.member_tls = None if tls is None else tls.members
         """How to connect to other members."""
         self.has_tls = tls is not None and tls.needs_clients
@@ -164,14 +165,15 @@ class Listener:
         share = limits.share_per_address
         self.calls = Calls(calls, too_many, more, submit, share, limits.call_timeout)
         self.statuses = Calls(calls, too_many, more, submit, share, limits.call_timeout)
-        self.long_calls = Calls(calls, f"{calls} calls are in progress already (MAX_WAITING_CALLS)", share=share)
+        lasting = partial(Calls, share=share, user_of=user_of)
+        self.long_calls = lasting(calls, f"{calls} calls are in progress already (MAX_WAITING_CALLS)")
         """Calls without a time limit. They are counted separately, so that no other call has to wait for their end."""
         waiting = _LOGINS - _LOGINS_AT_ONCE
         self.logins = Calls(_LOGINS_AT_ONCE, f"{_LOGINS} clients are logging in already", waiting, submit, share=share)
-        self.streams = Calls(streams, f"{streams} clients are connected already (MAX_CLIENT_STREAMS)", share=share)
+        self.streams = lasting(streams, f"{streams} clients are connected already (MAX_CLIENT_STREAMS)")
         others = _OTHER_STREAMS_FOR_EACH * streams
         too_many = f"{others} streams are open already ({_OTHER_STREAMS_FOR_EACH} times MAX_CLIENT_STREAMS)"
-        self._other_streams = Calls(others, too_many, share=share)
+        self._other_streams = lasting(others, too_many)
 
     def limit_other_streams(self) -> None:
         """Count the streams of all APIs but the native one. Call this once they have registered their methods."""

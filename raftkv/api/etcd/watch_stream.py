@@ -51,6 +51,7 @@ class WatchStream:
         self._collected_bytes = 0
         self._limit = hub.limit
         self._account = call.account
+        self._user = ""
         self._lock = hub.limit.lock  # guards the next three
         self._max_unsent = _MAX_UNSENT
         """1 if all streams together had too many unsent bytes at the last flush."""
@@ -77,7 +78,7 @@ class WatchStream:
         self._waiting.clear()
         for watcher in self._watchers.values():
             self._hub.remove(watcher)
-            self._limit.release(watcher.start, watcher.end, self._account)
+            self._limit.release(watcher.start, watcher.end, self._account, watcher.user)
         self._watchers.clear()
 
     # ---- sending -----------------------------------------------------------------------------------------------------
@@ -162,7 +163,7 @@ class WatchStream:
             self._refuse(_DUPLICATE)
         elif request.start_revision < 0:
             self._refuse(errors.COMPACTED.details)
-        elif refusal := self._limit.admit(start, request.range_end, self._account):
+        elif refusal := self._limit.admit(start, request.range_end, self._account, self._user):
             self._refuse(refusal)
         else:
             self._begin(request, start)
@@ -185,6 +186,7 @@ class WatchStream:
             no_deletions=WatchCreateRequest.NODELETE in request.filters,
             in_fragments=request.fragment,
             notifies=request.progress_notify,
+            user=self._user,
         )
         self._watchers[id] = watcher
         self._hub.add(watcher)
@@ -199,7 +201,7 @@ class WatchStream:
         watcher = self._watchers.pop(id, None)
         if watcher is not None:
             self._hub.remove(watcher)
-            self._limit.release(watcher.start, watcher.end, self._account)
+            self._limit.release(watcher.start, watcher.end, self._account, watcher.user)
         elif id not in self._ended:
             return
         self._ended.pop(id, None)
@@ -207,7 +209,7 @@ class WatchStream:
 
     def _note_end(self, watcher: KeyWatcher) -> None:
         del self._watchers[watcher.id]
-        self._limit.release(watcher.start, watcher.end, self._account)
+        self._limit.release(watcher.start, watcher.end, self._account, watcher.user)
         self._ended[watcher.id] = None
         if len(self._ended) > _MAX_ENDED:
             del self._ended[next(iter(self._ended))]

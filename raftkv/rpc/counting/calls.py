@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, at_end, fail_call
+from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.errors import no_effect
 from raftkv.rpc.sockets.accounts import Account
 
@@ -44,12 +45,14 @@ class Calls:
         submit: Callable[[Callable[[], None]], None] = lambda work: work(),
         share: float = 1.0,
         queue_timeout_s: float = math.inf,
+        user_of: Callable[[AnyCall], str] | None = None,
     ) -> None:
         """At most `limit` calls are processed at the same time, and `max_waiting` more may wait. `too_many` is the text
         of a refusal. If calls may wait, `submit` gets the function that starts them, and has to call it in the thread
         of an event loop. The thread that ends a call must not start others itself, because it may be applying entries
         of the Raft log, with the replica's lock held. The clients at one IP address may have at most the fraction
-        `share` of the waiting calls, or of all calls if none may wait."""
+        `share` of the waiting calls, or of all calls if none may wait. In that case, `user_of` gives each user a
+        `UserReserve`."""
         self._limit = limit
         self._too_many = too_many
         self.max_calls = limit + max_waiting
@@ -73,6 +76,9 @@ class Calls:
         self._counted: dict[AnyCall, Account] = {}
         """The calls that count towards the limit of their client's address."""
         self._counts: Counter[Account] = Counter()
+        self._user_of = user_of
+        self._users: dict[AnyCall, str] = {}
+        self._reserve = UserReserve(limit, self._share)
 
     def admit(self, call: AnyCall) -> None:
         """Count a call until its end. Raises RpcError if there are too many."""
@@ -81,21 +87,26 @@ class Calls:
 
     def enter(self, call: AnyCall) -> None:
         """Count a call until `leave`. Raises RpcError if there are too many."""
+        user = "" if self._user_of is None else self._user_of(call)
         with self._lock:
-            if self.count >= self.max_calls:
+            has_reserve = user != "" and self._reserve.admits(user, self.count)
+            if self.count >= self.max_calls and not has_reserve:
                 self.refused += 1
                 raise no_effect(StatusCode.RESOURCE_EXHAUSTED, self._too_many, _LATER)
-            has_to_wait = self._waiting or self.count >= self._limit
+            has_to_wait = not has_reserve and (self._waiting or self.count >= self._limit)
             if has_to_wait or self.are_long:
-                self._count_for_address(call)
+                self._count_for_address(call, has_reserve)
             if has_to_wait:
                 self._waiting[call] = None
+            if user:
+                self._users[call] = user
+                self._reserve.change(user, 1)
             self.count += 1
 
-    def _count_for_address(self, call: AnyCall) -> None:
+    def _count_for_address(self, call: AnyCall, has_reserve: bool) -> None:
         account = call.account
         if account.is_limited:
-            if self._counts[account] >= self._share:
+            if self._counts[account] >= self._share and not has_reserve:
                 self.refused += 1
                 refusal = account.refusal(f"there are {self._share} calls")
                 raise no_effect(StatusCode.RESOURCE_EXHAUSTED, refusal, _LATER)
@@ -131,6 +142,8 @@ class Calls:
         """Stop counting a call that has ended, and start waiting ones."""
         with self._lock:
             self.count -= 1
+            if call in self._users:
+                self._reserve.change(self._users.pop(call), -1)
             if self._waiting or self._counted:
                 self._take_out(call)
             if self._is_watched and not self.count:

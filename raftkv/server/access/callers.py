@@ -22,6 +22,7 @@ from raftkv.state.auth.rights import Rights
 from raftkv.state.machine import StateMachine
 
 _BEARER: Final = "Bearer "
+_MEMBERS: Final = "\0members"
 _ALL: Final = Rights(is_root=True)
 
 
@@ -175,6 +176,15 @@ class Callers:
 
     def _needs_users(self, call: CallCredentials) -> bool:
         return self.needs_init and not call.is_member and call.common_name != ROOT
+
+    def name_for_limits(self, call: CallCredentials) -> str:
+        """The user whose reserve the call may use; empty: none. The members count as one user, since they forward the
+        calls of all."""
+        try:
+            caller = self.identify(call)
+        except RpcError:
+            return ""
+        return _MEMBERS if caller.is_member else caller.name
 
     def identify(self, call: CallCredentials) -> Caller:
         """Return the user who calls, with its current rights. Raises RpcError."""

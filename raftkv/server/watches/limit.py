@@ -6,6 +6,7 @@ import threading
 from typing import Final
 
 from raftkv.protocol.capacity import SHORTAGES, TOO_MANY_WATCHES
+from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.sockets.accounts import Account
 
 _KEY_BYTES_PER_WATCH: Final = 1024
@@ -20,15 +21,18 @@ class WatchLimit:
         self.max_watches = max_watches
         self.max_unsent_bytes = max_unsent_bytes
         self._share = max(int(max_watches * share), 1)
+        self._reserve = UserReserve(max_watches, self._share)
         self.used = self.refused = self.unsent_bytes = 0
         self.lock = threading.Lock()
         """Guards `unsent_bytes`, and the streams' own counts of them."""
 
-    def admit(self, start: bytes, end: bytes, account: Account) -> str:
+    def admit(self, start: bytes, end: bytes, account: Account, user: str) -> str:
         """Count a watch of this range until `release`, or return the reason for its refusal."""
         weight = _weight(start, end)
         has_capacity = self.used + weight <= self.max_watches
-        if has_capacity and (account.watches + weight <= self._share or not account.is_limited):
+        has_share = account.watches + weight <= self._share or not account.is_limited
+        if (has_capacity and has_share) or self._reserve.admits(user, self.used, weight):
+            self._reserve.change(user, weight)
             self.used += weight
             account.watches += weight
             return ""
@@ -36,8 +40,9 @@ class WatchLimit:
         reason = account.refusal(TOO_MANY_WATCHES) if has_capacity else f"{TOO_MANY_WATCHES} at this member"
         return f"{reason}: {SHORTAGES['watches'].fix}"
 
-    def release(self, start: bytes, end: bytes, account: Account) -> None:
+    def release(self, start: bytes, end: bytes, account: Account, user: str) -> None:
         weight = _weight(start, end)
+        self._reserve.change(user, -weight)
         self.used -= weight
         account.watches -= weight
 

@@ -49,6 +49,8 @@ class KeyWatcher:
     in_fragments: bool = False
     notifies: bool = False
     """Whether the client wants regular progress notifications."""
+    user: str = ""
+    """For whom it counts in the `WatchLimit`."""
     notified_at: float = 0.0
     encoded_id: bytes = b""
     """`id` as a field of WatchResponse."""

@@ -1,0 +1,28 @@
+"""Lets a user that holds little of a limit exceed it, so that one who has used it up stops nobody else."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_AT_LEAST: Final = 4
+_FULL_USERS: Final = 5
+"""So many users can use all of their parts at the same time."""
+
+
+class UserReserve:
+    """It lies above the limit, so a single user loses no capacity. The caller provides the lock."""
+
+    def __init__(self, limit: int, share: int) -> None:
+        """`share` is the limit for one address. The reserve applies there too, since users may share a host."""
+        self._per_user = min(max(limit // 10, _AT_LEAST), share)
+        self._ceiling = limit + _FULL_USERS * self._per_user
+        self._held: dict[str, int] = {}
+
+    def admits(self, user: str, used: int, amount: int = 1) -> bool:
+        """`used` is what all hold together. A caller without a user has no reserve."""
+        return bool(user) and self._held.get(user, 0) + amount <= self._per_user and used + amount <= self._ceiling
+
+    def change(self, user: str, by: int) -> None:
+        """Count all that a user takes and returns, also below the limit."""
+        if held := self._held.pop(user, 0) + by:
+            self._held[user] = held
