@@ -12,12 +12,14 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from raftkv.client.errors import Error, OutcomeUnknown
+from raftkv.client.keys.signs_of_life import end_lease as end_lease
 from raftkv.client.keys.signs_of_life import has_lease as has_lease
 from raftkv.client.keys.signs_of_life import make_leases as make_leases
 from raftkv.client.keys.signs_of_life import touch_lease as touch_lease
 from raftkv.protocol.celery_jobs import POINTER as POINTER
 from raftkv.protocol.celery_jobs import TAKES_PER_MOVE as TAKES_PER_MOVE
 from raftkv.protocol.celery_jobs import piece_keys as piece_keys
+from raftkv.protocol.spared_keys import is_spared as is_spared
 
 if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
     from google.protobuf.message import Message
@@ -25,6 +27,7 @@ if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
     from raftkv.client.base import BaseClient
     from raftkv.client.client import Client
     from raftkv.client.cluster import Cluster
+    from raftkv.client.coordination.queues import AsyncJob
     from raftkv.client.portal import Blocking
     from raftkv.client.store import RemoteStore
 
@@ -96,6 +99,24 @@ def call_leader(client: Client, method: str, request: Message) -> bytes:
 def add_new_member(client: Client, member: int, address: str) -> None:
     """Like `Client.add_member`, but raises NotApplied if the member exists at another address."""
     client._administration.add_member(member, address, is_new=True)
+
+
+# ---- jobs whose worker lacks a login or a right ----------------------------------------------------------------------
+
+
+def repeat_refused(job: AsyncJob[Any], on_refusal: Callable[[Error], bool]) -> None:
+    """Let `ack` and `release` repeat a refused write while the job's lease lasts, and `on_refusal` returns True."""
+    job._ticket.on_refusal = on_refusal
+
+
+async def despite_refusals(job: AsyncJob[Any], write: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """Make another write that ends the job, and repeat it in the same way."""
+    while True:
+        try:
+            return await write()
+        except Error as error:
+            if not await job._ticket.pause_if_refused(error):
+                raise
 
 
 # ---- rewording an error ----------------------------------------------------------------------------------------------

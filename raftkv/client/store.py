@@ -268,6 +268,10 @@ class RemoteStore:
         seconds = rpc.LeaseTimeToLiveResponse.FromString(data).TTL
         return None if seconds < 0 else seconds
 
+    async def keys_of_lease(self, lease: int) -> list[bytes]:
+        data = await self._call("LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(ID=lease, keys=True), NOT_READ)
+        return [*rpc.LeaseTimeToLiveResponse.FromString(data).keys]
+
     async def leases(self) -> list[int]:
         """Return the ids of all leases."""
         data = await self._call("LeaseLeases", rpc.LeaseLeasesRequest(), NOT_READ)

@@ -7,8 +7,9 @@ import pickle
 import select
 import signal
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import timedelta
 from uuid import uuid4
 
@@ -487,3 +488,13 @@ def test_worker_keeps_a_result_until_its_certificate_and_its_rights_are_back(job
             gate.open()
             wait_until(lambda: "revoked" in running.output(), "the worker says why it waits", 60)
         assert (finished(result).return_value, gate.runs, running.process.poll()) == ("passed", 1, None)
+
+
+@slow_test
+def test_worker_repeats_a_refused_acknowledgement(jobs, tmp_path, monkeypatch):
+    with application(tmp_path / "shop") as shop, override_settings(TASKS=tasks_setting(shop.url, "shop/")):
+        backend, stop, refusal = jobs.double.enqueue(1).task.get_backend(), threading.Event(), ExitStack()
+        assert shop.root.queues()
+        monkeypatch.setattr("raftkv.contrib.django.task_backend.note_refusal", lambda _: refusal.close())
+        backend.work("default", stop, stop.set, lambda *_: refusal.enter_context(shop.without_rights()))
+        assert not any(stats.waiting or stats.running for stats in shop.root.queues().values())

@@ -39,6 +39,7 @@ from raftkv.client.portal import Blocking, Portal
 from raftkv.client.store import RemoteStore, new_lease_id
 from raftkv.client.tasks import Signal, running_loop, sleep
 from raftkv.client.waiting import call_soon
+from raftkv.protocol.requests import NOT_RENEWED
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.portable import start_thread
 
@@ -420,6 +421,9 @@ class LeaseRenewer:
         for (lease, id), ttl in zip(ids.items(), ttls, strict=True):
             if lease.id == id:  # else the program has revoked it, and granted it anew
                 lease.extend(ttl, sent)
+        if NOT_RENEWED in ttls:  # the right may return before the lease ends, but after its last regular renewal
+            await sleep(_AGAIN_S)
+            self._due.update({lease: None for lease, ttl in zip(ids, ttls, strict=True) if ttl == NOT_RENEWED})
 
     def _revoke_spares(self, at: float) -> None:
         for ttl, spares in self._spares.copy().items():

@@ -239,6 +239,8 @@ class _JobTicket(Ticket):
                 self.report_loss, self._has_key = None, False
             except Error as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
+                if await self.pause_if_refused(error):
+                    continue
                 if self.lease.trusts_clock or self.is_void() or not self._store.outage.is_transient(error):
                     raise doubt or error from None
                 await self._store.outage.pause(error, backoff)

@@ -19,12 +19,14 @@ from typing import Any, Final, NoReturn, Protocol
 from raftkv.client.clock import now
 from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, Undo
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld, WrongType
+from raftkv.client.failures import REFUSALS
 from raftkv.client.pipeline.calls import CALL, Applied
 from raftkv.client.search import Backoff, gave_up
 from raftkv.client.store import StoreCall, new_lease_id, this_process
-from raftkv.client.tasks import Signal
+from raftkv.client.tasks import Signal, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.operations import encode_arguments
+from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import WaitRequest, WaitResponse
@@ -42,6 +44,8 @@ POLL_S: Final = 0.1
 """The interval at which a waiter polls its `stop` event. The kinds of event have no common way to wait."""
 _RETRY_S: Final = 1.0
 """The pause before a failed check of the key is repeated."""
+_REFUSED_S: Final = 0.25
+"""The pause before a refused acknowledgement or release is repeated. It has to be far shorter than a lease."""
 
 
 class Stop(Protocol):
@@ -106,6 +110,9 @@ class Ticket:
     depth = 0
     """The recursion count, as in a reentrant lock. It is 0 before the acquisition, and once the release has begun."""
     report_loss: Callable[[], None] | None = None
+    on_refusal: Callable[[Error], bool] | None = None
+    """For the adapters: is told if the last write of a job lacks a login or a right. Returns whether to repeat it."""
+    _first_refused_at = math.inf
     waits_in: WaitQueue | None = None
     _has_key = False
     """Whether a key may be attached to the lease. It is also true while the outcome of a request is unknown."""
@@ -405,18 +412,33 @@ class Ticket:
         while the lease lasted: then `close` repeats it in the background."""
         lease, timeout = self.lease, self._store.timeout
         self.depth, self._undo = 0, None
-        try:
-            if not (seconds := lease.remaining if lease.trusts_clock else timeout * lease.is_alive):
-                self._lose()
-            leave = partial(self._store.apply, *encode_arguments(operation))
-            self.report_loss, self._undo = None, leave
-            if not await leave(monotonic() + min(seconds, timeout)):
-                self._lose()
-        except NotHeld:
-            raise NotHeld("lost: the lease had ended before the release, or the key was deleted") from None
-        except Error:
+        while True:
+            try:
+                if not (seconds := lease.remaining if lease.trusts_clock else timeout * lease.is_alive):
+                    self._lose()
+                leave = partial(self._store.apply, *encode_arguments(operation))
+                self.report_loss, self._undo = None, leave
+                if not await leave(monotonic() + min(seconds, timeout)):
+                    self._lose()
+            except NotHeld:
+                raise NotHeld("lost: the lease had ended before the release, or the key was deleted") from None
+            except Error as error:
+                if not await self.pause_if_refused(error):
+                    return False
+            else:
+                self._has_key, self._undo = False, None
+                return True
+
+    async def pause_if_refused(self, error: Error) -> bool:
+        """Return True, after a pause, if the write that has failed should be repeated (`on_refusal`)."""
+        if self.on_refusal is None or StatusCode[error.code] not in REFUSALS or self.is_void():
             return False
-        self._has_key, self._undo = False, None
+        # A client without a login never learns of its lease's end. And after an outage, `remaining` is too low.
+        self._first_refused_at = min(self._first_refused_at, now())
+        may_last = self.lease.remaining or now() < self._first_refused_at + self.lease.ttl
+        if not (may_last and self.on_refusal(error)):
+            return False
+        await sleep(_REFUSED_S)
         return True
 
     def close(self) -> None:

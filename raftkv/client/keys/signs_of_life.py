@@ -1,4 +1,4 @@
-"""Leases that belong to no client: each use renews them, and nobody revokes them.
+"""Leases that belong to no client: each use renews them, and they outlast their users.
 
 They are for keys that expire when nothing has happened for a while. Unlike a time to live, a lease does not count an
 outage, in which nothing can happen.
@@ -36,6 +36,14 @@ async def touch_lease(store: RemoteStore, name: str, ttl: float) -> int:
 async def has_lease(store: RemoteStore, name: str, ttl: float) -> bool:
     """Whether the lease of `touch_lease` has not run out."""
     return await store.time_to_live(_lease_id(name, checked_ttl(ttl))) is not None
+
+
+async def end_lease(store: RemoteStore, name: str, ttl: float, keys: set[bytes]) -> None:
+    """Revoke the lease of `touch_lease` unless it has other keys than these. Without keys, it would count towards the
+    cluster's limit for the rest of its time."""
+    id = _lease_id(name, checked_ttl(ttl))
+    if keys.issuperset(await store.keys_of_lease(id)):
+        await store.revoke(id)
 
 
 def _lease_id(name: str, ttl: int) -> int:

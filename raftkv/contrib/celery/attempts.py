@@ -13,7 +13,7 @@ import re
 from typing import Any, Final
 
 from raftkv import AsyncClient, AsyncJob, Delete, NotApplied, NotHeld, Put
-from raftkv.client.internal import TAKES_PER_MOVE
+from raftkv.client.internal import TAKES_PER_MOVE, despite_refusals
 from raftkv.contrib.celery.calls import CONTROL_RESERVE
 from raftkv.contrib.common import LOG
 
@@ -57,7 +57,7 @@ async def set_aside(client: AsyncClient, job: AsyncJob[bytes], reason: str) -> N
 async def _replace(client: AsyncClient, job: AsyncJob[bytes], put: Any) -> bool:
     then = [put, Delete(_key(job, JOBS)), Delete(_key(job, _PRIORITY))]
     try:
-        return bool(await client.transaction(job, then, reserve=CONTROL_RESERVE))
+        return bool(await despite_refusals(job, lambda: client.transaction(job, then, reserve=CONTROL_RESERVE)))
     except NotApplied as error:
         if not isinstance(error, NotHeld):
             LOG.warning("raftkv: job %s can't be moved, and is put off for %d s: %s", job.id, _UNMOVED_S, error)

@@ -1,8 +1,8 @@
 """Stores bindings and the arguments of queues, and deletes the queues that have expired.
 
 A binding is the key `bindings/<exchange>/<queue>/<routing key>`. If its queue expires, a second key stands beside it.
-That key has the queue's lease, which each use renews and nobody revokes. The arguments of a queue are in its binding to
-the default exchange.
+That key has the queue's lease, which each use renews. The arguments of a queue are in its binding to the default
+exchange.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from raftkv import Absent, Delete, Entry, Error, Put, Unchanged
-from raftkv.client.internal import has_lease, run_on_store, touch_lease
+from raftkv.client.internal import end_lease, has_lease, run_on_store, touch_lease
 from raftkv.contrib.celery.attempts import FAILED, JOBS
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
@@ -69,8 +69,12 @@ class Bindings:
         self._delete(key)
 
     def forget(self, queue: str) -> None:
+        keys = {*self._rows.pop(queue, ()), self._key(queue, "", "")}
+        if expires := self._expires(queue):  # first, or a binding that is declared meanwhile could seem expired
+            name, signs = self._broker.queue_key(queue), {key + _ALIVE for key in keys}
+            call(run_on_store, self._broker.client, end_lease, name, _lease_ttl(expires), signs)
         self._arguments.pop(queue, None)
-        for key in {*self._rows.pop(queue, ()), self._key(queue, "", "")}:
+        for key in keys:
             self._delete(key)
 
     def table(self, exchange: str) -> list[tuple[Any, ...]]:

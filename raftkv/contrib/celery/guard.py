@@ -65,7 +65,7 @@ def _is_prefork(pool: Any) -> bool:
 def _drop_if_lost(request: Any) -> bool:
     if request.message.channel.confirm(request.message.delivery_tag):
         return False
-    LOG.info("raftkv: task %s stays in its queue, since this worker's lease on it may have ended", request.id)
+    LOG.info("raftkv: task %s stays in its queue, since this worker's lease or right may have ended", request.id)
     state.task_ready(request)
     if _is_prefork((consumer := request.raftkv_consumer).pool) and consumer.hub:
         consumer.call_soon(consumer.controller.semaphore.release)

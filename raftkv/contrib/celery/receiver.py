@@ -25,7 +25,7 @@ from typing import Any, Final, TypeVar
 from kombu.utils import json
 
 from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Delete, Error
-from raftkv.client.internal import cluster_of
+from raftkv.client.internal import cluster_of, despite_refusals, repeat_refused
 from raftkv.contrib.celery import attempts, pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
@@ -56,6 +56,8 @@ _MAX_UNCONFIRMED: Final = 10_000
 """Limits `Receiver._unconfirmed`. If another worker has taken a job meanwhile, nothing else removes its entry."""
 _SETTLE_TIMEOUT_S: Final = 10.0
 """How long `get` and `close` wait for acknowledgements that are in flight."""
+_REFUSED_TIMEOUT_S: Final = 3.0
+"""Likewise for those that are being refused."""
 
 
 @dataclass(eq=False)
@@ -102,6 +104,9 @@ class Receiver:
         worker takes such a job again, it only repeats the acknowledgement. But if the cluster's id has changed, the
         task runs again, since a restored cluster may lack its result."""
         self._settling: set[asyncio.Task[None]] = set()
+        self._refused: dict[object, str] = {}
+        """Task of `_settling` that repeats a refused write -> its queue. No task of such a queue may begin, since an
+        early acknowledgement would be refused too."""
         self._unsent_settlements: deque[tuple[str, bool, bool, float]] = deque()
         """The arguments of the calls of `settle` since the last `_flush`."""
         self._is_flush_scheduled = False
@@ -165,9 +170,10 @@ class Receiver:
         if delivery := self._held.get(tag):
             delivery.is_dead_letter = True
 
-    def holds(self, tag: str) -> bool:
-        """Whether it is certain that no other worker has the job."""
-        return bool((delivery := self._held.get(tag)) and delivery.job and delivery.job.remaining)
+    def may_begin(self, tag: str) -> bool:
+        """Whether it is certain that no other worker has the job, and no settlement of its queue is being refused."""
+        delivery, refused = self._held.get(tag), self._refused.copy().values()
+        return bool(delivery and delivery.job and delivery.job.remaining and delivery.queue not in refused)
 
     def wake_consumers(self) -> None:
         """Make the consumers that wait for capacity check it again."""
@@ -205,6 +211,7 @@ class Receiver:
         """Take jobs until one has to be delivered. Returns None if no job arrives within the timeout."""
         while job := await queues.take(timeout, through_outages=True):
             name = job.queue.decode().removeprefix(self._queue_prefix)
+            repeat_refused(job, partial(self._on_refusal, name))
             tag, identity = f"{name}/{job.id}", cluster_of(self._client).search.identity
             cluster_id = identity.cluster_id if identity else None
             try:
@@ -293,7 +300,7 @@ class Receiver:
 
         batch_size = 0
         while True:
-            while (free := capacity()) < 1:
+            while (free := capacity()) < 1 or (self._refused and {*names} & {*self._refused.values()}):
                 self._capacity_waiters.append(self._loop.create_future())
                 await self._capacity_waiters[-1]
             fetches = [fetch(0) for _ in range(int(min(free, batch_size)))] or [fetch(None)]
@@ -358,8 +365,11 @@ class Receiver:
 
     async def _await_settled(self) -> None:
         self._flush()
-        if self._settling:
-            await asyncio.wait(self._settling, timeout=_SETTLE_TIMEOUT_S)
+        began = time.monotonic()
+        while self._settling and (waited := time.monotonic() - began) < _SETTLE_TIMEOUT_S:
+            if self._settling <= self._refused.keys() and waited >= _REFUSED_TIMEOUT_S:
+                return
+            await asyncio.wait(self._settling, timeout=PAUSE_S)
 
     def _send_settlement(self, delivery: Delivery, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
         async def send(job: AsyncJob[bytes]) -> None:
@@ -387,7 +397,17 @@ class Receiver:
 
     def _begin_settling(self, coroutine: Coroutine[Any, Any, None]) -> None:
         self._settling.add(task := asyncio.create_task(coroutine))
-        task.add_done_callback(self._settling.discard)
+        task.add_done_callback(self._end_settling)
+
+    def _on_refusal(self, queue: str, error: Error) -> bool:
+        self._refused[asyncio.current_task()] = queue
+        note_refusal(error)
+        return True
+
+    def _end_settling(self, task: asyncio.Task[None]) -> None:
+        self._settling.discard(task)
+        if self._refused.pop(task, None) is not None:
+            self._wake_capacity_waiters()
 
     async def _ack(self, delivery: Delivery, job: AsyncJob[bytes]) -> None:
         self._unconfirmed[tag := f"{delivery.queue}/{job.id}"] = delivery.cluster_id
@@ -397,7 +417,7 @@ class Receiver:
             await asyncio.sleep(PAUSE_S)
         if name := pieces.name_of(job.value):  # before the job, or a crash would leave the pieces for ever
             prefix = self._broker.pieces_of(delivery.queue) + name.encode()
-            await _retry(lambda: self._client.transaction(then=Delete(prefix=prefix)))
+            await _retry(partial(despite_refusals, job, lambda: self._client.transaction(then=Delete(prefix=prefix))))
         await job.ack()
         self._unconfirmed.pop(tag, None)
 

@@ -198,11 +198,11 @@ class Channel(virtual.Channel):
         self._not_begun.discard(delivery_tag)
 
     def confirm(self, delivery_tag: str) -> bool:
-        """Whether the message is certain to be still this consumer's. If not, it goes back to its queue."""
+        """Whether the message's task may begin (`Receiver.may_begin`). If not, it goes back to its queue."""
         queue, has_job, _ = delivery_tag.rpartition("/")
         if not has_job or self._no_ack.get(queue):  # a broadcast, or a message that has left its queue already
             return True
-        if delivery_tag in self._unacked and self._transport.receiver.holds(delivery_tag):
+        if delivery_tag in self._unacked and self._transport.receiver.may_begin(delivery_tag):
             return True
         self._settle(delivery_tag, is_done=False, count_attempt=False)
         return False
@@ -245,7 +245,7 @@ class Channel(virtual.Channel):
         """Call the consumer of the oldest message that has arrived, unless the prefetch count is reached."""
         if self._active_queues and not self._stop_taking:
             self._begin_taking()
-        while self._inbox and self._inbox[0].job and not self._transport.receiver.holds(self._inbox[0].tag):
+        while self._inbox and self._inbox[0].job and not self._transport.receiver.may_begin(self._inbox[0].tag):
             self._requeue([self._inbox[0]])
         if not self._inbox:
             return False

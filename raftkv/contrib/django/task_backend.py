@@ -26,7 +26,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
-from raftkv.client.internal import cluster_of
+from raftkv.client.internal import async_twin, cluster_of, repeat_refused
 from raftkv.contrib.common import (
     LOG,
     PAUSE_S,
@@ -166,7 +166,13 @@ class TaskBackend(BaseTaskBackend):
     ) -> None:
         """Run the tasks of a queue, one after the other, until `stop` is set. `run` lets another process run them."""
         queue, worker_id = self._queue(queue_name), uuid4().hex
+
+        def on_refusal(error: Error) -> bool:
+            note_refusal(error)
+            return not stop.is_set()
+
         while job := self._take(queue, stop):
+            repeat_refused(async_twin(job), on_refusal)
             try:
                 with job:
                     self._do(job, worker_id, run or self._run)

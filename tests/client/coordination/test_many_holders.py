@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftkv import AsyncClient, NotApplied
+from raftkv import AsyncClient, Client, NotApplied
 from raftkv.client.coordination import tickets
 from raftkv.protocol.requests import NOT_RENEWED
 from raftkv.testing import RaftCluster
@@ -60,6 +60,19 @@ def test_lease_that_the_user_may_not_renew_does_not_cost_it_the_others():
         with cluster.client(user="bob") as bob, bob.lease(60) as own, root.lease(60) as foreign:
             bob.put("own/key", "", own), root.put("foreign", "", foreign)
             assert bob._run(bob._store.renew_leases([foreign.id, own.id, 1])) == [NOT_RENEWED, 60, 0]
+
+
+@slow_test
+def test_refused_renewal_is_repeated_before_the_next_regular_one(addresses, monkeypatch):
+    async def refuse_at_first(ids, *rest):
+        attempts.append(ids)
+        return [NOT_RENEWED] if len(attempts) <= 3 else await renew(ids, *rest)
+
+    with Client(addresses) as own, own.lease(12) as lease:
+        attempts, renew = [], own._store.renew_leases
+        monkeypatch.setattr(own._store, "renew_leases", refuse_at_first)
+        wait_until(lambda: len(attempts) > 3 or not lease.is_alive, "the renewal is accepted")
+        assert lease.is_alive
 
 
 @slow_test

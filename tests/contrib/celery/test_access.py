@@ -4,7 +4,7 @@ import pytest
 from celery import chord
 from kombu import Connection
 
-from raftkv import Error
+from raftkv import Client, Error
 from raftkv.contrib.common import close_clients
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.programs.celery_app import make_app
@@ -86,6 +86,65 @@ def test_message_whose_acknowledgement_was_refused_is_not_delivered_again(shop, 
             wait_until(lambda: jobs(shop.root, prefix).stats().waiting, "the job returns", 60)
         queue.put("second")
         assert queue.get_nowait().payload == "second"
+
+
+def prefetch_and_block(shop, app, prefix, tmp_path):
+    """For a worker with one process. The first task runs, the second is to end during a refusal, and three wait."""
+    gates = [Gate(tmp_path / f"gate{number}", is_open=number > 1) for number in range(5)]
+    for gate in gates:
+        app.tasks["wait"].apply_async([gate.name], ignore_result=True)
+    stats = jobs(shop.root, prefix).stats
+    wait_until(lambda: gates[0].runs and (stats().waiting, stats().running) == (0, 4), "the worker has all tasks")
+    return gates
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_tasks_wait_for_a_refused_acknowledgement_and_run_once(shop, app, worker, prefix, tmp_path, pool):
+    options = "-c", "1", "-P", pool, "--without-mingle", "--without-gossip"
+    running = worker(*options, RAFTKV_URL=shop.url, ACKS_EARLY="1")
+    gates = prefetch_and_block(shop, app, prefix, tmp_path)
+    with shop.without_rights():
+        gates[0].open()
+        wait_until(lambda: gates[1].runs and WAITS in running.output(), "the worker is refused")
+        gates[1].open()
+        wait_until(lambda: running.output().count("stays in its queue") == 3, "the other tasks are held back")
+        assert [gate.runs for gate in gates] == [1, 1, 0, 0, 0]
+    wait_until(lambda: not jobs(shop.root, prefix).count() and all(gate.runs for gate in gates), "all tasks have run")
+    assert [gate.runs for gate in gates] == [1] * 5
+
+
+def test_worker_stops_while_an_acknowledgement_is_refused(shop, app, worker, prefix, tmp_path):
+    running = worker("-c", "1", "--without-mingle", RAFTKV_URL=shop.url, ACKS_EARLY="1", TTL="600")
+    gates = prefetch_and_block(shop, app, prefix, tmp_path)
+    with shop.without_rights():
+        gates[0].open()
+        wait_until(lambda: gates[1].runs and WAITS in running.output(), "the worker is refused")
+        gates[1].open()
+        running.process.terminate()
+        wait_until(lambda: running.process.poll() is not None, "the worker has stopped", 60)
+
+
+@pytest.mark.parametrize(("settle", "left"), [("ack", (0, 0)), ("requeue", (1, 0)), ("reject", (0, 1))])
+def test_refused_settlement_is_repeated(shop, prefix, caplog, monkeypatch, settle, left):
+    monkeypatch.setattr("raftkv.contrib.common._next_refusal_note", 0.0)
+    with Connection(shop.url, transport_options={"key_prefix": prefix, "ttl": 600}) as connection:
+        queue = connection.SimpleQueue("celery", queue_args={"x-dead-letter-exchange": "dead"})
+        queue.put("first")
+        message, stats = queue.get_nowait(), jobs(shop.root, prefix).stats
+        with shop.without_rights():
+            getattr(message, settle)()
+            wait_until(lambda: WAITS in caplog.text, "it is refused")
+        wait_until(lambda: not stats().running, "it is repeated")
+        assert (stats().waiting, stats().failed) == left
+
+
+def test_public_ack_raises_a_refusal(shop, prefix):
+    with Client(profile=shop.profile) as client:
+        queue = client.queue(prefix + "own", ttl=600)
+        queue.put(1)
+        job = queue.take(through_outages=True)
+        with shop.without_rights(), pytest.raises(Error, match="permission denied"):
+            job.ack()
 
 
 def test_program_that_is_no_worker_gets_the_error(shop, prefix):
