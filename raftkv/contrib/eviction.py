@@ -1,4 +1,4 @@
-"""Warns if the data of tasks lies under an evicting quota."""
+"""Warns if the data of tasks lies under an evicting quota, and refuses a value that would empty one."""
 
 from __future__ import annotations
 
@@ -10,10 +10,13 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from raftkv import Client, Error
+from raftkv.client.internal import is_spared
 from raftkv.contrib.common import warn_once
 
 _CHECK_S: Final = 60.0
 """A quota may be set while the program runs."""
+_KEY_BYTES: Final = 200
+"""What a quota counts for a key with a time to live, beyond its name and its value."""
 _next_checks: Final[WeakKeyDictionary[Client, dict[tuple[str, ...], float]]] = WeakKeyDictionary()
 
 
@@ -30,4 +33,17 @@ def warn_of_eviction(client: Client, prefix: str, *folders: str) -> None:
                 warn_once(
                     f"the evicting quota on {name!r} can delete data of the tasks under {prefix!r}: keep such quotas "
                     f"to the prefixes of caches, and remove this one with `raftkv QUOTA {shlex.quote(name)} none`"
+                )
+
+
+def check_pieces_fit(client: Client, keys: list[bytes], size: int) -> None:
+    """Raise ValueError if these keys, with `size` bytes of values in all, would evict each other. The leader can't
+    tell, since each has a transaction of its own."""
+    size += sum(len(key) + _KEY_BYTES for key in keys)
+    with suppress(Error):  # nodes of 1.1.0 have no quotas
+        for quota in client.quotas() if keys and not is_spared(keys[0], b"", True) else ():
+            if quota.evict and keys[0].startswith(quota.prefix) and size > quota.max_bytes:
+                raise ValueError(
+                    f"a message or result of {size:,} bytes is larger than the evicting quota on "
+                    f"{os.fsdecode(quota.prefix)!r}: raise or remove that quota"
                 )

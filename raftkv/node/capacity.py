@@ -57,7 +57,7 @@ class Capacity:
     def _usage(self) -> dict[str, tuple[int, int]]:
         server, watches = self._server, self._server.watches.limit
         return {
-            "leases": (len(server.host.state.leases), server.leases.limit.max_leases),
+            "leases": (server.host.state.leases.counted, server.leases.limit.max_leases),
             "watches": (watches.used, watches.max_watches),
             "unsent_event_bytes": (watches.unsent_bytes, watches.max_unsent_bytes),
             "unsent_bytes": (server.response_budget.used, server.limits.max_unsent_bytes),

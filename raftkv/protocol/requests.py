@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from enum import IntEnum
 from typing import Final
@@ -69,6 +70,10 @@ ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
 SIGN_OF_LIFE: Final = b"sign of life"
 """Beside a grant of client/keys/signs_of_life.py. It selects a reserve at the leader; the state machine ignores it."""
+SIGN_OF_LIFE_KEY: Final = re.compile(rb"bindings/.*/alive$|sent/[0-9a-f]{32}$")
+"""The keys that Celery attaches to such leases. A snapshot lacks the mark, so only these names show it."""
+OF_USERS_RESERVE: Final = b"user's reserve"
+"""Beside a grant that a follower has admitted, since the leader does not learn its user. Likewise ignored."""
 
 
 def put_operation(request: rpc.PutRequest) -> Operation:
@@ -81,7 +86,7 @@ def put_operation(request: rpc.PutRequest) -> Operation:
 def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") -> Operation:
     """`secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash
     of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys, and for
-    a grant it may be ENDS_WITH_KEYS or SIGN_OF_LIFE."""
+    a grant it may be one of the marks above."""
     return Operation(Code.REQUEST, bytes([kind]), request.SerializeToString(), secret)
 
 

@@ -22,6 +22,10 @@ _TASK_DATA: Final = _DJANGO_RECORDS, _CELERY_PIECES
 _MARKS: Final = DONE_MARK, SCHEDULE_MARK
 SPARED_PARTS: Final = IN_QUEUES, DONE_MARK, SCHEDULE_MARK, _DJANGO_RECORDS, _CELERY_PIECES
 """Each key that is spared by its name contains one of these."""
+SPARED_KINDS: Final = (
+    "jobs, locks and other keys with a lease, the markers of run_once and every, Celery's large messages, "
+    "and Django's unfinished tasks"
+)
 
 
 def may_be_spared(key: bytes) -> bool:

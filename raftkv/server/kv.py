@@ -18,6 +18,7 @@ from raftkv.server.deletion_log import DeletionLog
 from raftkv.server.failures import TOO_LARGE, too_large_message
 from raftkv.server.host import RunInBackground
 from raftkv.server.methods import Pending, Respond
+from raftkv.server.oversized import refusal_if_oversized
 from raftkv.server.range_reads import RangeRead, RangeReads
 from raftkv.state.etcd.ranges import range_of_one_key, read_range
 from raftkv.state.etcd.responses import SMALL_BYTES, LargeResponse, range_response
@@ -109,6 +110,9 @@ class KV:
             ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
             select = partial(transact, request=request)
             return RangeRead(self.ranges, ranges, select, caller, respond).begin(is_serializable)
+        host = self._backend.host
+        if request.reserve and host.is_leader and (refusal := refusal_if_oversized(host.state, request)):
+            raise refusal
         self.write(request_operation(RequestKind.TXN, request), caller.revision, respond, caller)
         return None
 

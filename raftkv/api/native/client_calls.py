@@ -96,8 +96,8 @@ class UnaryCall(NativeRequests):
             raise PERMISSION_DENIED.new(denial=reason)
         raise RpcError(StatusCode.INVALID_ARGUMENT if invalid else StatusCode.FAILED_PRECONDITION, reason)
 
-    def refuse_grants(self, grants: Refusals, others: Refusals) -> NoReturn:
-        raise next(iter(grants.values()))
+    def refuse_excess(self, excess: Refusals, others: Refusals) -> NoReturn:
+        raise next(iter(excess.values()))
 
     def _serve_batch(self, batch: bytes) -> None:
         self._meter.kind = "batch"

@@ -36,6 +36,7 @@ from raftkv.server.access.batches import authorize_batch, denied_keys
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys
 from raftkv.server.leases.limit import GRANT_NOTHING, UNCOUNTED_BYTES
+from raftkv.server.oversized import find_oversized
 from raftkv.server.queues import bytes_to_take
 from raftkv.state.entries import proposal_of
 from raftkv.state.machine import StateMachine
@@ -82,9 +83,9 @@ class NativeRequests:
         refused |= {at: RpcError(StatusCode.PERMISSION_DENIED, reason) for at, reason in denied.items()}
         return dict(sorted(refused.items()))
 
-    def refuse_grants(self, grants: Refusals, others: Refusals) -> Refusals:
-        """Like `refuse`, for the operations that would exceed the limit of leases."""
-        return dict(sorted({**grants, **others}.items()))
+    def refuse_excess(self, excess: Refusals, others: Refusals) -> Refusals:
+        """Like `refuse`, for the operations that would exceed a quota or the limit of leases."""
+        return dict(sorted({**excess, **others}.items()))
 
     def check_batch(self, batch: bytes, is_forwarded: bool = False) -> tuple[bytes, Refusals]:
         """Return the batch to propose, which may be empty, and the operations that it lacks. `is_forwarded`: another
@@ -100,9 +101,12 @@ class NativeRequests:
         refused: Refusals = {}
         if denied or invalid or outdated:
             refused = self.refuse(denied, invalid, outdated)
+        if _REQUEST in codes and (oversized := find_oversized(state, batch, is_forwarded)):
+            refused = self.refuse_excess(oversized, refused)
         self._may_grant = codes.translate(None, GRANT_NOTHING) != b""
-        if self._may_grant and (grants := self.context.server.leases.limit.check_batch(batch, len(codes), refused)):
-            refused = self.refuse_grants(grants, refused)
+        limit, user = self.context.server.leases.limit, self.caller.name
+        if self._may_grant and (grants := limit.check_batch(batch, len(codes), refused, user, is_forwarded)):
+            refused = self.refuse_excess(grants, refused)
         if refused:
             batch = without_operations(batch, refused)
         if has_any(codes, _WITH_TTL):

@@ -12,6 +12,7 @@ from uuid import uuid4
 
 from raftkv import Client, Delete, Error, OutcomeUnknown, Put
 from raftkv.client.internal import POINTER, piece_keys
+from raftkv.contrib.eviction import check_pieces_fit
 
 T = TypeVar("T")
 
@@ -41,6 +42,7 @@ def store(
         )
     starts = range(0, len(value), _PIECE_BYTES)
     pointer = f"\0raftkv pieces {uuid4().hex} {len(starts)}".encode()
+    check_pieces_fit(client, keys(prefix, pointer), len(value))
     try:
         for key, start in zip(keys(prefix, pointer), starts, strict=True):
             piece = Put(key, value[start : start + _PIECE_BYTES], ttl=ttl and ttl + MARGIN_S)

@@ -2,10 +2,11 @@
 
 It counts the applied leases, and the pending grants of batches: MAX_WAITING_BYTES alone would admit millions of these.
 Only single calls of etcd's API, and the first UNCOUNTED_BYTES of batches, may exceed the limit while they are pending.
-A deadline that becomes a lease needs no grant: it counts, but is never refused.
+Leases that exist only for their keys do not count (`Leases.counted`).
 
 A reserve counts the leases that this member has admitted to it, not the excess over the limit. Otherwise a store that
-is far above the limit, as after an upgrade, would refuse all locks and jobs.
+is far above the limit, as after an upgrade, would refuse all locks and jobs. Each user has a reserve too, so a
+program that leaks leases stops only itself. The log names no users: a new leader begins with empty reserves.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import Final, NamedTuple
 
 from raftkv.protocol.capacity import SHORTAGES
 from raftkv.protocol.operations import Code, Malformed, Operation, arguments_of, codes_where, decode_batch
-from raftkv.protocol.requests import ENDS_WITH_KEYS, SIGN_OF_LIFE, RequestKind, decode_request
+from raftkv.protocol.requests import ENDS_WITH_KEYS, OF_USERS_RESERVE, SIGN_OF_LIFE, RequestKind, decode_request
 from raftkv.replica.inputs import Outcome, ReplicaCaller
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -31,7 +32,9 @@ STATE_BYTES_PER_LEASE: Final = 16 << 10
 """A lease takes about 660 bytes, so all of them take 4% of MAX_STATE_BYTES."""
 MIN_LEASES: Final = 1000
 RESERVED_LEASES: Final = 10_000
-"""The size of each reserve."""
+"""The size of each `Reserve`."""
+LEASES_PER_USER: Final = 1000
+"""The size of a user's reserve, unless a tenth of the limit is less."""
 SHORT_TTL_S: Final = 300
 """It covers the sessions of etcd's clients (60 s), and the usual leases of Celery with the library of 1.3.0."""
 UNCOUNTED_BYTES: Final = 64 << 10
@@ -68,9 +71,9 @@ class LeaseLimit:
     def __init__(self, host: Host) -> None:
         self._host = host
         self._lock = threading.Lock()  # guards the rest
-        self._admitted: dict[Reserve, dict[int, float]] = {reserve: {} for reserve in Reserve}
-        """Id of a lease -> when its grant was admitted."""
-        self._used = dict.fromkeys(Reserve, 0)
+        self._admitted: dict[Reserve | str, dict[int, float]] = {}
+        """For each reserve and each user: id of a lease -> when its grant was admitted."""
+        self._used: Counter[Reserve | str] = Counter()
         self._pending: Counter[int] = Counter()
         """Id of a lease -> the number of its grants that wait for their outcomes."""
         self._counted_at = 0.0
@@ -82,21 +85,31 @@ class LeaseLimit:
         max_bytes = self._host.state.max_state_bytes
         return max_bytes and max(max_bytes // STATE_BYTES_PER_LEASE, MIN_LEASES)
 
-    def check_batch(self, batch: bytes, count: int, skipped: Container[int]) -> dict[int, RpcError]:
+    def check_batch(
+        self, batch: bytes, count: int, skipped: Container[int], user: str = "", is_forwarded: bool = False
+    ) -> dict[int, RpcError]:
         """Find the grants that must not be proposed among the `count` operations of a valid batch, by position."""
         leases, refused = self._count(), {}
         if leases + count > MIN_LEASES and 0 < self.max_leases < leases + count:
             for position, operation in enumerate(decode_batch(batch).operations):
                 if position not in skipped and (grant := _grant_in(operation)):
-                    if error := self._admit(grant, leases):
+                    is_admitted = is_forwarded and operation.expected == OF_USERS_RESERVE
+                    if not is_admitted and (error := self._admit(grant, leases, user)):
                         refused[position] = error
                     else:
                         leases += 1
         return refused
 
-    def check_request(self, request: LeaseGrantRequest) -> RpcError | None:
+    def check_request(self, request: LeaseGrantRequest, user: str = "") -> RpcError | None:
         """A follower admits all: the leader checks the batch in which it forwards the request."""
-        return self._admit(_grant_of(request), self._count())
+        return self._admit(_grant_of(request), self._count(), user)
+
+    def mark_for_leader(self, id: int, user: str) -> bytes:
+        """What a follower stores beside a grant. It begins at half the limit, since its count lags the leader's."""
+        if not user or self._host.is_leader or not 0 < self.max_leases <= 2 * self._count():
+            return b""
+        with self._lock:
+            return OF_USERS_RESERVE if self._take_from(user, id) else b""
 
     def count_pending(self, batch: bytes, caller: ReplicaCaller) -> ReplicaCaller:
         """Count the grants of a checked batch until the returned caller gets the outcome."""
@@ -113,15 +126,16 @@ class LeaseLimit:
                     del self._pending[id]
 
     def _count(self) -> int:
-        return len(self._pending) + len(self._host.state.leases)  # in this order, no grant is missed as it is applied
+        # In this order, no grant is missed as it is applied.
+        return len(self._pending) + self._host.state.leases.counted
 
-    def _admit(self, grant: _Grant, leases: int) -> RpcError | None:
+    def _admit(self, grant: _Grant, leases: int, user: str) -> RpcError | None:
         limit, reserve = self.max_leases, grant.reserve
         is_repeated = self._has(grant.id)  # then it gets its first result, or fails
         if not 0 < limit <= leases or is_repeated or not self._host.is_leader:
             return None
         with self._lock:
-            if reserve is not None and self._take_from(reserve, grant.id):
+            if any(each and self._take_from(each, grant.id) for each in (reserve, user)):
                 return None
             self.refused += 1
         rest = f"the reserve for {reserve.value} is used up" if reserve else f"the ttl is above {SHORT_TTL_S} s"
@@ -131,20 +145,21 @@ class LeaseLimit:
     def _has(self, id: int) -> bool:
         return id in self._pending or id in self._host.state.leases
 
-    def _take_from(self, reserve: Reserve, id: int) -> bool:
+    def _take_from(self, reserve: Reserve | str, id: int) -> bool:
         if (now := time.monotonic()) >= self._counted_at + _RECOUNT_S:
             self._recount(now)
-        if self._used[reserve] >= RESERVED_LEASES:
+        size = RESERVED_LEASES if isinstance(reserve, Reserve) else min(LEASES_PER_USER, self.max_leases // 10)
+        if self._used[reserve] >= size:
             return False
         self._used[reserve] += 1
-        self._admitted[reserve][id] = now
+        self._admitted.setdefault(reserve, {})[id] = now
         return True
 
     def _recount(self, now: float) -> None:
         """A missing lease has ended, or has got no job or lock, or its grant is pending without being counted."""
         recently, self._counted_at = now - _APPLIED_WITHIN_S, now
         for reserve, admitted in self._admitted.items():
-            used = {*filter(self._has, admitted)}
+            used = {id for id in admitted if id in self._pending or self._host.state.leases.is_counted(id)}
             self._admitted[reserve] = {id: at for id, at in admitted.items() if at > recently or id in used}
             self._used[reserve] = len(used)
 

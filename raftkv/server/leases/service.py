@@ -87,10 +87,11 @@ class LeaseService:
         id = request.ID or self._random.randrange(10**16, 1 << 63)
         granted = rpc.LeaseGrantRequest(ID=id, TTL=max(request.TTL, self.min_ttl))
         granted.process = request.process[:MAX_PROCESS_BYTES]
-        if refusal := self.limit.check_request(granted):
+        if refusal := self.limit.check_request(granted, caller.name):
             respond(refusal)
         else:
-            self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted), caller.revision, respond)
+            mark = self.limit.mark_for_leader(id, caller.name)
+            self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted, mark), caller.revision, respond)
 
     def revoke(self, request: rpc.LeaseRevokeRequest, caller: Caller, respond: Respond) -> None:
         operation = request_operation(RequestKind.LEASE_REVOKE, request)

@@ -8,9 +8,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from raftkv.protocol.requests import SIGN_OF_LIFE_KEY
 from raftkv.state.deadlines.index import DeadlineIndex
 
 _ID_BYTES: Final = 8
+_SEARCHED_BYTES: Final = 1024
+"""A key of etcd's API may be as long as a request, and the time of a search can grow with the square."""
 
 
 @dataclass(slots=True)
@@ -53,6 +56,21 @@ class Leases(dict[int, LeaseRecord]):
         """etcd's clients see these as leases too. No id is in both places."""
         self.granted: list[int] | None = None
         """The ids of new leases, if the lessor has put a list here. Not part of the replicated state."""
+        self._bounded = {id for id, each in self.items() if each.keys and _is_bounded(each, next(iter(each.keys)))}
+        """The leases that exist only for their keys, and have one. No result may depend on this."""
+
+    @property
+    def counted(self) -> int:
+        """How many count towards the limit of leases. That of the store bounds the others. Safe from any thread."""
+        return max(len(self) - len(self._bounded), 0)
+
+    def is_counted(self, id: int) -> bool:
+        return id in self and id not in self._bounded
+
+    def remove(self, id: int) -> LeaseRecord | None:
+        """End a lease without detaching its keys."""
+        self._bounded.discard(id)
+        return self.pop(id, None)
 
     def grant(self, id: int, ttl: int, time_ms: int, process: bytes, ends_with_keys: bool = False) -> None:
         self[id] = LeaseRecord(ttl, set(), time_ms, ends_with_keys, object(), self._owner, process)
@@ -71,7 +89,10 @@ class Leases(dict[int, LeaseRecord]):
         return () if lease is None else tuple(lease.keys)  # this copy is atomic
 
     def attach(self, lease: int, key: bytes) -> None:
-        self._own(lease).keys.add(key)
+        found = self._own(lease)
+        found.keys.add(key)
+        if _is_bounded(found, key):
+            self._bounded.add(lease)
 
     def detach(self, lease: int, key: bytes) -> None:
         if lease not in self:  # a deadline, or a lease that is being revoked
@@ -79,8 +100,10 @@ class Leases(dict[int, LeaseRecord]):
             return
         found = self._own(lease)
         found.keys.discard(key)
-        if found.ends_with_keys and not found.keys:
-            self.emptied.append(lease)
+        if not found.keys:
+            self._bounded.discard(lease)
+            if found.ends_with_keys:
+                self.emptied.append(lease)
 
     def detach_all(self, leases: list[int], keys: list[bytes]) -> None:
         """Detach each key from its lease; 0: it has none."""
@@ -115,6 +138,10 @@ class Leases(dict[int, LeaseRecord]):
         """Return a copy that never changes. Any thread may read it."""
         self._owner = object()
         return self.copy()
+
+
+def _is_bounded(lease: LeaseRecord, key: bytes) -> bool:
+    return lease.ends_with_keys or SIGN_OF_LIFE_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
 
 
 def encode_renewals(ids: Sequence[int]) -> bytes:

@@ -203,7 +203,7 @@ def lease_grant(store: Store, request: rpc.LeaseGrantRequest) -> rpc.LeaseGrantR
 
 def lease_revoke(store: Store, request: rpc.LeaseRevokeRequest) -> rpc.LeaseRevokeResponse:
     store.make_lease(request.ID)
-    lease = store.leases.pop(request.ID, None)  # first, so that its keys need not be detached one by one
+    lease = store.leases.remove(request.ID)  # first, so that its keys need not be detached one by one
     if lease is None:
         raise errors.LEASE_NOT_FOUND.new()
     store.activity.revoked_leases += 1

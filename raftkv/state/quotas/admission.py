@@ -11,6 +11,7 @@ from typing import Final
 from raftkv.protocol import errors
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.operations import FOR_LOCKS, Fields
+from raftkv.protocol.spared_keys import SPARED_KINDS
 from raftkv.protocol.units import show_bytes
 from raftkv.protocol.versions import QUOTAS_VERSION
 from raftkv.state.quotas.quota import PrefixQuota
@@ -89,4 +90,7 @@ def _reserve(store: LimitedStore, limit: int, level: int, is_above_all_jobs: boo
 
 def _refusal(quota: PrefixQuota) -> str:
     problem = f"the prefix {quoted(quota.prefix)} would exceed its quota of {show_bytes(quota.max_bytes)}"
+    if quota.evicts and quota.kept_bytes:
+        spared = f"{show_bytes(quota.kept_bytes)} ({SPARED_KINDS})"
+        return f"{problem} even after eviction, which spares {spared}: delete such keys, or raise the quota"
     return problem + (" even after eviction: raise the quota" if quota.evicts else ": delete keys, or raise the quota")

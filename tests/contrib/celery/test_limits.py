@@ -1,6 +1,7 @@
 """Another application has used up the cluster's leases or watches."""
 
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 from kombu import Connection, Exchange, Queue
@@ -50,3 +51,13 @@ def test_consumer_outlasts_a_lack_of_watches(small, caplog):
             wait_until(lambda: not exchange_broadcast() and "MAX_WATCHES" in caplog.text, "the warning")
             watch.close()
             wait_until(exchange_broadcast, "a broadcast")
+
+
+@pytest.mark.parametrize(("quota", "size"), [("100 KiB", 150_000), ("600 KiB", 700_000), ("2 MiB", 3_000_000)])
+def test_result_larger_than_its_evicting_quota_fails_and_evicts_nothing(app, client, prefix, monkeypatch, quota, size):
+    monkeypatch.setattr("raftkv.contrib.celery.calls.current_app", Mock(current_worker_task=True))
+    client.set_quota(prefix, quota, evict=True)
+    app.backend.set(b"small", "x")
+    with pytest.raises(ValueError, match="larger than the evicting quota"):
+        app.backend.set(b"large", bytes(size))
+    assert client.keys(prefix) == [f"{prefix}results/small".encode()]

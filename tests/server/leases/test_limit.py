@@ -12,6 +12,7 @@ from raftkv.protocol.operations import Code, Operation, count_operations, encode
 from raftkv.protocol.requests import ENDS_WITH_KEYS, SIGN_OF_LIFE, RequestKind, request_operation
 from raftkv.server.leases import limit
 from raftkv.server.leases.limit import MIN_LEASES, LeaseLimit
+from raftkv.state.etcd.leases import LeaseRecord, Leases
 from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
 from tests.api.native.test_client_stream import Client, Held
 from tests.support.fake_host import fake_node
@@ -34,18 +35,24 @@ KINDS = {
 }
 
 
+def leases(ids):
+    return Leases(dict.fromkeys(ids, LeaseRecord(60)))
+
+
 class Leader:
     def __init__(self):
         self.is_leader, self.now, self._ids = True, 100.0, count(10**9)
-        self.state = SimpleNamespace(leases=dict.fromkeys(range(MIN_LEASES)), max_state_bytes=1)
+        self.state = SimpleNamespace(leases=leases(range(MIN_LEASES)), max_state_bytes=1)
         self.limit = LeaseLimit(self)
 
-    def refused(self, *operations, skipped=()):
-        return [*self.limit.check_batch(encode_operations(operations, 0, 0), len(operations), skipped)]
+    def refused(self, *operations, skipped=(), **caller):
+        return [*self.limit.check_batch(encode_operations(operations, 0, 0), len(operations), skipped, **caller)]
 
-    def granted(self, kind):
-        ids = [id for id in [next(self._ids) for _ in range(2 * RESERVED)] if not self.refused(KINDS[kind](id))]
-        self.state.leases.update(dict.fromkeys(ids))
+    def granted(self, kind, user=""):
+        ids = [
+            id for id in [next(self._ids) for _ in range(2 * RESERVED)] if not self.refused(KINDS[kind](id), user=user)
+        ]
+        self.state.leases.update(leases(ids))
         return ids
 
 
@@ -71,7 +78,7 @@ def test_grants_of_one_batch_count_together(leader):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_reserve_lasts_far_above_the_limit_and_is_freed_by_the_end_of_its_leases(leader, kind):
-    leader.state.leases = dict.fromkeys(range(50 * MIN_LEASES))
+    leader.state.leases = leases(range(50 * MIN_LEASES))
     ids = leader.granted(kind)
     assert len(ids) == RESERVED
     leader.now += 1000
@@ -83,6 +90,38 @@ def test_reserve_lasts_far_above_the_limit_and_is_freed_by_the_end_of_its_leases
 
 def test_reserves_are_separate(leader):
     assert [len(leader.granted(kind)) for kind in ("short", "ttl", "celery", "lock")] == [RESERVED] * 4
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_user_that_uses_up_a_reserve_stops_only_itself(leader, kind, monkeypatch):
+    monkeypatch.setattr(limit, "LEASES_PER_USER", 2)
+    assert len(leader.granted(kind, "shop")) == RESERVED + 2
+    first, _ = leader.granted(kind, "mail")
+    leader.state.leases.remove(first)
+    leader.now += 1
+    assert [leader.refused(grant(-1), user=user) for user in ("shop", "", "mail")] == [[0], [0], []]
+
+
+def test_only_a_follower_can_vouch_for_a_users_grant(leader):
+    follower = Leader()
+    follower.is_leader = False
+    marks = [follower.limit.mark_for_leader(-id, "mail") for id in range(1, MIN_LEASES // 10 + 2)]
+    last, excess = (grant(-1, secret=mark) for mark in marks[-2:])
+    assert (leader.refused(last, excess, is_forwarded=True), leader.refused(last)) == ([1], [0])
+
+
+@pytest.mark.parametrize(
+    ("key", "ends_with_keys", "counted"),
+    [(b"a/done", True, 0), (b"c/bindings//q//alive", False, 0), (b"c/sent/" + b"a" * 32, False, 0), (b"a", False, 1)],
+)
+def test_lease_that_exists_for_its_keys_counts_only_without_them(key, ends_with_keys, counted):
+    table = leases([2])
+    table.grant(1, 60, 0, b"", ends_with_keys)
+    for end, left in ((lambda: table.detach(1, key), 2), (lambda: table.remove(1), 1)):
+        table.attach(1, key)
+        assert table.counted == Leases(table.frozen()).counted == 1 + counted
+        end()
+        assert table.counted == left
 
 
 def test_operations_that_add_no_lease_are_never_refused(leader):

@@ -1,0 +1,83 @@
+"""Refuses a transaction that would evict all keys of a quota, and then its own.
+
+The state machine admits it because of its reserve, but eviction goes down to the quota itself. That effect can't change
+without a new version of the state machine, so the leader refuses before it proposes. Safe from any thread.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.lock_keys import key_of
+from raftkv.protocol.operations import Code, decode_fields
+from raftkv.protocol.requests import RequestKind
+from raftkv.protocol.spared_keys import is_spared
+from raftkv.protocol.units import show_bytes
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
+from raftkv.state.quotas.quota import PrefixQuota
+from raftkv.state.record import DEADLINE_BYTES, KEY_OVERHEAD_BYTES, LEASE_BYTES, lease_of, value_of
+from raftkv.state.store import Store
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_TXN: Final = bytes([RequestKind.TXN])
+_RESERVE_TAG: Final = rpc.TxnRequest(reserve=1).SerializeToString()[:-1]
+
+
+def find_oversized(store: Store, batch: bytes, is_forwarded: bool) -> dict[int, RpcError]:
+    """Position -> error, for a valid batch. The native API has the status of a value that is too large, since workers
+    wait for space after that of a quota."""
+    refused: dict[int, RpcError] = {}
+    if store.quotas.all and _RESERVE_TAG in batch:
+        for position, (code, kind, message, _, _) in enumerate(decode_fields(batch)[3]):
+            if code == Code.REQUEST and kind == _TXN:
+                with suppress(DecodeError):  # the state machine can't decode it either
+                    if error := refusal_if_oversized(store, rpc.TxnRequest.FromString(message)):
+                        refused[position] = error if is_forwarded else error.new(StatusCode.INVALID_ARGUMENT)
+    return refused
+
+
+def refusal_if_oversized(store: Store, request: rpc.TxnRequest) -> RpcError | None:
+    for quota, size in _of_transaction(store, request).items() if request.reserve else ():
+        if size > quota.max_bytes:
+            quota.refused += 1
+            text = (
+                f"the prefix {quoted(quota.prefix)} would exceed its quota of {show_bytes(quota.max_bytes)} by this "
+                f"transaction alone, which writes {size} bytes: write less, or raise the quota"
+            )
+            return RpcError(StatusCode.RESOURCE_EXHAUSTED, text, had_no_effect=True)
+    return None
+
+
+def _of_transaction(store: Store, request: rpc.TxnRequest) -> Counter[PrefixQuota]:
+    """For each evicting quota, the evictable bytes of the branch that writes more of them."""
+    return _of_branch(store, request.success) | _of_branch(store, request.failure)
+
+
+def _of_branch(store: Store, operations: Iterable[rpc.RequestOp]) -> Counter[PrefixQuota]:
+    sizes: Counter[PrefixQuota] = Counter()
+    for op in operations:
+        if op.HasField("request_txn"):
+            sizes += _of_transaction(store, op.request_txn)
+        elif op.HasField("request_put") and (quota := store.quotas.of(op.request_put.key)) and quota.evicts:
+            sizes[quota] += _evictable_bytes(store, op.request_put)
+    return sizes
+
+
+def _evictable_bytes(store: Store, put: rpc.PutRequest) -> int:
+    """Predicts what `PrefixQuota.add` will decide for the record."""
+    key, old = put.key, store.find(put.key)
+    value = value_of(old) if old and put.ignore_value else put.value
+    id = lease_of(old) if old and put.ignore_lease else put.lease
+    lease = store.leases.get(id)
+    is_ttl = lease.ends_with_keys if lease else bool(id and store.leases.keys_of(id))
+    if (id and (not is_ttl or key.endswith(key_of(b"", id)))) or is_spared(key, value, is_ttl):
+        return 0
+    expiry_bytes = 0 if not id else LEASE_BYTES if lease and lease.keys else DEADLINE_BYTES
+    return len(key) + len(value) + KEY_OVERHEAD_BYTES + expiry_bytes
