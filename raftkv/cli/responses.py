@@ -196,8 +196,13 @@ class TextPrinter:
         kinds = {row.id: "learner" if row.is_learner else "leader" if row.is_leader else "voter" for row in rows}
         kinds |= {row.id: "wiped" for row in rows if row.is_wiped}
         styles = {"leader": "bold green", "learner": "yellow", "wiped": "red"}
+        headings = ["id", "address", "role"]
         table = [([str(row.id), row.address, kinds[row.id]], styles.get(kinds[row.id])) for row in rows]
-        self._table(("id", "address", "role"), table)
+        if any(row.member_address not in ("", row.address) for row in rows):
+            headings.append("member address")
+            for row, (words, _) in zip(rows, table, strict=True):
+                words.append(row.member_address)
+        self._table(headings, table)
 
     def _clients(self, found: ClientList) -> None:
         table: list[tuple[list[str], str | None]] = []

@@ -9,7 +9,7 @@ change at the timeout, nothing has been done.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -93,11 +93,14 @@ class ClusterMember:
 
     id: int
     address: str
+    """Where clients reach it."""
     is_learner: bool
     """Whether it is a learner: it receives the log, and becomes a voter once it has caught up."""
     is_leader: bool
     is_wiped: bool = False
     """Whether it has come back without its data. Then it has no vote until the leader has repaired it."""
+    member_address: str = field(default="", compare=False)
+    """Where the other members reach it, as for `add_member`. Empty if the leader has raftkv 1.4.0 or older."""
 
 
 def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
@@ -168,7 +171,10 @@ class Administration:
     def members(self) -> list[ClusterMember]:
         _, reply = self._confirmed_leader(self._deadline(NOT_READ), NOT_READ)
         members = sorted(reply.members, key=lambda m: m.id)
-        return [ClusterMember(m.id, m.address, m.is_learner, m.id == reply.id, m.is_wiped) for m in members]
+        return [
+            ClusterMember(m.id, m.address, m.is_learner, m.id == reply.id, m.is_wiped, m.member_address)
+            for m in members
+        ]
 
     def add_member(self, member: int, address: str, is_new: bool = False) -> None:
         _check_id(member)

@@ -209,8 +209,19 @@ class Search:
         code, text = self._why_none_leads()
         return code, gave_up(text, waited)
 
+    def only_removed(self) -> str:
+        """A text for people if only removed members respond, which know nothing of the cluster's state; else empty."""
+        responding = [m for m in self.members if not m.error]
+        if not responding or not all(m.status and m.status.is_removed for m in responding):
+            return ""
+        silent = ", ".join(f"{m.address} ({self.error_of(m)})" for m in self.members if m.error)
+        text = f"the node at {responding[0].address} was removed from its cluster"
+        return f"{text}, and no member responds at {silent}" if silent else text
+
     def _why_none_leads(self) -> tuple[str, str]:
-        responding = {m.id: m.status for m in self.members if not m.error}
+        if removed := self.only_removed():
+            return "UNAVAILABLE", f"{removed}: use the addresses of the present members"
+        responding = {m.id: m.status for m in self.members if not (m.error or (m.status and m.status.is_removed))}
         if responding and all(status is not None and status.awaits_init for status in responding.values()):
             return "UNAVAILABLE", f"each member that responds {AWAITS_INIT}"
         if not responding and any(member.error == AWAITS_USERS for member in self.members):

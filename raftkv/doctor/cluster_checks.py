@@ -12,8 +12,7 @@ from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, lease_wait_
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
-from raftkv.protocol.versions import TOO_OLD, is_too_old
-from raftkv.version import __version__
+from raftkv.protocol.versions import TOO_OLD, is_too_old, refuses_old_peers
 
 _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
@@ -50,6 +49,10 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     """Whether a majority responds, and whether there would still be one if another member failed."""
     full = [member for member in view.silent if member.error in AT_LIMIT]  # they run, as `check_admission` reports
     if _awaits_init(view) or (full and not view.responding):
+        return
+    if view.only_removed:
+        advice = "Run DOCTOR with the address of a present member: the cluster may still serve."
+        yield Finding(CRITICAL, "removed", view.only_removed, advice)
         return
     if not view.responding:
         tried = ", ".join(f"{member.address} ({member.error})" for member in view.silent)
@@ -185,6 +188,29 @@ def check_disks(view: ExaminedCluster) -> Iterator[Finding]:
         )
 
 
+def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
+    """Members that were moved to their ports for clients. Their former addresses may work until the next restart."""
+    for member in view.responding:
+        if port := _correct_port(view, member):
+            address = member.reply.examination.deployment.member_address
+            problem = f"the address of member {member.id} for the members, {address}, has a port that refuses them"
+            move = f"MEMBER MOVE {member.id}={address.rpartition(':')[0]}:{port}"
+            advice = f"Run `{move}` before you restart any node."
+            if view.leader is None:
+                advice = f"Start all members, and run `{move}`. If none leads then, use `raftkv set-addresses`."
+            yield Finding(CRITICAL, "wrong_address", problem, advice, [member.id])
+
+
+def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> int:
+    """As in `Deployment`. For a member of 1.4.0, it is the port on which the others agree."""
+    own = member.reply.examination.deployment
+    if own.HasField("correct_port") or not own.has_member_port or own.member_address != member.address:
+        return own.correct_port
+    pairs = [(each.reply.examination.deployment.member_address, each.address) for each in view.responding]
+    ports = {address.rpartition(":")[2] for address, for_clients in pairs if address not in ("", for_clients)}
+    return int(ports.pop()) if len(ports) == 1 and own.member_address.rpartition(":")[2] not in ports else 0
+
+
 def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that respond to this program, but do not respond to the leader."""
     for member in view.responding:
@@ -236,7 +262,7 @@ def check_refused_versions(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _refused_as_old(view: ExaminedCluster) -> list[ExaminedMember]:
-    is_mixed = any(member.reply.version == __version__ for member in view.responding)
+    is_mixed = any(refuses_old_peers(member.reply.version) for member in view.responding)
     return [member for member in view.responding if is_mixed and is_too_old(member.reply.version)]
 
 

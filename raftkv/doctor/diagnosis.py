@@ -26,6 +26,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     capacity_checks.check_admission,
     cluster_checks.check_majority,
     cluster_checks.check_refused_versions,
+    cluster_checks.check_addresses,
     cluster_checks.check_leader,
     member_checks.check_force_flags,
     member_checks.check_states,

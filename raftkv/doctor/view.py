@@ -97,6 +97,8 @@ class ExaminedCluster:
     members: Sequence[ExaminedMember]
     client: Client | None = None
     """Reads the names of prefixes. The page of a node has none, since users with different rights share its report."""
+    only_removed: str = ""
+    """As in `Search`."""
 
     @property
     def responding(self) -> list[ExaminedMember]:
@@ -147,7 +149,8 @@ class ExaminedCluster:
 
 def look(client: Client) -> ExaminedCluster:
     """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
-    return ExaminedCluster(ask_members(client, partial(examine, names_clients=True)), client)
+    members = ask_members(client, partial(examine, names_clients=True))
+    return ExaminedCluster(members, client, cluster_of(client).search.only_removed())
 
 
 def ask_members(client: Client, ask: Callable[[int, str, CallStatus], ExaminedMember]) -> list[ExaminedMember]:

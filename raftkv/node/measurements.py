@@ -113,6 +113,11 @@ def of_backlog(raft: Raft) -> Metric:
     return gauge("raftkv_apply_backlog_seconds", raft.backlog.ms / 1000, text)
 
 
+def of_transfers(raft: Raft) -> Metric:
+    text = "How often this member has voted in a transfer of the leadership that an operator has asked for."
+    return counter("raftkv_operator_transfers_total", raft.operator_transfers, text)
+
+
 def of_failover(raft: Raft, now: float) -> Metric:
     """Not a counter: a killed leader may restart and win the election before the first scrape."""
     return gauge(

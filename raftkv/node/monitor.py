@@ -16,6 +16,7 @@ from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.deployment import describe_deployment
 from raftkv.node.founding import Founding
+from raftkv.node.ports import correct_port
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol.packages import OF_NODE, describe_fallbacks
@@ -49,6 +50,7 @@ class Monitor:
     def __post_init__(self) -> None:
         self.delays = measurements.RoundDelays()
         self.commit_times = CommitTimes()
+        self._first_address = self.peers.membership.address_of(self.replica.raft.id)
         self.recorder = Recorder(self.replica)
         self._space = DiskReading(lambda: measurements.of_space(self.storage))
         self._backup_time = 0.0
@@ -63,6 +65,7 @@ class Monitor:
             *measurements.of_checks(self.checks, self.storage),
             measurements.of_rivals(self.founding.identity),
             measurements.of_backlog(raft),
+            measurements.of_transfers(raft),
             measurements.of_failover(raft, self.now()),
             *measurements.of_followers(raft, senders),
             *measurements.of_links(senders, self.snapshots, self.peer_calls, raft.id, id_format),
@@ -81,6 +84,7 @@ class Monitor:
         found.ignored_force = mode.ignored_force
         address = self.peers.membership.addresses.get(self.replica.raft.id, "")
         found.deployment.CopyFrom(describe_deployment(self.config, mode.joins, address, self._backup_time))
+        found.deployment.correct_port = correct_port(self.config, self._first_address, address)
         return found
 
     def note_backup(self) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.protocol.addresses import AddressError
+from raftkv.protocol.addresses import AddressError, canonical
 from raftkv.protocol.endpoints import Endpoint, parse_endpoint, split_url
 from raftkv.protocol.member_call import MemberCall
 from raftkv.raft.types import EntryKind, Proposal
@@ -75,9 +75,22 @@ class Directory:
     def client_addresses(self) -> dict[int, str]:
         return {member: self.client_address(member) for member in self._host.membership.addresses}
 
+    def advertiser_of(self, address: str, moved: int) -> int:
+        """The member that has this address for its clients, and another one for the members; 0: none. If `moved` gets
+        this address, its URLs without a host move along."""
+        for member, own in self._host.membership.addresses.items():
+            present = self.endpoints_of(member)
+            future = self.endpoints_of(member, address) if member == moved else present
+            for before, after in zip(present, future, strict=False):
+                is_shared = canonical(own) in (canonical(before.address), canonical(address))
+                if not is_shared and canonical(after.address) == canonical(address):
+                    return member
+        return 0
+
     def for_clients(self, members: list[wire.Member]) -> list[wire.Member]:
         """Replace the members' addresses by those for clients."""
         for member in members:
+            member.member_address = member.address
             member.address = self.client_address(member.id) or member.address
             member.former_addresses[:] = [self.client_address(member.id, each) for each in member.former_addresses]
         return members

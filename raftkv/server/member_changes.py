@@ -49,8 +49,16 @@ MemberChange = Add | Remove | Promote | SetSchemes
 
 
 class MemberChanges:
-    def __init__(self, host: Host, backend: Backend, timeout: float, rules: MemberRules = DEFAULT_RULES) -> None:
-        """A change that is not committed within `timeout` seconds fails."""
+    def __init__(
+        self,
+        host: Host,
+        backend: Backend,
+        timeout: float,
+        rules: MemberRules = DEFAULT_RULES,
+        advertiser_of: Callable[[str, int], int] = lambda address, moved: 0,
+    ) -> None:
+        """A change that is not committed within `timeout` seconds fails. For `advertiser_of` see `Directory`."""
+        self._advertiser_of = advertiser_of
         self._host = host
         self._backend = backend
         self._timeout = timeout
@@ -61,11 +69,30 @@ class MemberChanges:
         host, caller = self._host, BlockingCaller()
         if _needs_version(change) and host.is_leader and not host.supports(LEARNERS_VERSION):
             return Refused("this needs raftkv 1.0.0 on all members: upgrade them first", try_again=False)
+        if reason := self._wrong_address(change):
+            return Refused(reason, try_again=False)
         if isinstance(change, SetSchemes):
             host.submit(Write(Proposal(EntryKind.SETTINGS, encode_schemes(change.schemes)), caller))
         else:
             host.submit(ConfigurationChange(change, caller))
         return caller.wait(seconds)
+
+    def _wrong_address(self, change: MemberChange) -> str:
+        """Why the members could not reach a member at its new address; empty if no reason is known."""
+        if not isinstance(change, Add) or not (member := self._advertiser_of(change.address, change.member)):
+            return ""
+        # CLIENT_ADVERTISE may be another name for a port that serves both.
+        slot = Slot[StatusCode]()
+        call = call_member(
+            self._host, change.address, "Status", wire.StatusRequest(), lambda _, status: slot.respond(status.code)
+        )
+        if slot.wait(self._timeout / 3) is StatusCode.OK:
+            return ""
+        call.cancel()
+        own = self._host.membership.address_of(member)
+        return (
+            f"{change.address} is member {member}'s address for clients: give one for members, like its present {own}"
+        )
 
     def refusal_of(self, change: Add | Remove | Promote) -> RpcError | None:
         """Why the rules forbid to add, remove or promote this member. May wait for the other members."""
@@ -107,6 +134,8 @@ class MemberChanges:
         """Make the change, and wait until this member has it in its log. Returns None if it succeeded. `is_update`: the
         `Add` only changes a member's address, and the caller has just made sure that this member knows all earlier
         changes."""
+        if reason := self._wrong_address(change):  # the leader's refusal would become one of etcd's errors
+            return RpcError(StatusCode.FAILED_PRECONDITION, reason)
         deadline, grace_until = time.monotonic() + self._timeout, time.monotonic() + _GRACE_S
         failure, may_be_done, attempts = failures.NO_LEADER, False, 0
         while (seconds := deadline - time.monotonic()) > 0:

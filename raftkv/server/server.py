@@ -115,7 +115,8 @@ class Server:
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
         self.users = UserService(self.kv, self.backend, self.tokens, self._passwords)
-        self.member_changes = MemberChanges(host, self.backend, timeout, limits.members)
+        self.directory = Directory(host, profile)
+        self.member_changes = MemberChanges(host, self.backend, timeout, limits.members, self.directory.advertiser_of)
         self.retention = Retention(
             machine,
             self.read_locally,
@@ -124,7 +125,6 @@ class Server:
             limits.min_history_bytes,
             limits.compaction_revisions,
         )
-        self.directory = Directory(host, profile)
         self._revision = -1
         """The last revision for which the watches were notified."""
         self._announced_auth = machine.auth

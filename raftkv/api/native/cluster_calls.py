@@ -64,6 +64,7 @@ class ClusterCalls:
             state_bytes=machine.state_bytes,
             quota_bytes=machine.max_state_bytes,
             membership=status.membership_of(membership.me),
+            is_removed=status.is_removed,
             serves_requests=self._host.etcd_api_enabled,
             state_version=max(filter(self._host.supports, range(QUEUES_VERSION, STATE_VERSION + 1)), default=0),
             examination=self._host.monitor.examine() if request.examine else None,

@@ -14,7 +14,7 @@ from raftkv.client.internal import add_new_member
 def add_member(client: Client, word: bytes) -> str:
     id, address = _id_and_address("ADD", word)
     try:
-        # Only the leader can tell a move from a repeated ADD: clients are shown the members' addresses for clients.
+        # The leader tells a move from a repeated ADD: one of 1.4.0 lists only the addresses for clients.
         add_new_member(client, id, address)
     except NotApplied as error:
         if error.code != "FAILED_PRECONDITION" or _find(client, id) is None:
@@ -28,9 +28,9 @@ def add_member(client: Client, word: bytes) -> str:
 
 def preview_addition(client: Client, word: bytes) -> str:
     id, address = _id_and_address("ADD", word)
-    if (member := _find(client, id)) is None or member.address == address:
+    if (member := _find(client, id)) is None or (present := member.member_address or member.address) == address:
         return ""
-    return f"Member {id} exists already ({member.address}). This adds no member, but moves that one to {address}"
+    return f"Member {id} exists already ({present}). This adds no member, but moves that one to {address}"
 
 
 def move_member(client: Client, word: bytes) -> str:

@@ -226,7 +226,8 @@ class _WaitNotice:
         if self._rows is not None and self._rows.done():
             rows, self._rows = self._rows.result(), None
             has_leader = any(row.role == "leader" for row in rows)
-            self._line.show("" if has_leader and self._shows_progress else _describe_wait(rows, self._reason))
+            text = _describe_wait(rows, self._reason, cluster_of(self._client).search.only_removed())
+            self._line.show("" if has_leader and self._shows_progress else text)
         elif self._rows is None and self._line.is_visible and time.monotonic() >= self._update_at:
             self._update_at = time.monotonic() + _SLOW_S
             with suppress(NotApplied):  # the system cannot start another thread
@@ -247,11 +248,13 @@ class _WaitNotice:
         self._line.close()
 
 
-def _describe_wait(rows: list[NodeStatus], reason: str) -> str:
+def _describe_wait(rows: list[NodeStatus], reason: str, only_removed: str = "") -> str:
     """Return the reason why a call has to wait, according to the members' status."""
     responding = sum(row.role != "unreachable" for row in rows)
     seen = [row for row in rows if row.seen_by]
-    if not responding:
+    if only_removed:
+        text = only_removed
+    elif not responding:
         text = f"nothing responds at {', '.join(row.address for row in rows)}"
     elif seen and not any(row.role == "leader" for row in rows):
         text = f"member {seen[0].id} leads, but can't be reached from here"

@@ -70,9 +70,10 @@ def test_nothing_is_wrong_with_a_healthy_cluster():
     assert report.text() == "all is well: 3 of 3 members respond, member 1 leads, version 1.0"
 
 
-def test_members_that_are_too_old_are_named_before_the_symptoms():
+@pytest.mark.parametrize("version", ["1.4.0", "1.4.1", "1.10.0", "2.0.0"])
+def test_members_that_are_too_old_are_named_before_the_symptoms(version):
     seen = cluster()
-    seen[1].reply.version = "1.4.0"  # the first release that refuses them, whichever release DOCTOR has
+    seen[1].reply.version = version  # each refuses them, whichever release DOCTOR has
     seen[0].reply.examination.metrics['raftkv_peer_reachable{peer="2"}'] = 0
     assert findings(seen) == [("warning", "versions", [1, 3]), ("warning", "cut_off", [2])]
     assert all("upgrade" in each.mend for each in report_on(ExaminedCluster(seen)).findings)
@@ -301,6 +302,27 @@ def test_small_differences_are_no_findings(change):
     seen = cluster()
     change(seen)
     assert findings(seen) == []
+
+
+def test_operators_transfers_are_no_unstable_leadership():
+    seen = cluster()
+    change_metric("etcd_server_leader_changes_seen_total", 60, (1, 2, 3))(seen)
+    change_metric("raftkv_operator_transfers_total", 58, (1, 2, 3))(seen)
+    assert findings(seen) == []
+
+
+@pytest.mark.parametrize(("reported", "port"), [(2390, 2390), (None, 2380), (0, None)])
+def test_member_at_its_port_for_clients_is_named_with_the_fix(reported, port):
+    """A member of 1.4.0 reports no port."""
+    seen = cluster()
+    for member in seen:
+        deployment = member.reply.examination.deployment
+        deployment.has_member_port = True
+        deployment.member_address = member.address if member.id == 3 else f"10.0.0.{member.id}:2380"
+    if reported is not None:
+        deployment.correct_port = reported
+    assert findings(seen) == [("critical", "wrong_address", [3])] * bool(port)
+    assert (f"MEMBER MOVE 3=10.0.0.3:{port}" in report_on(ExaminedCluster(seen)).text()) == bool(port)
 
 
 def test_leader_changes_are_checked_beside_a_member_of_an_earlier_version():
