@@ -20,6 +20,12 @@ def _check_certificates(view: ExaminedCluster) -> Iterable[Finding]:
     return check_certificates(view)
 
 
+def _check_folder(view: ExaminedCluster) -> Iterable[Finding]:
+    from raftkv.doctor.folder_checks import check_folder  # as above
+
+    return check_folder(view)
+
+
 CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_clusters,
     cluster_checks.check_founding,
@@ -42,6 +48,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     space_checks.check_task_data,
     member_checks.check_disk_space,
     _check_certificates,
+    _check_folder,
     cluster_checks.check_progress,
     member_checks.check_history,
     member_checks.check_protobuf,

@@ -113,6 +113,10 @@ def test_application_and_removed_machine_are_revoked_without_a_restart(cluster):
         copy_profile(cluster)
         assert "it is still a member" in change(cluster, "--remove", removed.address)
         assert [*map(len, read_revocation_lists(cluster[1].folder / "peer-crl.pem"))] == [0]
+        for command in "init", "doctor":
+            assert "is still member 3" in cluster.raftkv(command, "--profile", cluster.admin, check=False).stdout
+        assert "is member 3 again" in change(cluster, "--add", removed.machine.name)
+        assert "the folder" not in cluster.raftkv("doctor", "--profile", cluster.admin, check=False).stdout
         assert is_served(leaked)
         assert is_served(removed.folder / "backup")
         cluster.remove_machine(removed)
