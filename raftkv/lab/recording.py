@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftkv.lab.cluster import STAGES
+from raftkv.lab.cluster import STAGES, Message
+from raftkv.lab.interface import LEADER
 from raftkv.lab.properties import State, Violation
 from raftkv.lab.story import Story, conclusion
 
@@ -23,17 +24,22 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
     frames: list[Any] = []
     entries = {}
     shown: dict[int, State] = {}
-    for number, (step, text, _, states) in enumerate(scenes, 1):
+    for number, (step, text, _, states, message) in enumerate(scenes, 1):
         changes = {id: _record(state) for id, state in states.items() if state != shown.get(id)}
-        shown = states
         if step.kind == "stop":
             changes[step.node] = _record(states[step.node], "stopped")
         for state in states.values():
             for index, (term, command) in enumerate(state.log):
                 entries[f"{index}/{term}"] = f"{index} of term {term}: {command or 'no-op'}"
-        event = [step.node, "fault", states[step.node].term if step.node else 0, step.peer, {"text": text}]
-        traffic = [[step.peer, step.node, _TRAFFIC[step.kind], 0, 0]] if step.peer else []
-        frames.append([number, number, changes, [event], traffic])
+        kind = step.kind if step.kind in ("crash", "stop") else "fault"
+        events = [[step.node, kind, states[step.node].term if step.node else 0, step.peer, {"text": text}]]
+        if step.kind == "crash":
+            events.append([step.node, "start", states[step.node].term, 0, {}])
+        for id, state in states.items():
+            if (state.role == LEADER) != (id in shown and shown[id].role == LEADER):
+                events.append([id, "leader" if state.role == LEADER else "step down", state.term, 0, {}])
+        frames.append([number, number, changes, events, [_traffic(message)] if message else []])
+        shown = states
     if violation:
         frames[-1][3].append([0, "violation", 0, 0, {"text": conclusion(violation)}])
     plan = f"A story of the lab, stage {story.stage}: {STAGES[story.stage]}."
@@ -44,6 +50,12 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
         "entries": entries,
         "steps": frames,
     }
+
+
+def _traffic(message: Message) -> list[object]:
+    entries = 0 if message.reply else len(getattr(message.request, "entries", ()))
+    is_refusal = message.reply is not None and not message.reply[1]
+    return [message.sender, message.recipient, _TRAFFIC[message.kind], entries, is_refusal]
 
 
 def _record(node: State, state: str = "up") -> dict[str, Any]:

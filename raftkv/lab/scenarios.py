@@ -65,6 +65,17 @@ class Scenarios:
         yield from self._elect(1, self._cluster.ids)
         yield from self._faults(self._pick((6, 20, 60)), 0)
 
+    def unfinished_requests(self) -> Steps:
+        """The faults end while a new leader has writes and reads half done."""
+        ids = self._cluster.ids
+        for id in self._pick(([1], [1], [2, 1])):
+            yield from self._elect(id, ids)
+            for _ in range(self._pick((1, 2))):
+                yield from self._clients(id, self._pick((0, 1, 2)))
+                yield from self._replicate(id, self._pick((ids, ids, ids[:-1], [])), self._pick((0, 0, 1, None)), 1)
+        yield from self._repeated_replies(1)
+        yield Step("heal")
+
     def lost_replies(self) -> Steps:
         """A follower has more entries, and a higher commit index, than its leader knows."""
         ids = self._cluster.ids
@@ -275,6 +286,7 @@ _WEIGHTS: Final[dict[Callable[[Scenarios], Steps], tuple[int, ...]]] = {
     Scenarios.first_steps: (1, 1, 1, 1),
     Scenarios.contested_election: (2, 0, 2, 0),
     Scenarios.steady_leader: (0, 2, 1, 3),
+    Scenarios.unfinished_requests: (0, 1, 1, 3),
     Scenarios.lost_replies: (0, 1, 1, 1),
     Scenarios.diverged_logs: (0, 3, 2, 1),
     Scenarios.random_faults: (1, 3, 1, 2),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raftkv.lab.cluster import ELECTIONS, STAGES, Cluster, Step
+from raftkv.lab.cluster import ELECTIONS, STAGES, Cluster, Message, Step
 from raftkv.lab.interface import LEADER, Entry, Reply, Request, RequestVote
 from raftkv.lab.program import Program
 from raftkv.lab.properties import State, Violation, names
@@ -50,6 +50,7 @@ class Scene(NamedTuple):
     printed: list[str]
     states: dict[int, State]
     """After the step."""
+    message: Message | None
 
 
 class Story(Cluster):
@@ -60,6 +61,7 @@ class Story(Cluster):
 
     def take(self, step: Step) -> None:
         text, known = self._cause(step), len(self.sent)
+        message = self.message(step) if step.peer else None
         printed = self.program.printed = []
         try:
             super().take(step)
@@ -70,7 +72,7 @@ class Story(Cluster):
                 effects = self.effects(step.node)
                 text += ", resets its timer" * (effects.has_reset_timer and self.stage == ELECTIONS)
                 text += "".join(f", answers read {read}" for read, _ in effects.answered[:_MAX_PRINTED])
-            self._scenes.append(Scene(step, text, printed[:_MAX_PRINTED], dict(self.states)))
+            self._scenes.append(Scene(step, text, printed[:_MAX_PRINTED], dict(self.states), message))
 
     def _cause(self, step: Step) -> str:
         if step.kind == "heal":
@@ -151,7 +153,7 @@ def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
 def _plain_votes(timeout: Scene, later: list[Scene]) -> list[Scene]:
     """The scenes up to the candidate's win, if they only grant it votes and bring it these; otherwise none."""
     id, granted = timeout.step.node, set()
-    for count, (step, _, printed, states) in enumerate(later, 1):
+    for count, (step, _, printed, states, _) in enumerate(later, 1):
         if printed or step.age:
             break
         voter = states.get(step.node)
