@@ -1,7 +1,9 @@
 """`raftkv apply` does each task of the manual while an application writes. A boot is dear, so each test has several."""
 
+import os
 import re
 import shutil
+import signal
 import zipfile
 
 import pytest
@@ -207,7 +209,7 @@ def test_single_node_gets_its_former_settings_back_through_sudo(cluster):
 
 
 @only_systemd
-def test_broken_package_is_taken_back(cluster):
+def test_broken_package_is_taken_back_and_a_hanging_run_loses_its_lock(cluster):
     def broken(code):
         path = cluster.admin.directory / this_tree().wheel.name
         with zipfile.ZipFile(this_tree().wheel) as good, zipfile.ZipFile(path, "w") as bad:
@@ -224,6 +226,14 @@ def test_broken_package_is_taken_back(cluster):
     assert cluster.processes() == processes
     assert "former version" in apply(cluster, broken("if not sys.argv[1:]: sys.exit('broken')"), status=1)
     assert "nothing to do" in apply(cluster)
+
+    set_common(cluster)
+    hanging = cluster.admin.start("raftkv apply cluster --yes", "hanging.log")
+    is_free = "flock --nonblock /run/raftkv-apply-1.lock true"
+    wait_until(lambda: not host.succeeds(is_free), "the run has the lock")
+    os.killpg(hanging.pid, signal.SIGSTOP)
+    host.run("flock --wait 90 /run/raftkv-apply-1.lock true")
+    cluster.admin.stop(hanging)
 
 
 @pytest.mark.parametrize("form", ["compose"])

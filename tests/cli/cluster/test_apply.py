@@ -1,11 +1,13 @@
 """What `raftkv apply` makes of its arguments, its folder and a machine's report. tests/hosts has real machines."""
 
+import io
 import shutil
 import zipfile
 from base64 import b64encode
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -73,6 +75,15 @@ def test_only_a_changed_setting_of_the_node_leads_to_a_restart(form, installed):
     assert "restart the node\n       node.env: + RAFTKV_LEASES=off\n" in apply(DIR, "--dry-run")[1]
     status, said = apply(DIR)
     assert (status, "add --yes" in said) == (2, True)
+
+
+@pytest.mark.parametrize(("answer", "begins"), [(b"Y\n", True), (b"\n", False), (b"", False), (b"n\xf6\n", False)])
+def test_only_a_yes_at_the_terminal_begins_the_run(answer, begins, monkeypatch, capsys):
+    set_up(DIR, "a")
+    monkeypatch.setattr("sys.stdin", Mock(buffer=io.BytesIO(answer)))
+    monkeypatch.setattr(Remote, "lock", lock := Mock(side_effect=KeyboardInterrupt))
+    assert (main([str(DIR)]), lock.called) == (130 if begins else 1, begins)
+    assert "The plan" in capsys.readouterr().out
 
 
 def test_old_copy_stops_with_the_difference_but_the_latest_may_go_back(installed):

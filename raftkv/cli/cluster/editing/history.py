@@ -47,8 +47,10 @@ class History:
             self._digests.setdefault(f"{id}/{name}", set()).add(_digest(files[name]))
 
     def add_folder(self, cluster: Description, generated: Mapping[str, str]) -> None:
-        """Add the present files. `generated` has them without the operator's edits, which may not be installed yet."""
-        for machine in cluster.members if cluster.form != "kubernetes" else ():
+        """Add the present files. `generated` has them without the operator's edits. It stands in for the history that
+        a folder of 1.4.0 lacks, since the edits may not be installed yet."""
+        generated = {} if self._path.exists() else generated
+        for machine in cluster.members:
             for name in SETTINGS:
                 if (path := self._directory / machine.name / name).exists():
                     self.add(machine.id, {name: read_file(path)})
@@ -58,8 +60,7 @@ class History:
     def save(self) -> None:
         settings = {key: sorted(each) for key, each in sorted(self._digests.items())}
         content = {"format": _FORMAT, "settings": settings, "retired": sorted(self.retired)}
-        if settings:
-            write_file(self._path, json.dumps(content, indent=2).encode() + b"\n")
+        write_file(self._path, json.dumps(content, indent=2).encode() + b"\n")
 
 
 def _digest(content: bytes) -> str:

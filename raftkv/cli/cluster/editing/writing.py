@@ -89,6 +89,8 @@ def write_folder(
 
 
 def _record_settings(directory: Path, cluster: Description) -> None:
+    if cluster.form == "kubernetes":
+        return
     history = History(directory)
     history.add_folder(cluster, read_record(directory))
     history.save()
