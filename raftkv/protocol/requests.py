@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import struct
 from enum import IntEnum
 from typing import Final
@@ -70,8 +69,6 @@ ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
 SIGN_OF_LIFE: Final = b"sign of life"
 """Beside a grant of client/keys/signs_of_life.py. It selects a reserve at the leader; the state machine ignores it."""
-SIGN_OF_LIFE_KEY: Final = re.compile(rb"bindings/.*/alive$|sent/[0-9a-f]{32}$")
-"""The keys that Celery attaches to such leases. A snapshot lacks the mark, so only these names show it."""
 OF_USERS_RESERVE: Final = b"user's reserve"
 """Beside a grant that a follower has admitted, since the leader does not learn its user. Likewise ignored."""
 
