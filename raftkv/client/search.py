@@ -450,8 +450,8 @@ class Search:
                 if self._access.has_tls:
                     if reply is not None:
                         member.estimate_load()
-                    else:
-                        member.is_crowded = True
+                    else:  # behind a proxy, a long wait would be one for a hung member, and not for a handshake
+                        member.is_crowded = member.call is None or not member.call.is_proxied
                 on_status(member, reply, identifies_cluster)
 
         return self._access.call(member.address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)

@@ -80,6 +80,11 @@ class MemberCall:
         if self._is_cancelled:  # while the stream was being opened
             stream.cancel()
 
+    @property
+    def is_proxied(self) -> bool:
+        """See `Stream.is_proxied`. A login wraps the transport's stream."""
+        return getattr(getattr(self._stream, "opened", self._stream), "is_proxied", False)
+
     def cancel(self) -> None:
         self._is_cancelled = True
         self._stream.cancel()

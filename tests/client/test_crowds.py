@@ -35,7 +35,7 @@ class Members:
         self.calls = {}
 
     def call(self, address, method, request, ended, **timeouts):
-        self.calls[address] = SimpleNamespace(ended=ended, **timeouts)
+        self.calls[address] = SimpleNamespace(ended=ended, is_proxied=False, **timeouts)
         return self.calls[address]
 
     def search_for(self, seconds):
@@ -71,6 +71,14 @@ def test_member_that_was_down_gets_time_for_its_handshakes_until_it_is_fast_agai
     members.respond(FOLLOWER)
     members.search_for(1)
     assert members.calls[FOLLOWER].silence_s <= first.silence_s
+
+
+def test_failure_behind_a_proxy_gives_the_next_call_no_time_for_handshakes(members):
+    members.search_for(0.01)
+    members.calls[FOLLOWER].is_proxied = True
+    members.refuse(FOLLOWER)
+    members.search_for(0.2)
+    assert members.calls[FOLLOWER].silence_s < CONNECT_S
 
 
 def test_overloaded_follower_is_left_alone_for_a_while_if_its_leader_may_still_respond(members):
