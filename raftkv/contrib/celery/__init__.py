@@ -18,6 +18,7 @@ from celery.app.backends import BACKEND_ALIASES
 from celery.utils.log import current_process, current_process_index
 from kombu.transport import TRANSPORT_ALIASES
 
+from raftkv.contrib.celery import transport  # noqa: F401 - now, or each fork would import it before its first send
 from raftkv.contrib.celery.broker import note_next_task
 from raftkv.contrib.celery.calls import unless_full
 from raftkv.contrib.common import become_worker, is_worker
@@ -36,13 +37,16 @@ def _stop_worker(main_process: int) -> None:
             os.kill(main_process, signal.SIGTERM)
 
 
+def _main_process() -> int:
+    return os.getpid() if current_process_index() is None else current_process()._parent_pid  # noqa: SLF001
+
+
 def _prepare_worker() -> None:
     from celery.worker.consumer import Mingle  # here, because only workers need these
 
     from raftkv.contrib.celery.guard import guard
 
-    main_process = os.getpid() if current_process_index() is None else current_process()._parent_pid  # noqa: SLF001
-    become_worker(partial(_stop_worker, main_process))
+    become_worker(partial(_stop_worker, _main_process()))
     signals.task_received.connect(guard)
     # A new worker asks the others which tasks are revoked, but only with the brokers that Celery knows.
     if "raftkv" not in Mingle.compatible_transports:
@@ -68,7 +72,7 @@ def _has_worker_begun() -> bool:
 
 def _prepare_child(**_: object) -> None:
     """A process of the pool that is spawned inherits nothing."""
-    become_worker()
+    become_worker(partial(_stop_worker, _main_process()))
 
 
 signals.worker_init.connect(_on_worker_init)

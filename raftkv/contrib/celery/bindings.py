@@ -62,7 +62,9 @@ class Bindings:
 
     def bind(self, queue: str, exchange: str, routing_key: str, row: tuple[Any, ...]) -> None:
         self._rows[queue][key := self._key(queue, exchange, routing_key)] = row
-        self._write(queue, {key: row})
+        # Each new process binds its queue before its first send. A read waits for no disk.
+        if self._expires(queue) or call(self._broker.client.get, key) != json.dumps([*row, None]).encode():
+            self._write(queue, {key: row})
 
     def unbind(self, queue: str, exchange: str, routing_key: str) -> None:
         self._rows[queue].pop(key := self._key(queue, exchange, routing_key), None)
