@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.wire import raft_pb2
-from tests.support.long_tests import merge_test, slow_test
+from tests.support.long_tests import slow_test
 
 ROOT = Path(__file__).parent.parent
 OWN_MESSAGES = """
@@ -27,7 +27,6 @@ def output(code, directory=ROOT, **environment):
     return subprocess.check_output(command, cwd=directory, env=os.environ | environment, text=True).strip()
 
 
-@merge_test
 @pytest.mark.parametrize("implementation", ["upb", "python"])
 @pytest.mark.parametrize("imports", [OWN_MESSAGES + LIBRARY, LIBRARY + OWN_MESSAGES], ids=["before", "after"])
 def test_program_may_have_messages_with_the_names_of_ours(imports, implementation):

@@ -1,4 +1,4 @@
-"""The oldest version of Celery that the manual names, and the URL that it gives for that version."""
+"""The oldest version of Celery that the manual names, and a URL without hosts."""
 
 import os
 import re
