@@ -201,14 +201,18 @@ def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding(CRITICAL, "wrong_address", problem, advice, [member.id])
 
 
-def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> int:
-    """As in `Deployment`. For a member of 1.4.0, it is the port on which the others agree."""
+def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> str:
+    """As in `Deployment`. A member of 1.4.0 reports none, and is at fault if the others have two addresses."""
     own = member.reply.examination.deployment
     if own.HasField("correct_port") or not own.has_member_port or own.member_address != member.address:
-        return own.correct_port
+        return str(own.correct_port or "")
     pairs = [(each.reply.examination.deployment.member_address, each.address) for each in view.responding]
-    ports = {address.rpartition(":")[2] for address, for_clients in pairs if address not in ("", for_clients)}
-    return int(ports.pop()) if len(ports) == 1 and own.member_address.rpartition(":")[2] not in ports else 0
+    others = [address.rpartition(":") for address, for_clients in pairs if address not in ("", for_clients)]
+    hosts, ports = {each[0] for each in others}, {each[2] for each in others}
+    host, _, port = own.member_address.rpartition(":")
+    if not ports or port in ports:
+        return ""
+    return ports.pop() if len(ports) == 1 and host not in hosts else "<its former port>"
 
 
 def check_connections(view: ExaminedCluster) -> Iterator[Finding]:

@@ -325,6 +325,14 @@ def test_member_at_its_port_for_clients_is_named_with_the_fix(reported, port):
     assert (f"MEMBER MOVE 3=10.0.0.3:{port}" in report_on(ExaminedCluster(seen)).text()) == bool(port)
 
 
+def test_port_of_another_member_on_the_same_host_is_not_advised():
+    seen = cluster(2)
+    for member, address in zip(seen, ["10.0.0.2:2380", seen[1].address], strict=True):
+        deployment = member.reply.examination.deployment
+        deployment.has_member_port, deployment.member_address = True, address
+    assert "MEMBER MOVE 2=10.0.0.2:<its former port>" in report_on(ExaminedCluster(seen)).text()
+
+
 def test_leader_changes_are_checked_beside_a_member_of_an_earlier_version():
     seen = cluster()
     change_metric("etcd_server_leader_changes_seen_total", 60, (1, 2, 3))(seen)
