@@ -106,8 +106,8 @@ def test_each_variable_that_the_repository_names_is_a_setting_or_known_to_be_ano
     sources = [path for folder in ("raftkv", "scripts", "docs") for path in (ROOT / folder).rglob("*.*")]
     named = {
         name
-        for path in sources
-        if path.suffix in (".py", ".sh", ".md")
+        for path in (*sources, ROOT / ".ci/run")
+        if path.suffix in (".py", ".sh", ".md") or path.name == "run"
         for name in re.findall(rf"\b{PREFIX}([A-Z][A-Z_]*[A-Z])\b", path.read_text("utf-8"))
     }
     settings = {field.name.upper() for field in dataclasses.fields(NodeConfig)} | ARGUMENTS
