@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.raft.types import Entry
 from raftkv.state.snapshot_format import Contents, check
 from raftkv.storage.data_directory import existing_directory
-from raftkv.storage.interface import Identity, StorageError
+from raftkv.storage.interface import Damaged, Identity, StorageError
 from raftkv.storage.metadata import Metadata
 from raftkv.storage.segmented_log import SegmentedLog
 
@@ -52,16 +52,20 @@ def _read_once(path: str) -> Reading:
     try:
         reading.identity = identity = directory.read_identity()
         # Before the log, which then has the marked entry.
-        reading.commit_mark = directory.read_commit_mark(identity).index
+        mark = directory.read_commit_mark(identity)
+        reading.commit_mark = mark.index
         reading.metadata = metadata = directory.read_metadata()
         if metadata.snapshot:
             try:
                 with closing(directory.open_snapshot(metadata.snapshot)) as file:
                     reading.snapshot = check(file)  # the machine may lack the memory for a second copy of the state
+                if reading.snapshot.meta != metadata.snapshot:
+                    raise Damaged(file.name, "does not match the file 'metadata'")
             except StorageError as error:
                 reading.errors.append(str(error))
         reading.log = directory.open_log(identity)
         reading.log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
+        directory.check_log(reading.log, metadata, mark)
     except StorageError as error:
         reading.errors.append(str(error))
     return reading

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
-from raftkv.raft.types import ORIGIN, Entry, LogPosition
+from raftkv.raft.types import ORIGIN, Entry
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode
 from raftkv.storage.data_directory import stopped_node
@@ -26,8 +26,7 @@ class StorageReader:
             self._snapshot = metadata.snapshot
             self._base = metadata.snapshot.last if metadata.snapshot else ORIGIN
             mark = directory.read_commit_mark(identity)
-            self._require_entry(self._base)
-            self._require_entry(max(mark, self._base))
+            directory.check_log(log, metadata, mark)
             self.hard_state = metadata.hard_state
             """The node's term and vote."""
             self.commit_index = max(log.commit_index, mark.index, self._base.index)
@@ -61,11 +60,6 @@ class StorageReader:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    def _require_entry(self, entry: LogPosition) -> None:
-        index = self._log.index
-        if not index.previous.index <= entry.index <= index.last_index or index.term(entry.index) != entry.term:
-            raise Damaged(self._directory.path, f"the log has lost entry {entry.index}, which was committed")
 
     def _require_open(self) -> None:
         if self._is_closed:

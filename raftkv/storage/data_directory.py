@@ -96,6 +96,22 @@ class DataDirectory:
         preallocated in steps of `fill_bytes`; 0: not at all."""
         return SegmentedLog(self._disk, self.path, identity.incarnation, fill_bytes)
 
+    def check_log(self, log: SegmentedLog, metadata: Metadata, mark: LogPosition) -> None:
+        """Raise Damaged unless a recovered log fits the snapshot, the commit mark and the term."""
+        index, snapshot, term = log.index, metadata.snapshot, metadata.hard_state.term
+
+        def contains(entry: LogPosition) -> bool:
+            return index.previous.index <= entry.index <= index.last_index and index.term(entry.index) == entry.term
+
+        if snapshot is not None and not contains(snapshot.last):
+            raise Damaged(self.path, f"the snapshot ends with entry {snapshot.last.index}, which {index} does not hold")
+        if mark.index > index.previous.index and not contains(mark):
+            what = f"the log has lost entry {mark.index} of term {mark.term}, which was committed"
+            raise Damaged(log.path(log.last_segment), what)
+        if index.last_term > term:
+            what = f"says term {term}, though the log has entries of term {index.last_term}"
+            raise Damaged(self.path_of(METADATA), what)
+
     def names(self) -> list[str]:
         with disk_errors(self.path):
             return self._disk.names(self.path)

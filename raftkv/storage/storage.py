@@ -24,14 +24,13 @@ from raftkv.raft.log import Compacted, limit_size
 from raftkv.raft.types import Entry, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.commit_mark import CommitMark
 from raftkv.storage.damage import DamagedFiles, StoredFile
-from raftkv.storage.data_directory import COMMITTED, METADATA, DataDirectory
+from raftkv.storage.data_directory import COMMITTED, DataDirectory
 from raftkv.storage.disk import OS_DISK, READ_BYTES, TEMPORARY_SUFFIX, Disk, disk_errors
 from raftkv.storage.diverged import mark_diverged
 from raftkv.storage.durations import Durations
 from raftkv.storage.entry_cache import EntryCache
 from raftkv.storage.file_remover import FileRemover
 from raftkv.storage.interface import (
-    Damaged,
     Identity,
     SnapshotReader,
     SnapshotWriter,
@@ -39,7 +38,6 @@ from raftkv.storage.interface import (
     assert_can_adopt,
     assert_can_install,
     assert_can_persist,
-    contains,
 )
 from raftkv.storage.metadata import Metadata
 from raftkv.storage.segmented_log import FILLS_PER_PADDING, segment_name, segment_numbers
@@ -160,18 +158,9 @@ class Storage:
         if self.snapshot is not None:
             check_snapshot(self._disk, self._snapshot_path(self.snapshot), self.snapshot_bytes, self._snapshot_checksum)
         self._log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
-        if self.snapshot is not None and not contains(self, self.snapshot.last):
-            what = f"the snapshot ends with entry {self.snapshot.last.index}, which {self._log.index} does not hold"
-            raise Damaged(self._directory.path, what)
         mark = self._directory.read_commit_mark(self.identity)
-        if mark.index >= self.first_index() and not contains(self, mark):
-            what = f"the log has lost entry {mark.index} of term {mark.term}, which was committed"
-            raise Damaged(self._log.path(self._log.last_segment), what)
+        self._directory.check_log(self._log, metadata, mark)
         self._marked_index = mark.index
-        term, last_term = metadata.hard_state.term, self._log.index.last_term
-        if last_term > term:
-            what = f"says term {term}, though the log has entries of term {last_term}"
-            raise Damaged(self._directory.path_of(METADATA), what)
 
     def _remove_obsolete_files(self) -> None:
         """Remove the segments that the valid snapshot has replaced, and all other snapshots."""

@@ -302,6 +302,27 @@ def test_damage_during_the_output_does_not_pass_for_a_snapshot(running, tmp_path
         list(lines)
 
 
+@pytest.mark.parametrize(("name", "problem"), [("log-1", "has lost entry 2"), ("metadata", "says term 1")])
+def test_file_that_was_rolled_back_is_damage_as_for_a_node(name, problem, tmp_path: Path):
+    with Storage(tmp_path, member_id=1, members=MEMBERS) as storage:
+        storage.persist(HardState(1), [text(1, b"SET a 1")], 0)
+        earlier = (tmp_path / name).read_bytes()
+        storage.persist(HardState(2), [text(2, b"SET b 2", 2)], 0)
+        storage.mark_committed(2)
+    (tmp_path / name).write_bytes(earlier)
+    status, out, err = run(tmp_path)
+    assert (status, "SET a 1" in out, problem in err) == (1, True, True)
+
+
+def test_intact_snapshot_of_another_entry_is_damage(running, tmp_path: Path):
+    take_snapshot(running, 2)
+    earlier = (tmp_path / "snapshot-2").read_bytes()
+    take_snapshot(running, 4)
+    (tmp_path / "snapshot-4").write_bytes(earlier)
+    status, out, err = run(tmp_path)
+    assert (status, "SET key-5" in out, "snapshot-4: does not match" in err) == (1, True, True)
+
+
 def test_lock_file_may_be_missing(node: Path):
     (node / "lock").unlink()
     before = contents(node)

@@ -105,15 +105,15 @@ _COMMIT_MARK = [
     ),
     (
         "a log that has lost a committed entry seems whole",
-        *(_STORAGE, "Storage._check", "not contains(self, mark)", "False"),
+        *(_DIRECTORY, "DataDirectory.check_log", "not contains(mark)", "False"),
     ),
     (
         "the commit mark fits an entry of any term",
-        *(_STORAGE, "Storage._check", "not contains(self, mark)", "mark.index > self.last_index()"),
+        *(_DIRECTORY, "DataDirectory.check_log", "not contains(mark)", "mark.index > index.last_index"),
     ),
     (
         "a commit mark before the snapshot is taken for damage",
-        *(_STORAGE, "Storage._check", "mark.index >= self.first_index()", "mark.index"),
+        *(_DIRECTORY, "DataDirectory.check_log", "mark.index > index.previous.index", "mark.index"),
     ),
     (
         "a damaged commit mark is believed",

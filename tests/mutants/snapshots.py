@@ -197,7 +197,7 @@ SNAPSHOTS = [
     ),
     _mutant(
         "a gap between snapshot and log is not noticed",
-        (_STORAGE, "Storage._check", "not contains(self, self.snapshot.last)", "False"),
+        ("storage/data_directory.py", "DataDirectory.check_log", "not contains(snapshot.last)", "False"),
         _CRASHES,
     ),
     _mutant(

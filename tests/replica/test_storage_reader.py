@@ -4,10 +4,13 @@ import re
 
 import pytest
 
+from raftkv.cli.live_directory import read_directory
 from raftkv.raft.types import Entry, EntryKind, HardState
 from raftkv.replica.storage_reader import StorageReader
 from raftkv.storage import Storage, StorageError
 from tests.cli.test_dump import ROOT, contents, make_compacted
+from tests.storage.test_released_data import SAMPLES, keys_of, machine_of, unpack
+from tests.support.long_tests import merge_test
 from tests.support.storages import MEMBERS, append, entries
 
 WRITING, REBUILDING = re.findall(r"```python\n(.*?)```", (ROOT / "docs/learning/storage.md").read_text("utf-8"), re.S)
@@ -37,6 +40,20 @@ def test_committed_entries_follow_the_snapshot(committed, tmp_path):
         storage.mark_committed(committed)
     with StorageReader(tmp_path) as stored:
         assert (len(stored.load_snapshot()), [*stored.committed_entries()]) == (8, entries(9, committed))
+
+
+@merge_test
+@pytest.mark.parametrize("data", sorted(SAMPLES.glob("*/data.tar.xz")), ids=lambda data: data.parent.name)
+def test_released_data_is_read_as_a_node_reads_it(data, tmp_path):
+    unpack(data, tmp_path)
+    reading = read_directory(path := str(tmp_path / "n1"))
+    with StorageReader(path) as stored:
+        machine = stored.load_snapshot()
+        assert (reading.errors, reading.snapshot.keys) == ([], len(machine))
+        for entry in stored.committed_entries():
+            machine.apply(entry)
+    with Storage(path, member_id=1, members=reading.identity.members) as storage:
+        assert keys_of(machine) == keys_of(machine_of(storage))
 
 
 def test_reader_and_node_exclude_each_other(tmp_path):
