@@ -9,8 +9,11 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
 from raftkv.cli.client import main
+from raftkv.client.internal import cluster_of
 from raftkv.client.pipeline import connection
 from raftkv.doctor.diagnosis import diagnose
+from raftkv.rpc.clock import monotonic
+from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 from tests.client.timeouts import times_out
 from tests.support.certificates import Authority
 from tests.support.fake_cluster import FakeCluster
@@ -223,6 +226,9 @@ def test_leader_checks_the_callers_own_rights(tmp_path, login):
     with hidden_cluster(tmp_path, settings, root) as hidden, Client(hidden.published[1], 60, **root) as administrator:
         add_users(administrator)
         administrator.backup(tmp_path / "backup")
+        cluster, deadline = cluster_of(administrator), monotonic() + 60
+        status = cluster.call(cluster.leader(deadline), "Status", StatusRequest(examine=True), deadline)
+        assert StatusReply.FromString(status).examination.deployment.backup_time, "the confirmation was relayed too"
         with Client(hidden.proxy(1, 3).address, 60, **ann) as client:
             use_keys_and_coordination(client)
             for forbidden in (
