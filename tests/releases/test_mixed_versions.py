@@ -10,24 +10,26 @@ import pytest
 from raftkv import Client
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
 from tests.support.releases import (
+    LAST_RELEASE,
     OLDER_RELEASES,
     PEER_RELEASES,
     program_of,
 )
 from tests.support.settings import STEADY
 
-pytestmark = [slow_variants, pytest.mark.builtin_transport]  # the release has no other
+pytestmark = pytest.mark.builtin_transport  # the release has no other
 
 SETTINGS = {**STEADY, "BCRYPT_COST": 4, "SEGMENT_BYTES": 8192, "SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 1}
 OLD, NEW = 1, 2
 """The ids of a node of each version. Node 3 is new, too."""
+RELEASES = [pytest.param(each, marks=() if each == LAST_RELEASE else slow_test) for each in PEER_RELEASES]
 LEADERS = pytest.mark.parametrize(("leader", "follower"), [(OLD, NEW), (NEW, OLD)], ids=["old leads", "new leads"])
 
 
-@pytest.fixture(scope="module", params=PEER_RELEASES)
+@pytest.fixture(scope="module", params=RELEASES)
 def commit(request):
     return request.param
 
@@ -73,6 +75,7 @@ def test_library_works_with_a_leader_of_the_other_version(cluster, client, relea
     use_library(ROOT if leader == OLD else release.parent, cluster, f"library-{leader}")
 
 
+@slow_variants
 @pytest.mark.parametrize("leader", [NEW])
 @pytest.mark.parametrize("older", OLDER_RELEASES[1:])
 def test_library_of_an_older_release_works(cluster, client, leader, older, tmp_path):
