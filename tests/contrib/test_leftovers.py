@@ -1,6 +1,7 @@
 """No feature leaves anything behind that counts towards a limit, however often it is used."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from celery import chord
@@ -16,7 +17,7 @@ from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import wait_until
 
 # ruff: noqa: F811
-pytestmark = slow_test
+pytestmark = [slow_test, pytest.mark.timeout(900)]
 TIMES = 1000 if LONG else 30
 DAY = 86400
 _OF_A_PROGRAM = 15
@@ -38,9 +39,15 @@ def check_limits(client):
     return lambda: wait_until(has_returned, "the usage of each limit is as before")
 
 
+def repeat(use):
+    with ThreadPoolExecutor(25) as threads:
+        return [*threads.map(use, range(TIMES))]
+
+
 def test_library(client, prefix, check_limits):
     queue = client.queue(prefix + "jobs", ttl=DAY)
-    for number in range(TIMES):
+
+    def use(number):
         name, stop = f"{prefix}{number}/", threading.Event()
         client.set(name + "key", "", DAY)
         client.incr_window(name + "window", DAY)
@@ -62,6 +69,8 @@ def test_library(client, prefix, check_limits):
         queue.take().release(DAY)
         queue.put(3)
         queue.take().ack()
+
+    repeat(use)
     check_limits()
 
 
@@ -85,20 +94,22 @@ def test_celerys_expiring_queues(url, prefix, check_limits):
 
 def test_djangos_cache_and_tasks(url, prefix, jobs, check_limits):
     cache = Cache(url, {"KEY_PREFIX": prefix})
-    for number in range(TIMES):
-        cache.set_many({number: 1, -number: 2}, DAY)
+
+    def use(number):
+        cache.set_many({number: 1, f"other{number}": 2}, DAY)
         cache.touch(number, DAY)
         cache.incr(number)
         result, stop = jobs.double.enqueue(number), threading.Event()
         result.task.get_backend().work("default", stop, stop.set)
-        assert finished(result).status == "SUCCESSFUL"
+        return result
+
+    assert all(finished(result).status == "SUCCESSFUL" for result in repeat(use))
     check_limits()
 
 
 def test_rate_limits(url, prefix, check_limits):
     storage = Storage(url, key_prefix=prefix)
-    for key in map(str, range(TIMES)):
-        storage.incr(key, DAY)
-        storage.acquire_entry(key, 5, DAY)
-        storage.acquire_sliding_window_entry(key, 5, DAY)
+    repeat(lambda number: storage.incr(str(number), DAY))
+    repeat(lambda number: storage.acquire_entry(str(number), 5, DAY))
+    repeat(lambda number: storage.acquire_sliding_window_entry(str(number), 5, DAY))
     check_limits()
