@@ -32,7 +32,7 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
     health.overdue_ms = max(since_put, time_ms - next(iter(times.freed.values()), time_ms))
     if times.retried:
         id = max(islice(reversed(times.retried), _MAX_EXAMINED), key=times.retried.__getitem__)
-        health.retried, health.retried_by = len(times.retried), times.retried_by
+        health.retried, health.retried_by = len(times.retried), times.retried_by.get(id, b"")
         health.most_attempted, health.most_attempts = id, times.retried[id]
     return health
 

@@ -188,7 +188,7 @@ class JobIndex:
         times = queue.times
         times.update(name, id, version - 1, was_delayed, queue.held.get(id), self._time_ms)
         if taken is not None and id in times.retried and id in times.running:
-            times.retried_by = self._process_of(lease_of(taken))
+            times.retried_by[id] = times.last_retrier = self._process_of(lease_of(taken))
         if queue.items > 3 * queue.jobs + _SLACK:
             self._rebuild(name, queue)
 

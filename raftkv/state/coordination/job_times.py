@@ -29,7 +29,10 @@ class JobTimes:
     """When the delay or the last attempt of a free job has ended."""
     retried: dict[bytes, int] = field(default_factory=dict)
     """The attempts of the jobs that have had several."""
-    retried_by: bytes = b""
+    retried_by: dict[bytes, bytes] = field(default_factory=dict)
+    """The process that has last taken each of these."""
+    last_retrier: bytes = b""
+    """Celery moves a failing task to a new id just after it has taken it, so the new job inherits this process."""
     served_ms: int = 0
     """When a worker last held a job, or no job was free."""
 
@@ -50,6 +53,10 @@ class JobTimes:
         attempts = all_attempts(name, id, takes) if takes >= 0 and id.find(b"+") > 0 else takes
         if attempts > 1:
             self.retried[id] = attempts
+            if not takes:
+                self.retried_by.setdefault(id, self.last_retrier)
+        elif id in self.retried_by:
+            del self.retried_by[id]
 
 
 class RecentQueues:
@@ -61,6 +68,8 @@ class RecentQueues:
         """Name -> how many jobs have expired since a pause of EXPIRED_MS, and when the last one has."""
 
     def note_emptied(self, name: bytes, time_ms: int) -> None:
+        if is_control_queue(name):  # each `celery inspect` has its own, which would displace the others
+            return
         self.emptied[name] = time_ms
         self.emptied.move_to_end(name)
         if len(self.emptied) > _MAX_QUEUES:
@@ -80,4 +89,4 @@ class RecentQueues:
 
     def emptied_lately(self, time_ms: int) -> list[bytes]:
         """They may have jobs again."""
-        return [name for name, at in self.emptied.items() if time_ms < at + EMPTIED_MS and not is_control_queue(name)]
+        return [name for name, at in self.emptied.items() if time_ms < at + EMPTIED_MS]

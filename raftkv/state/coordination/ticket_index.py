@@ -33,6 +33,9 @@ class TicketIndex:
         """The index has got the keys of a snapshot, which has no times."""
         self.since, self.restored_ms = dict.fromkeys(self.since), time_ms
 
+    def names(self) -> list[bytes]:
+        return [*self._tickets]
+
     def of(self, name: bytes) -> Sequence[Ticket]:
         """The tickets of a name, oldest first. The next write may change the result."""
         return self._tickets.get(name, ())
@@ -45,6 +48,8 @@ class TicketIndex:
             self.since.setdefault(key, time_ms)
         elif key.endswith(SCHEDULE_MARK):
             self.keys.add(key)
+            if tickets := self.of(key.removesuffix(SCHEDULE_MARK)):  # a schedule is only as stuck as its latest run
+                self._begin_hold(tickets[0][1], time_ms)
 
     def remove(self, key: bytes, record: bytes, new: bytes | None, time_ms: int) -> None:
         """A key has lost this record, which has a lease, and has got `new`."""
@@ -56,10 +61,13 @@ class TicketIndex:
             if new is None or lease_of(new) != lease_of(record) or ttl_of(new):  # else only its value changes
                 self.since.pop(key, None)
                 if tickets and not position and not name.endswith(HOLDERS):
-                    self.since.pop(tickets[0][1], None)
-                    self.since[tickets[0][1]] = time_ms
+                    self._begin_hold(tickets[0][1], time_ms)
             if not tickets:
                 del self._tickets[name]
+
+    def _begin_hold(self, key: bytes, time_ms: int) -> None:
+        self.since.pop(key, None)
+        self.since[key] = time_ms
 
     def _note(self, key: bytes, record: bytes) -> bool:
         """Returns whether the key is a ticket."""

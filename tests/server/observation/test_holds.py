@@ -162,3 +162,36 @@ def test_elections_and_working_schedules_are_no_long_holds(machine):
     assert locks(machine) == []
     machine.revoke(record_of(machine, NAME + b"/tick").lease)
     assert locks(machine) == [(b"scheduler", 0, False, 0)]
+
+
+def test_schedule_whose_run_outlasts_its_interval_is_held_since_that_run(machine):
+    revision = machine.do(Code.LOCK, tail=b"scheduler", lease=2).value
+    machine.time_ms = HOUR_MS
+    machine.do(Code.MARK, tail=b"tick", lease=2, revision=revision, ttl=5)
+    machine.time_ms += 6000
+    machine.revoke(record_of(machine, NAME + b"/tick").lease)
+    assert locks(machine) == [(b"scheduler", 6000, False, 0)]
+
+
+def test_returning_job_is_not_blamed_on_the_worker_of_another_one(machine):
+    machine.put_jobs(b"bad", b"other")
+    for lease, process in enumerate([b"culprit"] * 3 + [b"innocent"] * 2, 1):
+        machine.take(lease, tail=process)
+        if lease != 3:
+            machine.revoke(lease)
+    assert (health(machine).retried, health(machine).retried_by) == (2, b"culprit")
+    machine.do(Code.DELETE, name=NAME + b"/.jobs/bad")
+    assert machine.jobs.queues[NAME].times.retried_by == {b"other": b"innocent"}
+
+
+def test_task_keeps_its_worker_when_celery_moves_it(machine):
+    machine.do(Code.PUT_JOB, b"", b"a" * 32 + b"+4", name=CELERY)
+    machine.take(1, name=CELERY, tail=b"worker")
+    machine.write(CELERY + b"/.jobs/" + b"a" * 32 + b"+6")
+    assert (health(machine, CELERY).most_attempts, health(machine, CELERY).retried_by) == (6, b"worker")
+
+
+def test_replies_of_celery_displace_no_emptied_queue(machine):
+    for name in NAME, *[b"celery/queues/%d.reply.celery.pidbox" % number for number in range(2000)]:
+        machine.jobs.recent.note_emptied(name, 0)
+    assert machine.jobs.recent.emptied_lately(0) == [NAME]
