@@ -15,6 +15,7 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from raftkv.api.ports import OF_MEMBERS
+from raftkv.rpc import StatusCode
 from raftkv.rpc.call import DISCARD, AnyCall, Receiver, at_end, fail_call
 from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.counting.tally import Tally
@@ -80,17 +81,20 @@ _IS_LOCAL: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "/etcdserverpb.Cluster/MemberList": lambda data: not rpc.MemberListRequest.FromString(data).linearizable,
 }
 """Path of a linearizable read -> whether a request makes it a local read."""
+NoteLimit = Callable[[str, AnyCall], None]
+"""Gets the path of a call that a limit has refused before its request was read, and the call."""
 
 
 class Gate:
     """Refuses, delays and ends the calls that this member can't serve, so that their clients go to another member."""
 
-    def __init__(self, admission: Admission, methods: Methods, run: Run) -> None:
+    def __init__(self, admission: Admission, methods: Methods, run: Run, note_limit: NoteLimit) -> None:
         """All methods have been registered. `run` passes work to the thread that reads the clients' connections."""
         self.admission = admission
         self.streams: dict[tuple[AnyCall, Kind], None] = {}
         """Needs no lock, since single operations on a dict are atomic."""
         self.run = run
+        self.note_limit = note_limit
         for path, tally in methods.tallies.items():
             method = methods.find(path)
             if method is not None and KINDS.get(path) not in (Kind.PROBE, Kind.PEER):
@@ -115,6 +119,7 @@ class _GatedMethod:
         self._admission = gate.admission
         self._begin = method.begin
         self._tally = tally
+        self._path = path
         self._is_stream = method.is_long and tally.kind != "unary"
 
     def begin(self, call: Any) -> Receiver:
@@ -132,7 +137,12 @@ class _GatedMethod:
         if self._is_stream and self.kind is not None:
             self.gate.streams[call, self.kind] = None
             at_end(call, partial(self.gate.streams.pop, (call, self.kind), None))
-        return self._begin(call)
+        try:
+            return self._begin(call)
+        except RpcError as refusal:
+            if refusal.code is StatusCode.RESOURCE_EXHAUSTED:
+                self.gate.note_limit(self._path, call)
+            raise
 
     def refuse(self, call: AnyCall, failure: RpcError) -> RpcError:
         self._tally.count(call)

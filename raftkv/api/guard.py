@@ -17,7 +17,7 @@ from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import Permission
 from raftkv.server.failures import AUTH_ENABLED, PERMISSION_DENIED
-from raftkv.server.observation.subjects import DENIED, kind_of_method
+from raftkv.server.observation.subjects import DENIED, EXHAUSTED, kind_of_method
 from raftkv.server.server import Server
 
 
@@ -40,6 +40,12 @@ class Guard:
                     client, f"{kind_of_method(path)} with the certificate of no user", b"", DENIED
                 )
             raise refusal_of(path, denied) from None
+
+    def note_limit(self, path: str, call: Any) -> None:
+        """Report a call that was refused because there are too many."""
+        if call.account.is_limited:
+            client = self._traffic.clients.find(origin_of(call, self._callers.name_for_limits(call)))
+            self._traffic.note_failure(client, kind_of_method(path), b"", EXHAUSTED)
 
     def admit(self, call: Any) -> None:
         self._callers.admit(call)

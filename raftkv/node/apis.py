@@ -63,7 +63,7 @@ class Apis:
         register_reflection(listener.methods, listener.client_loop)
         self.relays = Relays(server, listener)
         listener.limit_other_streams()
-        self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit)
+        self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit, guard.note_limit)
         self._capacity = capacity = Capacity(server, listener, self.native.context.requests)
         self.metrics = Metrics(
             server, listener.methods.tallies, lambda: [*of_node(), *capacity.collect()], listener.tls

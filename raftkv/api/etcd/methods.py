@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from raftkv.api.call_meter import CallMeter
 from raftkv.api.etcd.large_responses import LargeResponseSender, stream_message
@@ -50,7 +50,7 @@ class UnaryMethod:
 
         def respond(outcome: Any) -> None:
             if isinstance(outcome, RpcError):
-                meter.error = outcome
+                meter.error = outcome.new()  # its traceback would keep the request in a cycle
                 fail_call(call, refusal_of(self._path, outcome))
             elif isinstance(outcome, LargeResponse):
                 (self._large.stream if self._is_streamed else self._large.respond)(call, outcome)
@@ -72,7 +72,12 @@ class UnaryMethod:
             self._begin_checked(call, request, respond, meter)
 
     def _begin_checked(self, call: AnyCall, request: Any, respond: Respond, meter: CallMeter) -> None:
-        check_request(request, self._max_txn_ops)  # first, as in etcd
+        try:
+            check_request(request, self._max_txn_ops)  # first, as in etcd
+        except RpcError:
+            meter.user = self._callers.name_for_limits(cast(Any, call))
+            meter.end_with_call()
+            raise
         caller = self._guard.identify(self._path, call)
         if self._is_long:
             self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
