@@ -282,11 +282,9 @@ class RemoteStore:
         data = await self._call("Queues", wire.QueuesRequest(name=name, holds=holds), NOT_READ)
         return wire.QueuesResponse.FromString(data).queues
 
-    async def locks(self, tickets: Sequence[bytes]) -> Sequence[wire.Hold]:
-        """Ask who holds locks, as in `LocksRequest`."""
-        return wire.LocksResponse.FromString(
-            await self._call("Locks", wire.LocksRequest(tickets=tickets), NOT_READ)
-        ).holds
+    async def locks(self, request: wire.LocksRequest) -> wire.LocksResponse:
+        """Ask who holds locks."""
+        return wire.LocksResponse.FromString(await self._call("Locks", request, NOT_READ))
 
     async def old_keys(self, request: wire.OldKeysRequest) -> wire.OldKeysResponse:
         """Read a page of the keys as they were at an earlier revision."""

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv.client.errors import Error
-from raftkv.doctor.applications import merge_clients, read_locks, read_queues, show_age, show_hold, show_process
+from raftkv.doctor.applications import longest_locks, merge_clients, read_queues, show_age, show_hold, show_process
 from raftkv.doctor.report import NOTICE, Finding
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.celery_jobs import is_control_queue
@@ -30,7 +30,7 @@ def check_applications(view: ExaminedCluster) -> Iterator[Finding]:
             queues = [queue for queue in read_queues(view.client) if not is_control_queue(queue.name)]
             for check in _without_worker, _expired, _returning, _held_jobs:
                 yield from _first(check(queues))
-            yield from _first(_held_locks(read_locks(view.client)))
+            yield from _first(_held_locks(longest_locks(view.client)))
     yield from _first(_denied(view))
 
 

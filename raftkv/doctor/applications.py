@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftkv.client.errors import Error
 from raftkv.client.internal import run_on_store
 from raftkv.protocol.client_identity import as_text, describe_client
 from raftkv.protocol.operations import MAX_PROCESS_BYTES
@@ -59,14 +58,12 @@ def read_queues(client: Client, name: bytes = b"", holds: int = 1) -> Sequence[w
     return run_on_store(client, lambda store: store.queues(name, holds))
 
 
-def read_locks(client: Client, tickets: Sequence[bytes] = ()) -> Sequence[wire.Hold]:
-    """`tickets` is as in `LocksRequest`. A leader of 1.4.0 tells of none."""
-    try:
-        return run_on_store(client, lambda store: store.locks(tickets))
-    except Error as error:
-        if error.code not in ("UNIMPLEMENTED", "PERMISSION_DENIED"):  # there, an unknown call needs the role root
-            raise
-        return []
+def read_locks(client: Client, request: wire.LocksRequest) -> wire.LocksResponse:
+    return run_on_store(client, lambda store: store.locks(request))
+
+
+def longest_locks(client: Client) -> Sequence[wire.Hold]:
+    return read_locks(client, wire.LocksRequest(longest=True)).holds
 
 
 def show_process(process: bytes, program: str = "") -> str:

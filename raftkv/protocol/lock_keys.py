@@ -20,8 +20,6 @@ SCHEDULE_MARK: Final = b"/tick"
 """After the name of a lock, the marker by which a schedule claims a run."""
 DONE_MARK: Final = b"/done"
 """Likewise, the key by which `run_once` records that its function has returned."""
-MAX_TICKETS: Final = 500
-"""The most tickets in a `LocksRequest`."""
 _CLAIM: Final = re.compile(rb"(read|write|) ([1-9][0-9]{0,18})")
 
 

@@ -393,16 +393,37 @@ class Hold(_message.Message):
     def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: bool = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ...) -> None: ...
 
 class LocksRequest(_message.Message):
-    __slots__ = ("tickets",)
-    TICKETS_FIELD_NUMBER: _ClassVar[int]
-    tickets: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, tickets: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    __slots__ = ("longest", "prefix", "start")
+    LONGEST_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    longest: bool
+    prefix: bytes
+    start: bytes
+    def __init__(self, longest: bool = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ...) -> None: ...
 
 class LocksResponse(_message.Message):
-    __slots__ = ("holds",)
+    __slots__ = ("holds", "locks", "next")
+    class Lock(_message.Message):
+        __slots__ = ("name", "lease", "token", "waiting", "hold")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        LEASE_FIELD_NUMBER: _ClassVar[int]
+        TOKEN_FIELD_NUMBER: _ClassVar[int]
+        WAITING_FIELD_NUMBER: _ClassVar[int]
+        HOLD_FIELD_NUMBER: _ClassVar[int]
+        name: bytes
+        lease: int
+        token: int
+        waiting: int
+        hold: Hold
+        def __init__(self, name: _Optional[bytes] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., waiting: _Optional[int] = ..., hold: _Optional[_Union[Hold, _Mapping]] = ...) -> None: ...
     HOLDS_FIELD_NUMBER: _ClassVar[int]
+    LOCKS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
     holds: _containers.RepeatedCompositeFieldContainer[Hold]
-    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ...) -> None: ...
+    locks: _containers.RepeatedCompositeFieldContainer[LocksResponse.Lock]
+    next: bytes
+    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., locks: _Optional[_Iterable[_Union[LocksResponse.Lock, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class UsageRequest(_message.Message):
     __slots__ = ("prefix", "only_quotas")

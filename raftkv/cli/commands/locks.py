@@ -12,10 +12,12 @@ from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
 from raftkv.client.coordination.elections import Election
 from raftkv.client.coordination.locks import Lock
-from raftkv.client.errors import NotHeld
+from raftkv.client.errors import Error, NotHeld
+from raftkv.client.keys.space import UNKNOWN_CALL
 from raftkv.doctor.applications import read_locks, show_process
-from raftkv.protocol.lock_keys import MAX_TICKETS, key_of
+from raftkv.protocol.lock_keys import key_of
 from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.raft_pb2 import LocksRequest, LocksResponse
 
 _TTL_S: Final = 10
 
@@ -33,23 +35,39 @@ def lock(
 
 
 def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
-    """Nothing but its keys marks a lock, so this reads all keys with the prefix."""
+    rows: list[HeldLock] = []
+    request = LocksRequest(prefix=prefix)
+    while True:
+        try:
+            page = read_locks(client, request)
+        except Error as error:
+            if error.code not in UNKNOWN_CALL:
+                raise
+            return _scan_for_locks(client, prefix)
+        rows += map(_row, page.locks)
+        if not page.next:
+            return rows
+        request.start = page.next
+
+
+def _row(lock: LocksResponse.Lock) -> HeldLock:
+    hold = lock.hold
+    holder, seconds = show_process(hold.process, hold.program), hold.held_ms / 1000 if lock.HasField("hold") else None
+    return HeldLock(lock.name, f"{lock.lease:x}", lock.token, lock.waiting, holder, seconds, hold.is_at_least)
+
+
+def _scan_for_locks(client: Client, prefix: bytes) -> list[HeldLock]:
+    """For a leader of 1.4.0, which does not list them."""
     lines: dict[bytes, list[KeyValue]] = {}
     for item in scan_keys(client, prefix):
         name = item.key.rpartition(b"/")[0]
         if item.lease and item.key == key_of(name, item.lease):
             lines.setdefault(name, []).append(item)
     holders = {name: min(places, key=lambda place: place.create_revision) for name, places in sorted(lines.items())}
-    rows = {
-        holder.key: HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)
+    return [
+        HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)
         for name, holder in holders.items()
-    }
-    tickets = [*rows]
-    for first in range(0, len(tickets), MAX_TICKETS):
-        for hold in read_locks(client, tickets[first : first + MAX_TICKETS]):
-            process, seconds = show_process(hold.process, hold.program), hold.held_ms / 1000
-            rows[hold.name] = rows[hold.name]._replace(holder=process, held=seconds, is_at_least=hold.is_at_least)
-    return [*rows.values()]
+    ]
 
 
 def elect(

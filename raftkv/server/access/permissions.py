@@ -161,7 +161,8 @@ def permissions_of(request: Message) -> Iterator[Permission]:
         case wire.RenewLeasesRequest():
             pass  # each lease is checked separately, so that a refusal of one does not cost the client the others
         case wire.LocksRequest():
-            pass  # the response leaves out what the user may not read
+            if request.prefix:  # else the response leaves out what the user may not read
+                yield ReadKeys(*prefix_range(request.prefix))
         case rpc.WatchCreateRequest():
             yield ReadKeys(request.key or b"\0", request.range_end)
         case locks.LockRequest() | elections.CampaignRequest():

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from raftkv.protocol.lock_keys import HOLDERS, MAX_TICKETS, QUEUE, SCHEDULE_MARK, decode_claim, name_of
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, SCHEDULE_MARK, decode_claim, name_of
+from raftkv.protocol.revisions import to_etcd
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import WriteLease
 from raftkv.server.backend import Backend
-from raftkv.server.limits import invalid
 from raftkv.server.methods import Respond
 from raftkv.server.observation.clients import ClientRecord, ClientTable
 from raftkv.server.observation.queue_health import MAX_HOLDS
@@ -20,6 +20,7 @@ from raftkv.state.record import lease_of, value_of
 from raftkv.wire import raft_pb2 as wire
 
 _MAX_EXAMINED: Final = 5000
+_PAGE: Final = 2000
 
 
 class Holders:
@@ -32,16 +33,18 @@ class Holders:
 
         def read(machine: StateMachine) -> wire.LocksResponse:
             time_ms, may_read = self._backend.host.status().log_time_ms, caller.renewed().rights.may_read
-            if request.tickets:
-                keys = [key for key in request.tickets if may_read(key) and _holds(machine, key)]
+            response = wire.LocksResponse()
+            if request.longest:
+                keys = islice(filter(may_read, held_locks(machine)), MAX_HOLDS)
+                response.holds.extend([describe_lock(machine, key, time_ms) for key in keys])
             else:
-                keys = [*islice(filter(may_read, held_locks(machine)), MAX_HOLDS)]
-            response = wire.LocksResponse(holds=[describe_lock(machine, key, time_ms) for key in keys])
-            self._clients.add_programs(response.holds)
+                names = _first_names(machine, request, may_read, _PAGE + 1)
+                response.next = b"".join(names[_PAGE:])
+                for some in in_pieces(names[:_PAGE], machine.pause):
+                    response.locks.extend([_describe_name(machine, name, time_ms) for name in some])
+            self._clients.add_programs([*response.holds, *[each.hold for each in response.locks if each.hold.process]])
             return response
 
-        if len(request.tickets) > MAX_TICKETS:
-            raise invalid(f"a request names at most {MAX_TICKETS} tickets")
         self._backend.read(read, caller, respond)
 
 
@@ -76,9 +79,34 @@ def describe_lock(machine: StateMachine, key: bytes, time_ms: int) -> wire.Hold:
     )
 
 
+def _first_names(
+    machine: StateMachine, request: wire.LocksRequest, may_read: Callable[[bytes], bool], count: int
+) -> list[bytes]:
+    found: list[bytes] = []
+    prefix, start, of = request.prefix, request.start, machine.tickets.of
+    for names in in_pieces(machine.tickets.names(), machine.pause):
+        end = found[-1] if len(found) == count else None
+        near = [name for name in names if name >= start and (end is None or name < end)]
+        if wanted := [name for name in near if (key := of(name)[0][1]).startswith(prefix) and may_read(key)]:
+            found = sorted(found + wanted)[:count]
+    return found
+
+
+def _describe_name(machine: StateMachine, name: bytes, time_ms: int) -> wire.LocksResponse.Lock:
+    tickets = machine.tickets.of(name)
+    revision, key = tickets[0]
+    return wire.LocksResponse.Lock(
+        name=name,
+        lease=lease_of(machine.find(key) or b""),
+        token=to_etcd(revision),
+        waiting=len(tickets) - 1,
+        hold=describe_lock(machine, key, time_ms) if _holds(machine, key) else None,
+    )
+
+
 def _holds(machine: StateMachine, key: bytes) -> bool:
     name = name_of(key)
-    if key not in machine.tickets.since or (name.endswith(QUEUE) and decode_claim(machine.get(key) or b"")):
+    if name.endswith(QUEUE) and decode_claim(machine.get(key) or b""):
         return False
     return name.endswith(HOLDERS) or machine.tickets.of(name)[0][1] == key
 

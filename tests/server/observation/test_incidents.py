@@ -12,15 +12,17 @@ from urllib.request import urlopen
 import pytest
 
 from raftkv import Client, Delete, NotApplied, Put
+from raftkv.api.call_meter import CallMeter
 from raftkv.cli.client import main
 from raftkv.cli.commands.clients import clients
-from raftkv.cli.commands.locks import locks
+from raftkv.cli.commands.locks import _scan_for_locks, locks
 from raftkv.cli.commands.queues import queues
 from raftkv.client.internal import run_on_store
 from raftkv.doctor import application_checks, view
-from raftkv.doctor.applications import read_locks
+from raftkv.doctor.applications import longest_locks
 from raftkv.doctor.report import Report
 from raftkv.protocol.operations import Code, Operation, encode_operations
+from raftkv.server.observation import holders
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import lock_pb2
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -182,8 +184,8 @@ def test_clients_names_the_busiest_process_and_its_key_to_those_who_may_know(mem
     text = say("-c", "CLIENTS --limit 1")
     assert text.splitlines()[1].split()[:4] == ["alice", "127.0.0.1", socket.gethostname(), str(os.getpid())]
     assert f"/s  a/hot  mostly by {me()} (" in text
-    with connect(members, "bob") as bob, alice.lock("a/lock", ttl=600) as lock:
-        assert [*read_locks(bob), *read_locks(bob, [lock.compare().key])] == []
+    with connect(members, "bob") as bob, alice.lock("a/lock", ttl=600):
+        assert [*longest_locks(bob), *locks(bob)] == []
         assert ({row.user for row in clients(bob).clients}, clients(bob).keys) == ({"bob"}, [])
 
 
@@ -220,7 +222,7 @@ def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatc
 def test_election_without_a_value_is_no_lock_once_its_lease_is_renewed(alice):
     with alice.lock("a/lock", ttl=600) as lock, alice.election("a/leader") as election:
         election.campaign()
-        wait_until(lambda: [hold.name for hold in read_locks(alice)] == [lock.compare().key], "only the lock counts")
+        wait_until(lambda: [hold.name for hold in longest_locks(alice)] == [lock.compare().key], "only the lock counts")
         assert election.is_leader
 
 
@@ -237,6 +239,47 @@ def test_metrics_time_holds_and_report_zero_for_an_emptied_queue(members, alice)
         alice.put(f"a/lock/{waiter.id:x}", "", lease=waiter)
         wait_until(lambda: [each > 0 for each in figures()] == [True, True], "both holds have an age")
     wait_until(lambda: figures() == [0, 0], "both series stay")
+
+
+@merge_test
+def test_locks_lists_what_an_application_may_read_and_causes_no_denial(members, alice, root, monkeypatch):
+    monkeypatch.setattr(holders, "_PAGE", 2)
+    traffic = members.leader().server.traffic
+    denied = traffic.denied
+    with root.lease(600) as first, root.lease(600) as second:
+        for name in "a/z", "b/hidden", "a/s/holders", "a/s/queue", "a/m", "a/m-1":
+            for lease in first, second:
+                root.put(f"{name}/{lease.id:x}", " 2" * name.endswith("queue"), lease=lease)
+        rows = locks(alice)
+        assert [row[:4] for row in rows] == [row[:4] for row in _scan_for_locks(root, b"a/")]
+        assert [row.held is None for row in rows] == [False, False, False, True, False]
+        assert [row.name for row in locks(alice, b"a/m/")] == [b"a/m"]
+        assert traffic.denied == denied
+        with pytest.raises(NotApplied, match="permission denied"):
+            locks(alice, b"b/")
+
+
+@merge_test
+def test_call_that_is_refused_before_it_is_authorized_is_logged(members, logged, monkeypatch):
+    channel, token = members.channel_to(members.leader()), token_of(members, "bob")
+    request = rpc.TxnRequest(success=[{"request_put": {"key": b"t/secret"}}] * 2)
+    outcome_of(channel, "/etcdserverpb.KV/Txn", request.SerializeToString(), token)
+    logged("refused request: txn in 't/': invalid", "user 'bob'")
+    streams = members.leader()._listener.streams
+    monkeypatch.setattr(streams, "max_calls", 0)
+    monkeypatch.setattr(streams, "_user_of", None)
+    outcome_of(channel, "/RaftNode/ServeClientStream", b"", token)
+    logged("refused request: serve_client_stream: a limit of the node is reached; user 'bob', client 127.0.0.1")
+
+
+@merge_test
+def test_meter_keeps_no_traceback_which_would_keep_the_refused_value(members, monkeypatch):
+    errors = []
+    monkeypatch.setattr(CallMeter, "end", lambda meter, *_: errors.append(meter.error))
+    request = rpc.PutRequest(key=b"x").SerializeToString()
+    outcome_of(members.channel_to(members.leader()), "/etcdserverpb.KV/Put", request, token_of(members, "bob"))
+    wait_until(lambda: any(errors), "the call has ended")
+    assert [error.__traceback__ for error in errors if error] == [None]
 
 
 FORKING = """
