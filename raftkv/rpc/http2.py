@@ -39,7 +39,9 @@ _OWN_SETTINGS: Final = (
     (frames.MAX_FRAME_SIZE, MAX_FRAME_BYTES),
     (frames.MAX_HEADER_LIST_SIZE, messages.MAX_HEADER_BYTES),
 )
-"""Every release of this server begins with these."""
+"""This server begins with these, also in 1.2.0. Released clients take one with other values for a proxy."""
+_GRPCIO_SETTING: Final = 0xFE03, 1
+"""GRPC_ALLOW_TRUE_BINARY_METADATA, with which a node on grpcio begins."""
 
 
 class Http2Stream:
@@ -140,7 +142,7 @@ class Http2(Generic[S]):
         """Stream id, flags and the beginning of a header block that continues in further frames."""
         self._has_settings = False
         self.is_foreign = False
-        """The peer's first settings are not those of this package's server."""
+        """The peer's first settings are not those of a node, on either transport."""
         self.granted = 0
         """The sum of the peer's window updates for open streams."""
         self._pending_window_update = 0
@@ -505,7 +507,7 @@ class Http2(Generic[S]):
         elif not flags & frames.ACK:
             settings = frames.settings_in(payload)
             if not self._has_settings:
-                self.is_foreign = not set(settings).issuperset(_OWN_SETTINGS)
+                self.is_foreign = not (set(settings).issuperset(_OWN_SETTINGS) or _GRPCIO_SETTING in settings)
             self._has_settings = True
             self._set(settings)
         elif payload:

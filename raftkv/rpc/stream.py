@@ -210,7 +210,7 @@ class Stream(Channel):
 
     @property
     def is_proxied(self) -> bool:
-        """Whether a proxy or grpcio's own threads respond to pings, so that these do not prove that the node lives."""
+        """Whether a proxy responds to pings, so that these do not prove that the node lives."""
         return self._http2.is_foreign
 
     @property

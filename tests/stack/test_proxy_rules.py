@@ -12,7 +12,7 @@ from raftkv.client.pipeline.connection import Connection, Health, HealthCheck
 from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode, frames
 from raftkv.rpc.transports import TRANSPORTS, stream_type
-from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
+from raftkv.wire.raft_pb2 import ClientReply
 from tests.client.pipeline.test_session import TIMEOUT, Network
 from tests.rpc.sockets.test_connecting import reached, resolver, servers  # noqa: F401
 from tests.rpc.test_stream import BEGIN, END, Opened, grpc_server, own_server
@@ -56,7 +56,15 @@ def test_address_that_accepts_and_stays_silent_is_tried_last(resolver, servers):
     assert reached(servers) == "127.0.0.3"
 
 
-@pytest.mark.parametrize(("server", "is_proxied"), [(own_server, False), (grpc_server, True)])
+def other_server():
+    def talk(server):
+        server.say(frames.settings(), BEGIN, message(1, b"x"))
+        server.hear_the_end()
+
+    return bare_server(talk)
+
+
+@pytest.mark.parametrize(("server", "is_proxied"), [(own_server, False), (grpc_server, False), (other_server, True)])
 def test_stream_knows_whether_a_node_itself_responds_to_its_pings(server, is_proxied):
     with server() as address:
         opened = Opened(address)
@@ -92,25 +100,39 @@ def test_only_the_bytes_of_long_messages_are_progress(data, moves):
         opened.end()
 
 
-@pytest.mark.parametrize("cause", ["hung member", "slow leader", "slow link"])
-def test_late_stream_through_a_proxy_is_replaced_only_if_its_member_hangs(cause):
-    net, leader, probes, verdicts = Network(), KnownMember("proxy:1"), [], set()
-    leader.route = Route.RELAY
-    connection, health = (
-        Connection(leader),
-        HealthCheck(net.session, SimpleNamespace(leader=leader, asked_at=0), TIMEOUT),
-    )
-    connection.stream = SimpleNamespace(is_proxied=True, progress=0, send=probes.append, ping=lambda: False)
+def lifetimes(*causes):
+    """For how many seconds the client keeps each connection through a proxy, while a write gets no response."""
+    net, leader = Network(), KnownMember("proxy:1")
+    leader.route, session = Route.RELAY, net.session
+    health = HealthCheck(session, SimpleNamespace(leader=leader, asked_at=0), TIMEOUT)
     net.submit()
-    net.send()
-    for tenths in range(1, 40):
-        now = leader.responded_at = net.now + tenths / 10
-        verdicts.add(health.check(connection, now))
-        connection.stream.progress += cause == "slow link"
-        if probes and cause == "slow leader":
-            health.on_response(connection, True, now)
-            net.session.receive(ClientReply(id=ClientRequest.FromString(probes.pop()).id), now)
-    assert (Health.DEAD in verdicts) is (cause == "hung member")
+    for cause in causes:
+        connection, began = Connection(leader), net.now
+        connection.stream = SimpleNamespace(is_proxied=True, progress=0, send=len, ping=lambda: False)
+        net.reconnect()
+        health.on_connect(connection, net.now)
+        net.send()
+        while health.check(connection, net.now) is not Health.DEAD:
+            net.now = leader.responded_at = net.now + 0.05
+            connection.stream.progress += cause == "slow link"
+            is_ahead = session.ping_id == 1 and cause == "slow link behind the relay"
+            if session.ping_id and (is_ahead or cause == "slow leader"):
+                health.on_ping_response(connection, net.now)
+                session.receive(ClientReply(id=session.ping_id), net.now)
+        yield round(net.now - began)
+
+
+@pytest.mark.parametrize(
+    ("cause", "seconds"),
+    [
+        ("hung member", [2, 1, 1]),
+        ("slow leader", [10, 20, 40]),
+        ("slow link", [10, 20, 40]),
+        ("slow link behind the relay", [2, 4, 8]),
+    ],
+)
+def test_only_a_hung_member_behind_a_proxy_gets_less_time_than_the_last_attempt(cause, seconds):
+    assert [*lifetimes(cause, cause, cause)] == seconds
 
 
 @pytest.mark.parametrize("seed", range(10))

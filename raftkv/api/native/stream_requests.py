@@ -36,6 +36,7 @@ from raftkv.protocol.operations import (
     codes_where,
     has_any,
 )
+from raftkv.protocol.relay import PING
 from raftkv.replica.inputs import FollowerWaits, NotLeader, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call
@@ -139,6 +140,10 @@ class StreamRequests(NativeRequests):
                 self.list_keys(request.id, request.keys, partial(self._respond_with_list, request.id))
             elif request.read_index or request.keep_alive or request.time_to_live:
                 self._serve_member(request)
+            elif request.call == PING:
+                if self._meter is not None:
+                    self._meter.pending.pop(request.id, None)  # it is no operation of the program
+                self.stream.respond(wire.ClientReply(id=request.id))
             elif request.call:
                 self._call_method(request)
             else:

@@ -20,8 +20,8 @@ _SERVING_S: Final = SLOW_S
 _SILENCE_S: Final = 2.0
 """How long a ping may go unanswered while the leader responds on other connections; at most a fifth of the timeout."""
 _REPLACEMENT_SHARE: Final = 1 / 8
-"""The part of that time in which a dead connection's replacement has to respond, if it leads through a proxy. That may
-have chosen the same hung member again."""
+"""The part of that time in which a dead connection's replacement has to respond to its first ping, behind a proxy. That
+may have chosen the same hung member again."""
 _MEMBERS_INTERVAL_S: Final = 30.0
 """How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
 members on the stream."""
@@ -49,11 +49,18 @@ class Connection:
     """Since when a ping is unanswered although the leader is known to respond on other connections."""
     progress: int = 0
     """`Stream.progress` at the last check."""
+    is_unproven: bool = False
+    """It replaces a dead connection through a proxy, and no member has responded on it."""
 
     @property
     def transport(self) -> Any:
         """The transport's own stream, which a login wraps; None during the login."""
         return getattr(self.stream, "opened", self.stream)
+
+    @property
+    def is_proxied(self) -> bool:
+        """A proxy on the direct route does not count: there the search's status calls reach this very member."""
+        return self.leader.route is not Route.DIRECT and getattr(self.transport, "is_proxied", False)
 
 
 class Health(Enum):
@@ -76,6 +83,17 @@ class HealthCheck:
         """Address -> the time of its last successful response to any client that shares this dict."""
         self._backoff = 1.0
         """Each dead connection in a row doubles the time that the next one gets, in case it was only slow."""
+        self._suspects_proxy = False
+
+    def on_connect(self, connection: Connection, now: float) -> None:
+        """Call this before the first request. Behind large ones, a ping could not tell a slow link from a hang."""
+        connection.is_unproven, self._suspects_proxy = self._suspects_proxy, False
+        if connection.is_unproven:
+            connection.stream.send(self._session.ping(now))
+
+    def on_ping_response(self, connection: Connection, now: float) -> None:
+        """The member lives, which does not mean that it serves."""
+        self.responded_at, connection.silent_since, connection.is_unproven = now, NEVER, False
 
     def on_response(self, connection: Connection, is_success: bool, now: float) -> None:
         self._backoff, self.responded_at, connection.silent_since = 1.0, now, NEVER
@@ -92,6 +110,7 @@ class HealthCheck:
             is_reachable = is_serving or leader.responded_at > now - waited + SLOW_S
             if waited > self._backoff * self._timeout or self._is_silent(connection, is_reachable, now):
                 self._backoff *= 2
+                self._suspects_proxy = connection.is_proxied
                 return Health.DEAD
             if not (is_serving or leader.is_backing_off(now)):
                 return Health.NEEDS_STATUS
@@ -101,10 +120,9 @@ class HealthCheck:
         """A slow leader still responds to a ping, and a slow link still carries bytes. grpcio shows neither."""
         stream, session = connection.transport, self._session
         allowed_s = min(_SILENCE_S, self._timeout / 5)
-        # On the direct route, the search's status calls show whether this very member lives.
-        if connection.leader.route is not Route.DIRECT and getattr(stream, "is_proxied", False):
-            is_unanswered = self._probe(connection, now)
-            if self._backoff > 1:
+        if connection.is_proxied:
+            is_unanswered = self._ping(connection, now)
+            if connection.is_unproven:
                 allowed_s *= _REPLACEMENT_SHARE
         else:
             is_unanswered = stream.ping() if hasattr(stream, "ping") else session.is_probing()
@@ -115,13 +133,13 @@ class HealthCheck:
         allowed_s += connection.leader.response_s + session.upload_s() + connection.leader.backoff_s
         return now - connection.silent_since > self._backoff * allowed_s
 
-    def _probe(self, connection: Connection, now: float) -> bool:
+    def _ping(self, connection: Connection, now: float) -> bool:
         """Like `Stream.ping`, but with a request, since a proxy responds to pings itself."""
         stream, session = connection.transport, self._session
-        if not session.is_probing() and now - self.responded_at > SLOW_S:
-            stream.send(session.probe(now))
+        if session.ping_id is None and now - self.responded_at > SLOW_S:
+            stream.send(session.ping(now))
         before, connection.progress = connection.progress, stream.progress
-        return session.is_probing() and connection.progress == before
+        return session.ping_id is not None and connection.progress == before
 
     def _status_interval_s(self) -> float:
         if not self._session.etcd_api_enabled or self._session.state_version >= STATE_VERSION:

@@ -520,6 +520,7 @@ class Driver(ABC):
         connection = self._connection = self._standby or self._open(leader)
         self._standby, connection.state = None, ConnectionState.ACTIVE
         session.connect(leader.address)
+        self._health.on_connect(connection, now)
         return self._check_connection(connection, now)
 
     def _stand_by(self, member: KnownMember | None) -> None:
@@ -603,7 +604,10 @@ class Driver(ABC):
                 for wakeup in reply.wakeups:
                     self._wake(wakeup.token, wakeup.revision)
             now = monotonic()
-            self._report_response(connection, not reply.code, now)
+            if reply.id == self._session.ping_id:
+                self._health.on_ping_response(connection, now)
+            else:
+                self._report_response(connection, not reply.code, now)
             if not self._session.receive(reply, now):
                 self._search.suspect(connection.leader)
             if self._session.is_drained:

@@ -72,6 +72,7 @@ from raftkv.protocol.operations import (
     encode_operations,
 )
 from raftkv.protocol.protobuf import BATCH_TAG, GET_TAG, ONE_DONE, client_request, only_value
+from raftkv.protocol.relay import PING
 from raftkv.protocol.versions import OLDEST_VERSION, QUEUES_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, OperationResult
@@ -140,7 +141,7 @@ _IF_DONE: Final[dict[int, Any]] = {
 class _Request:
     kind: int
     calls: list[PendingCall]
-    """Empty if the request opens the session, or is a probe."""
+    """Empty if the request opens the session, or is a probe or a ping."""
     waiting_since: float
     """When it was sent, or when the last response to an earlier request arrived: until then the link was busy."""
     lowest_pending: int = 0
@@ -163,6 +164,7 @@ class _Stream:
     responded_at: float = inf
     """Infinite until the leader has responded."""
     probe_id: int = 0
+    ping_id: int = 0
     is_draining: bool = False
     """Nothing more is sent. The stream ends when all responses have arrived."""
     max_accepted_span: int = 1
@@ -401,12 +403,19 @@ class ClientSession:
     def is_probing(self) -> bool:
         return self._stream is not None and self._stream.probe_id in self._stream.in_flight
 
-    def probe(self, now: float) -> bytes:
-        """Return a request to which the leader responds without waiting for earlier ones."""
-        assert self._stream is not None
-        request = self._probe(self._stream, now)
-        request.id = self._stream.probe_id
-        return request.SerializeToString()
+    def ping(self, now: float) -> bytes:
+        """Return a request to which even a slow leader responds at once. A probe is a read, which may need a quorum."""
+        stream = self._stream
+        assert stream is not None
+        stream.ping_id = stream.last_id = stream.last_id + 1
+        stream.in_flight[stream.ping_id] = _Request(METHOD, [], now, sent_at=now)
+        return ClientRequest(id=stream.ping_id, call=PING).SerializeToString()
+
+    @property
+    def ping_id(self) -> int | None:
+        """The id of the ping that is in flight."""
+        stream = self._stream
+        return stream.ping_id if stream is not None and stream.ping_id in stream.in_flight else None
 
     def upload_s(self) -> float:
         """How long the link may need for the requests in flight, behind which a ping has to wait. A node reports
@@ -621,6 +630,9 @@ class ClientSession:
             return True
         stream.responded_at, still_leads = now, True
         self._suspect_kind = None
+        if reply.id == stream.ping_id:
+            del stream.in_flight[reply.id]
+            return True  # it has overtaken other requests, so it is no measure of their time
         if reply.id == stream.probe_id:
             pass  # even a refusal proves the connection
         elif reply.code:

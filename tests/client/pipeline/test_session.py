@@ -128,7 +128,7 @@ def net():
     return Network()
 
 
-@pytest.mark.parametrize("seed", range(150))
+@pytest.mark.parametrize("seed", range(200))
 def test_random_faults_keep_writes_in_order_applied_once_and_truthfully_reported(seed):
     rng = random.Random(seed)
     net = Network(rng.choice([4, 1000]))
@@ -149,6 +149,8 @@ def test_random_faults_keep_writes_in_order_applied_once_and_truthfully_reported
         elif step == "cancel" and live:
             rng.choice(live).withdraw()
         elif step == "lose":
+            if seed >= 150:
+                net.session.stream_was_cut("413" if seed % 2 else "")
             net.reconnect()
         elif step == "refuse":
             net.refuse(rng.choice(["FAILED_PRECONDITION", "RESOURCE_EXHAUSTED"]))
