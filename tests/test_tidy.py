@@ -140,10 +140,10 @@ def test_the_generated_code_sets_no_upper_bound_on_protobuf() -> None:
     assert "runtime_version" not in (ROOT / "raftkv/wire/raft_pb2.py").read_text()
 
 
-def test_the_oldest_grpcio_allowed_is_the_version_that_generated_the_code() -> None:
-    """The code warns of an older one. It has no such check for protobuf, whose oldest test_packaging.py runs."""
-    pinned = re.search(r"\bgrpcio==([\d.]+)", (ROOT / "scripts/generate.sh").read_text())
-    lower_end = re.search(r'"grpcio>=([\d.]+),', (ROOT / "pyproject.toml").read_text())
+@pytest.mark.parametrize("package", ["grpcio", "protobuf"])
+def test_the_oldest_dependency_allowed_is_the_version_that_generated_the_code(package: str) -> None:
+    pinned = re.search(rf"\b{package}==([\d.]+)", (ROOT / "scripts/generate.sh").read_text())
+    lower_end = re.search(rf'"{package}>=([\d.]+),', (ROOT / "pyproject.toml").read_text())
     assert pinned
     assert lower_end
     assert pinned[1] == lower_end[1]
