@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from difflib import get_close_matches
+from inspect import getmembers, isfunction
 from typing import Any, Final, NamedTuple
 
 from raftkv.lab.interface import (
@@ -130,7 +132,7 @@ class Cluster:
             raise _as_violation(error, None) from None
         self.work += 1
         self.promises.check_restart(self.states[id])
-        self._finish(before)
+        self._finish(before, "Volatile state")
 
     def _trigger(self, kind: str, id: int) -> None:
         before = self.states[id]
@@ -151,20 +153,24 @@ class Cluster:
         before = self.states[id]
         if reply:
             self._handle(kind, id, peer, request, reply)
-            self.promises.check_reply(self.states[id], request, reply)
+            self.promises.check_reply(self.states[id], reply)
             self._finish(before)
         else:
             result = self._handle(kind, id, peer, request)
             self._post("vote_reply" if kind == "request_vote" else "append_reply", peer, id, request, result)
             self.promises.check_request(before, self.states[id], peer, request, result, self.effects(id))
-            self._finish(before, request)
+            self._finish(before)
 
     def _handle(self, kind: str, id: int, *arguments: object) -> Any:
         node, effects, handler = self.nodes[id], self.effects(id), None
         effects.clear()
         self.program.iterations = 0
         try:
-            handler = getattr(node, "on_" + kind)
+            handler = getattr(node, "on_" + kind, None)
+            if handler is None:
+                handler = _misspelt(node, "on_" + kind)
+                found = f", but it has {handler.__name__}" if handler else ""
+                raise AttributeError(f"your class has no on_{kind}{found}")
             result = handler(*arguments)
             self.states[id] = _observe(node, self.states[id])
             if (wanted := _REPLIES.get(kind)) and not (isinstance(result, wanted) and type(result[0]) is int):
@@ -175,7 +181,7 @@ class Cluster:
             self.work += 1 + self.program.iterations // 200
         return result
 
-    def _finish(self, before: State, request: Request | None = None) -> None:
+    def _finish(self, before: State, commit_rule: str | None = None) -> None:
         id = before.id
         node, effects = self.states[id], self.effects(id)
         for peer, sent in effects.sent:
@@ -186,7 +192,7 @@ class Cluster:
             self.reads[id].discard(read)
         if before.role != node.role == LEADER:
             self.writes[id], self.reads[id] = [], set()
-        self.promises.check_step(before, node, request, effects)
+        self.promises.check_step(before, node, effects, commit_rule)
 
     def _post(self, kind: str, recipient: int, sender: int, request: Request, reply: Reply | None) -> None:
         link = self._links.setdefault((kind, recipient, sender), [])
@@ -195,6 +201,13 @@ class Cluster:
 
 
 _REPLIES: Final[dict[str, type[Reply]]] = {"request_vote": VoteReply, "append_entries": AppendReply}
+
+
+def _misspelt(node: Server, name: str) -> Any:
+    """The method that was probably meant to have this name, or None."""
+    methods = dict(getmembers(type(node), isfunction))
+    others = methods.keys() - {f"on_{kind}" for kind in MESSAGES + EVENTS}
+    return next((methods[each] for each in get_close_matches(name, others, cutoff=0.8)), None)
 
 
 def _as_violation(error: BaseException, handler: object) -> BaseException:

@@ -11,7 +11,8 @@ clock: a timer may run out at any moment, so a lease is never safe.
 
 Once the faults end, a majority has to elect a leader and keep it. That leader has to
 commit its writes, tell the followers so, and answer its reads, all without waiting
-for a further write. A deposed leader may drop its reads and uncommitted writes.
+for a further write; or it steps down, as it must if replies keep naming a later term.
+A deposed leader may drop its reads and uncommitted writes.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ class AppendEntries(NamedTuple):
 class AppendReply(NamedTuple):
     term: int
     success: bool
-    """Promises that this node follows the sender, that its log equals the sender's up
-    to `prev_log_index + len(entries)`, and that the term and those entries are saved.
+    """Promises that this node is in the sender's term, that its log equals the sender's
+    up to `prev_log_index + len(entries)`, and that those entries are saved.
     It says nothing about later entries.
 
     A follower may take fewer entries if its `note` tells the leader so. It may take

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shlex
 from collections.abc import Sequence
 from importlib import resources
 from pathlib import Path
+from typing import Final
 
 from raftkv.cli.arguments import Parser, WrongUsage, path, program_name, whole_number
 from raftkv.cli.program import exit_status, print_result
@@ -16,6 +18,9 @@ from raftkv.lab.judge import Run
 from raftkv.lab.verdict import check, parse_story
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.view.document import document
+
+_TITLE: Final = "raftkv lab"
+_STORY_START: Final = re.compile(r'{"format": \d+, "stage": ')
 
 
 def main(argv: Sequence[str]) -> int:
@@ -58,15 +63,22 @@ def _new(program: str, file: Path) -> int:
 
 def _check(options: argparse.Namespace) -> int:
     source = _read(options.file)
+    if _STORY_START.match(source):
+        raise WrongUsage(f"{options.file} is a story; name your solution, and the story after --replay")
+    if options.save and options.page and os.path.realpath(options.save) == os.path.realpath(options.page):
+        raise WrongUsage("--save and --page need two different files")
     for output in (options.save, options.page):
-        if output and os.path.exists(output) and output.samefile(options.file):
-            raise WrongUsage(f"the story would overwrite your solution {output}; choose another name")
+        if output and os.path.isfile(output):
+            if output.samefile(options.file):
+                raise WrongUsage(f"the story would overwrite your solution {output}; choose another name")
+            if (old := _read(output)) and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
+                raise WrongUsage(f"{output} exists, and is no story of the lab; choose another name")
     verdict = check(source, options.stage or READS, options.replay and _read_story(options.replay))
     status = print_result(verdict.text, "the verdict could not be printed")
     if options.save and verdict.story:
         _write(options.save, verdict.story + "\n", "w")
     if options.page and verdict.recording:
-        _write(options.page, document("recording", verdict.recording, title="raftkv lab"), "w")
+        _write(options.page, document("recording", verdict.recording, title=_TITLE), "w")
     if (options.save or options.page) and not verdict.story:
         print_result("There is no story, so no file was written.", "the verdict could not be printed")
     return status or int(not verdict.has_passed)

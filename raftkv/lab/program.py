@@ -75,6 +75,7 @@ class Program:
         self._code = compile(ast.fix_missing_locations(tree), _FILE, "exec", dont_inherit=True)
         self._modules: dict[int, tuple[ModuleType, _Watch | None]] = {}
         self._loads = 0
+        self.lines = source.split("\n")
         self.on_run = on_run
         self.iterations = 0
         self.printed: list[str] | None = None

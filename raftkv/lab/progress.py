@@ -101,8 +101,10 @@ class _HealedCluster:
         if reads := self._cluster.reads[leader]:
             return Violation("Progress of reads", f"{start} S{leader} leads on, and never answers read {min(reads)}.")
         for id in self._ids:
-            if self._cluster.stage >= LOG and properties.applied[id] < (index := properties.applied[leader]):
-                return Violation("Progress", f"{start} S{id} never commits entry {index}, as its leader has.")
+            if self._cluster.stage >= LOG and properties.applied[id] < (index := self._cluster.states[leader].commit):
+                return Violation(
+                    "Progress", f"{start} S{id} never commits entry {index}, which S{leader} has committed."
+                )
         return None
 
     def _idle(self) -> None:

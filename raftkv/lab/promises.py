@@ -7,7 +7,6 @@ harm, properties.py or progress.py finds that.
 from __future__ import annotations
 
 from raftkv.lab.interface import (
-    CANDIDATE,
     FOLLOWER,
     LEADER,
     AppendEntries,
@@ -35,11 +34,11 @@ class Promises:
         self._states = states
         self._properties = properties
         self._votes: dict[tuple[int, int], int] = {}
-        """(voter, term) -> candidate."""
+        """(voter, term) -> candidate. A node's vote for itself binds it only once it leads: nobody else counts it."""
+        self._candidacies: set[tuple[int, int]] = set()
         self._acknowledged: dict[tuple[int, int], list[Entry]] = {}
         """(follower, term) -> the longest log that it has acknowledged."""
-        self._promised_term: dict[int, int] = {}
-        self._replied_term: dict[int, int] = {}
+        self._sent_term: dict[int, int] = {}
         self._reads_at_last_message: dict[int, int] = {}
         self.hints: dict[str, str] = {}
         """Text -> rule."""
@@ -49,13 +48,14 @@ class Promises:
 
     def check_restart(self, node: State) -> None:
         id, rule = node.id, "Persistent state"
-        if node.term < (term := self._promised_term.get(id, 0)):
-            raise Violation(rule, f"S{id} has forgotten term {term}, in which it has sent a request or said yes.")
-        if node.term < self._replied_term.get(id, 0):
-            self.hint(rule, "A node says no in a term that it has not saved.")
-        if node.vote is None and (id, node.term) in self._votes:
-            raise Violation(rule, f"S{id} has forgotten its vote in term {node.term}.")
-        self._check_acknowledged(node, rule)
+        for voter, term in self._votes:
+            if voter == id and (term > node.term or (term == node.term and node.vote is None)):
+                raise Violation(rule, f"S{id} has forgotten its vote in term {term}.")
+        for follower, term in self._acknowledged:
+            if follower == id and term >= node.term:
+                self._check_acknowledged(node, term, rule)
+        if node.term < self._sent_term.pop(id, 0):
+            self.hint(rule, "A node forgets a term in which it has sent a message.")
         self._properties.check_commit_is_final(rule)
 
     def check_request(
@@ -65,8 +65,8 @@ class Promises:
         id = node.id
         self._reads_at_last_message[id] = len(self._properties.reads)
         if reply.term != node.term and not before.term <= reply.term == request.term < node.term:
-            raise Violation("Terms", f"S{id} is in term {node.term}, but its reply says {reply.term}.")
-        self._replied_term[id] = reply.term
+            self.hint("Terms", "A node replies with another term than its current one.")
+        self._sent_term[id] = node.term
         if reply[1]:
             if request.term < before.term:
                 rule = "RequestVote 1" if isinstance(request, RequestVote) else "AppendEntries 1"
@@ -75,7 +75,6 @@ class Promises:
                 raise Violation(
                     "All servers 2", f"S{id} says yes in term {request.term}, but stays in term {node.term}."
                 )
-            self._promised_term[id] = node.term
         elif node.term < request.term:
             self.hint("All servers 2", "A node refuses a request of a later term without adopting that term.")
         if isinstance(request, RequestVote):
@@ -85,15 +84,13 @@ class Promises:
             assert isinstance(reply, AppendReply)
             self._check_append(before, node, request, reply, effects)
 
-    def check_reply(self, node: State, request: Request, reply: Reply) -> None:
+    def check_reply(self, node: State, reply: Reply) -> None:
         """The node has handled a reply. Many implementations drop one that they no longer wait for, unread."""
         if reply.term > node.term:
-            if isinstance(request, AppendEntries) and node.leads(request.term):
-                raise Violation("All servers 2", f"S{node.id} is told of term {reply.term}, but goes on leading.")
             self.hint("All servers 2", "A node ignores the later term of a reply.")
 
-    def check_step(self, before: State, node: State, request: Request | None, effects: Effects) -> None:
-        """Any handler has returned. `request` is the one that it has replied to."""
+    def check_step(self, before: State, node: State, effects: Effects, rule: str | None) -> None:
+        """Any handler has returned. `rule` is the one that a wrong commit breaks, if not that of the node's role."""
         if node.term < before.term:
             raise Violation("Terms", f"The term of S{node.id} has gone back from {before.term} to {node.term}.")
         if node.role == LEADER and not before.leads(node.term):
@@ -104,10 +101,10 @@ class Promises:
             self._properties.check_read(node.id, read, commit)
             self._check_confirmed(node, read)
         if node.log is not before.log:
-            self._check_acknowledged(node, "AppendEntries 3")
+            self._check_acknowledged(node, node.term, "AppendEntries 3")
             self._properties.check_log(before, node)
         if node.commit != before.commit:
-            self._check_commit(before, node, request)
+            self._check_commit(before, node, rule)
         for _, sent in effects.sent:
             self._check_sent(before, node, sent)
 
@@ -121,13 +118,12 @@ class Promises:
         if 2 * votes <= size:
             raise Violation("Candidates 2", f"S{id} leads term {term} with {votes} of {size} votes of that term.")
 
-    def _check_commit(self, before: State, node: State, request: Request | None) -> None:
+    def _check_commit(self, before: State, node: State, rule: str | None) -> None:
         if node.commit < before.commit:
-            if not (isinstance(request, AppendEntries) and request.leader_commit > before.commit):
-                raise Violation("Volatile state", f"S{node.id} takes back the commit of entry {before.commit}.")
-            self.hint("Volatile state", "A short request lowers the commit index, as the letter of figure 2 allows.")
-        self._properties.check_commit(node)
-        if node.role == LEADER:
+            self.hint("Volatile state", "A node lowers its commit index. What it has applied stays applied.")
+            return
+        self._properties.check_commit(node, rule or ("Leaders 4" if node.role == LEADER else "AppendEntries 5"))
+        if node.role == LEADER and node.commit > 0:
             copies = sum(each.holds(node.commit, node.log[node.commit].term) for each in self._states.values())
             if 2 * copies <= len(self._states):
                 self.hint("Leaders 4", "A leader commits an entry that no majority has.")
@@ -135,18 +131,18 @@ class Promises:
     def _check_confirmed(self, node: State, read: int) -> None:
         silent = [id for id in self._states if id != node.id and self._reads_at_last_message.get(id, 0) <= read]
         if 2 * len(silent) > len(self._states):
-            text = f"{names(silent)} have sent nothing since it came. They might have a new leader, and newer writes."
-            raise Violation("ReadIndex", f"S{node.id} answers read {read}, but {text}")
+            text = f"{names(silent)} sent their last messages before it came. They might have a new leader by now."
+            raise Violation("Stale read", f"S{node.id} answers read {read}, but {text}")
 
     def _check_sent(self, before: State, node: State, request: Request) -> None:
         id, term = node.id, request.term
         self._reads_at_last_message[id] = len(self._properties.reads)
         if term > node.term:
             raise Violation("Terms", f"S{id} is in term {node.term}, but its request says {term}.")
-        self._promised_term[id] = max(term, self._promised_term.get(id, 0))
+        self._sent_term[id] = node.term
         if isinstance(request, RequestVote):
             if term == node.term and node.role != FOLLOWER:
-                self._votes.setdefault((id, term), id)
+                self._candidacies.add((id, term))
                 if node.role != LEADER and (request.last_log_term, request.last_log_index) != node.last:
                     raise Violation("Up-to-date logs", f"S{id} sends {request}, which does not name its last entry.")
         elif self._properties.leaders.get(term) != id:
@@ -173,8 +169,9 @@ class Promises:
                     "Followers 2", "A refused vote resets the timer, so a node that can't win delays one that can."
                 )
         elif peer not in (vote, winner):  # a repeated vote, or one for the winner, decides nothing
-            has_withdrawn = vote == id and (before.role, node.role) == (CANDIDATE, FOLLOWER)
-            if vote is not None and not has_withdrawn:
+            if (id, term) in self._candidacies and vote is None:
+                self.hint("RequestVote 2", "A node asks for votes, and votes for another in the same term.")
+            if vote is not None:
                 raise Violation("RequestVote 2", f"S{id} has voted for S{vote} and for S{peer} in term {term}.")
             if is_behind:
                 raise Violation(
@@ -203,7 +200,7 @@ class Promises:
                 self.hint("AppendEntries 2", "A node refuses entries although it has the entry before them.")
             return
         if node.role != FOLLOWER:
-            raise Violation("Candidates 3", f"S{id} says yes to the leader of term {term}, but stays {node.role}.")
+            self.hint("Candidates 3", "A node says yes to a leader without becoming a follower.")
         if not before.holds(prev, prev_term):
             raise Violation("AppendEntries 2", f"S{id} says yes, but had no entry of term {prev_term} at index {prev}.")
         held = _entries_held(node, request)
@@ -216,8 +213,8 @@ class Promises:
         if end > len(self._acknowledged.get((id, term), ())):
             self._acknowledged[id, term] = node.log[:end]
 
-    def _check_acknowledged(self, node: State, rule: str) -> None:
-        log = self._acknowledged.get((node.id, node.term), [])
+    def _check_acknowledged(self, node: State, term: int, rule: str) -> None:
+        log = self._acknowledged.get((node.id, term), [])
         if node.log[: len(log)] != log:
             raise Violation(
                 rule, f"S{node.id} has lost entry {len(log) - 1}, which it has acknowledged to this leader."

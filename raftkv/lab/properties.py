@@ -90,18 +90,19 @@ class Properties:
                 text = f"S{node.id} has an entry of term {term} at index {index}, where no leader of that term put one."
                 raise Violation("Log Matching", text)
             if self._entries.setdefault((index, term), pair) != pair:
-                text = f"S{node.id}'s log and an earlier one have term {term} at index {index}, but differ by then."
-                raise Violation("Log Matching", text)
+                where = index - (self._entries[index, term][1] == log[index])
+                text = f"its entry {where} is not the one that S{self.leaders[term]} had as the leader of that term."
+                raise Violation("Log Matching", f"S{node.id} has term {term} at index {index}, but {text}")
         if not has_only_grown:
             self._check_applied(node, 1)
         self.check_commit_is_final("Leader Completeness")
 
-    def check_commit(self, node: State) -> None:
+    def check_commit(self, node: State, rule: str) -> None:
         known, applied = len(self._committed), self.applied[node.id]
         self.applied[node.id] = max(applied, node.commit)
         self._check_applied(node, applied + 1)
         if len(self._committed) > known:
-            self.check_commit_is_final("Leaders 4" if node.role == LEADER else "AppendEntries 5")
+            self.check_commit_is_final(rule)
 
     def _check_applied(self, node: State, first: int) -> None:
         id, applied = node.id, self.applied[node.id]

@@ -24,7 +24,7 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
     frames: list[Any] = []
     entries = {}
     shown: dict[int, State] = {}
-    for number, (step, text, _, states, message) in enumerate(scenes, 1):
+    for number, (step, text, _, states, message, *_) in enumerate(scenes, 1):
         changes = {id: _record(state) for id, state in states.items() if state != shown.get(id)}
         if step.kind == "stop":
             changes[step.node] = _record(states[step.node], "stopped")
@@ -42,10 +42,11 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
         shown = states
     if violation:
         frames[-1][3].append([0, "violation", 0, 0, {"text": conclusion(violation)}])
-    plan = f"A story of the lab, stage {story.stage}: {STAGES[story.stage]}."
+    title = f"A story of the lab, stage {story.stage}: {STAGES[story.stage]}"
     return {
-        "seed": 0,
-        "plan": plan,
+        "title": title,
+        "is_untimed": True,
+        "plan": "Node 1 is S1, and so on. The lab has no clock, so each step is shown for a second.",
         "trace": "\n".join(each.text for each in scenes),
         "entries": entries,
         "steps": frames,

@@ -40,6 +40,7 @@ _EVENTS: Final = {
     "crash": "crashes, and starts again",
     "stop": "stops for good",
 }
+_LEADS_AGAIN: Final = "A node leads again. What it knew of its followers, and replies of its earlier terms, are void."
 _LAST_STEPS: Final = 5
 _MAX_PRINTED: Final = 10
 
@@ -51,6 +52,9 @@ class Scene(NamedTuple):
     states: dict[int, State]
     """After the step."""
     message: Message | None
+    sent: list[Message]
+    hints: dict[str, tuple[str, int]]
+    """Text -> the rule, and the node."""
 
 
 class Story(Cluster):
@@ -63,6 +67,8 @@ class Story(Cluster):
         text, known = self._cause(step), len(self.sent)
         message = self.message(step) if step.peer else None
         printed = self.program.printed = []
+        self.promises.hints.clear()
+        led = [term for term, id in self.properties.leaders.items() if id == step.node]
         try:
             super().take(step)
         finally:
@@ -72,7 +78,11 @@ class Story(Cluster):
                 effects = self.effects(step.node)
                 text += ", resets its timer" * (effects.has_reset_timer and self.stage == ELECTIONS)
                 text += "".join(f", answers read {read}" for read, _ in effects.answered[:_MAX_PRINTED])
-            self._scenes.append(Scene(step, text, printed[:_MAX_PRINTED], dict(self.states), message))
+                if led and (node := self.states[step.node]).role == LEADER and node.term not in led:
+                    self.promises.hint("Leader's state", _LEADS_AGAIN)
+            hints = {hint: (rule, step.node) for hint, rule in self.promises.hints.items()}
+            scene = Scene(step, text, printed[:_MAX_PRINTED], dict(self.states), message, self.sent[known:], hints)
+            self._scenes.append(scene)
 
     def _cause(self, step: Step) -> str:
         if step.kind == "heal":
@@ -91,7 +101,7 @@ class Story(Cluster):
         return f"S{step.node} gets{how} from S{step.peer} {reply}{_request(message.request)}{cut}"
 
     def scenes(self, violation: Violation | None) -> dict[int, Scene]:
-        """Those worth telling, by position. Of the many after "heal": the leader, its last client, and the end."""
+        """Those worth telling, by position. Of the many after "heal": the leader, its last client, hints, the end."""
         scenes = self._scenes if self.stage == ELECTIONS else [*_with_short_elections(self._scenes)]
         healed = next((at + 1 for at, each in enumerate(scenes) if each.step.kind == "heal"), len(scenes))
         later = range(healed, len(scenes))
@@ -101,17 +111,27 @@ class Story(Cluster):
         if violation and violation.rule.startswith("Progress"):  # the last round stands for all
             end = range(max(at for at in later if not scenes[at].step.peer), len(scenes))[:_LAST_STEPS]
         distinct = {scenes[at].text: at for at in end}
-        return {at: scenes[at] for at in sorted({*range(healed), *elected[-1:], *clients[-1:], *distinct.values()})}
+        hinted = {hint: at for at in reversed(later) for hint in scenes[at].hints if hint != _LEADS_AGAIN}
+        told = {*range(healed), *elected[-1:], *clients[-1:], *hinted.values(), *distinct.values()}
+        return {at: scenes[at] for at in sorted(told)}
 
     def lines(self, violation: Violation | None) -> Iterator[str]:
         if not (scenes := self.scenes(violation)):
             return
         yield f"Stage {self.stage} ({STAGES[self.stage]}), with the nodes S1 to S{len(self.ids)}.\n{_NOTATION}\n"
+        is_stall = violation is not None and violation.rule.startswith("Progress")
+        hints = {}
         for number, (at, scene) in enumerate(scenes.items(), 1):
             if at and at - 1 not in scenes:
                 yield "     ..."
             yield f"{number:3}. {scene.text}"
             yield from (f"       prints: {line:.300}" for line in scene.printed)
+            is_stall &= scene.step.kind != "heal"
+            if is_stall:
+                yield from self._losses(scene)
+            for hint, (rule, id) in scene.hints.items():
+                if violation or hint != _LEADS_AGAIN:
+                    hints[hint] = f"Hint for S{id} in step {number}: {hint} ({cite(rule)})"
             if scene.step.kind not in ("heal", "stop"):
                 yield f"       -> {_state(scene.states[scene.step.node])}"
         yield "\nAt the end:"
@@ -119,12 +139,19 @@ class Story(Cluster):
             f"  S{id}: {'stopped as ' * (id in self.stopped)}{_state(each)}" for id, each in self.states.items()
         )
         yield ""
+        yield from hints.values()
+
+    def _losses(self, scene: Scene) -> list[str]:
+        """A stall often begins with a message that is lost and never repeated."""
+        lost: dict[str, set[int]] = {}
+        for each in scene.sent:
+            if "append" in each.kind and each[:4] not in self._delivered:
+                lost.setdefault("the reply" if each.reply else _request(each.request), set()).add(each.recipient)
+        return [f"       lost: {text} to {names(sorted(ids))}" for text, ids in lost.items()][:_MAX_PRINTED]
 
 
 def cite(rule: str) -> str:
     section = RULES[rule].section
-    if rule == "ReadIndex":
-        return f"{rule}, section 8 of the paper and {section.removeprefix('diss. ')} of the dissertation"
     return f"{rule}, section{'s' * (',' in section)} {section} of the paper"
 
 
@@ -146,14 +173,15 @@ def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
             at += len(votes)
             voters = sorted({each.step.node for each in votes} - {scene.step.node})
             text = f"{scene.text}, and is elected with the vote{'s' * (len(voters) > 1)} of {names(voters)}"
-            scene = scene._replace(text=text, states=votes[-1].states)
+            hints = {hint: where for each in (scene, *votes) for hint, where in each.hints.items()}
+            scene = scene._replace(text=text, states=votes[-1].states, sent=votes[-1].sent, hints=hints)
         yield scene
 
 
 def _plain_votes(timeout: Scene, later: list[Scene]) -> list[Scene]:
     """The scenes up to the candidate's win, if they only grant it votes and bring it these; otherwise none."""
     id, granted = timeout.step.node, set()
-    for count, (step, _, printed, states, _) in enumerate(later, 1):
+    for count, (step, _, printed, states, *_) in enumerate(later, 1):
         if printed or step.age:
             break
         voter = states.get(step.node)

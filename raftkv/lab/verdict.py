@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
@@ -48,14 +49,20 @@ def check(
 
 
 def _hints(hints: dict[str, str]) -> list[str]:
-    return [f"Hint: {text} ({cite(rule)})" for text, rule in hints.items()]
+    lines = [f"Hint: {text} ({cite(rule)})" for text, rule in hints.items()]
+    return [*lines, "A hint is no mistake: it names a departure from figure 2 that did no harm here."] if lines else []
+
+
+def _quoted(program: Program, error: str) -> list[str]:
+    number = int(found[1]) if (found := re.match(r"Line (\d+): ", error)) else 0
+    return [f"{number} | {line.strip():.200}" for line in program.lines[number - 1 : number]]
 
 
 def _tell(program: Program, run: Run) -> Verdict:
     story = Story(program, run.stage, run.size)
     violation = finding.violation if (finding := play(story, run.steps)) else None
     end = conclusion(violation) if violation else "These steps break nothing now. Check again to try all the others."
-    text = "\n".join([*story.lines(violation), *_hints(story.promises.hints), end])
+    text = "\n".join([*story.lines(violation), *_quoted(program, end), end])
     saved = json.dumps({"format": _FORMAT, **run._asdict()}) if run.steps else None
     return Verdict(not violation, text, saved, recording(story, violation))
 

@@ -1,6 +1,7 @@
 """The lab's editor on the site."""
 
 import json
+import re
 import shutil
 
 import pytest
@@ -79,6 +80,7 @@ def test_story_is_downloaded_as_the_simulators_page(page, new_page, tmp_path):
     story = new_page()
     story.open((tmp_path / "story.html").as_uri())
     wait_for_text(story, ".violation", "none is elected")
+    assert not re.search("Seed|real time|leader's lease|000 s, step", story.run("document.body.innerText"))
     click(story, "‹ Step", "button")  # noqa: RUF001
     wait_for_text(story, "#memory", "stops for good")
 

@@ -1,4 +1,4 @@
-"""python -m tests.lab.measure [NAME ...]: judges the samples, and prints the figures of the lab's page."""
+"""python -m tests.lab.measure [NAME ...]: judges the samples, and prints their times and steps."""
 
 import re
 import sys

@@ -69,6 +69,18 @@ HABITS = {
         *before("self.role = CANDIDATE", "if self.heard: self.heard = False; return"),
     ),
     "always_a_request_in_flight": ("self.commit()", "self.commit(); self.replicate(peer)"),
+    "own_vote_cleared_by_losing": before(FOLLOW, "if self.role == CANDIDATE: self.voted_for = None"),
+    "stays_candidate": (FOLLOW, "self.reset_election_timer()"),
+    "commit_index_falls": (f"max(self.commit_index, {COMMIT})", COMMIT),
+    "candidacy_saved_by_winning": (f"self.save(){N}for peer", "for peer"),
+    "term_saved_with_entries": (SAVE_TERM, "= None", SAVE_LOG, f"if request.entries: {SAVE_LOG}"),
+    "replies_of_old_rounds_unread": before(
+        f"self.see_term(reply.term){N}if self.role !=", "if self.role == LEADER and request.note < self.round: return"
+    ),
+    "reply_has_term_at_arrival": (
+        *before(f"self.see_term(request.term){N}theirs", "term = self.current_term"),
+        "VoteReply(self.current_term", "VoteReply(term",
+    ),
     "commit_by_half": ("self.is_majority(copies)", "2 * copies >= len(self.peers) + 1"),
 }  # fmt: skip
 
@@ -85,13 +97,11 @@ MISTAKES = {
     "candidate_never_retries": before("self.role = CANDIDATE", "if self.role == CANDIDATE: return"),
     "vote_kept_in_new_term": ("self.voted_for = None", "pass"),
     "vote_cleared_by_heartbeat": before(FOLLOW, "self.voted_for = None"),
-    "vote_cleared_by_losing": before(FOLLOW, "if self.role == CANDIDATE: self.voted_for = None"),
     "votes_counted_twice": ("{self.id}", "[self.id]", "votes.add", "votes.append"),
     "elected_by_half": ("2 * count >", "2 * count >="),
     "needs_all_votes": ("self.is_majority(len(self.votes))", "len(self.votes) > len(self.peers)"),
     "reply_term_ignored": (f"self.see_term(reply.term){N}if self.role !=", "if self.role !="),
     "heartbeat_leaves_timer": (FOLLOW, "self.role = FOLLOWER"),
-    "stays_candidate": (FOLLOW, "self.reset_election_timer()"),
     "old_leader_accepted": ("request.term < self.current_term", "False"),
     # The log
     "heartbeat_unchecked": (CHECK, f"request.entries and ({CHECK})"),
@@ -104,7 +114,6 @@ MISTAKES = {
     "overwrites_without_truncating": ("del self.log[index:]", "self.log[index] = entry"),
     "commit_without_min": (COMMIT, "request.leader_commit"),
     "commit_to_log_end": (COMMIT, "min(request.leader_commit, len(self.log) - 1)"),
-    "commit_taken_back": (f"max(self.commit_index, {COMMIT})", COMMIT),
     "figure_8": (" and self.log[index].term == self.current_term", ""),
     "commit_by_minority": ("self.is_majority(copies)", "copies >= 2"),
     "leader_not_counted": ("copies = 1 + ", "copies = "),
@@ -148,7 +157,7 @@ MISTAKES = {
     "late_vote_drops_reads": ("self.role == CANDIDATE and", "self.role != FOLLOWER and"),
     # Crashes
     "vote_not_saved": (f"= peer{N}    self.save()", "= peer"),
-    "candidacy_not_saved": (f"self.save(){N}for peer", "for peer"),
+    "candidacy_not_saved": (f"self.save(){N}for peer", "for peer", *HABITS["no_op_at_first_read"]),
     "follower_log_not_saved": (SAVE_LOG, "verified"),
     "same_length_not_saved": (*before(MERGE, "n = len(self.log)"), SAVE_LOG, f"if n != len(self.log): {SAVE_LOG}"),
     "leader_log_not_saved": (f"command)){N}self.save()", "command))"),

@@ -13,6 +13,7 @@ from tests.lab.samples import CORRECT, MANUAL, ONE_PAGE, WRONG
 from tests.support.long_tests import long_test, merge_test, slow_test
 from tests.support.processes import ROOT
 
+ELECTION = [Step("election_timeout", 1), Step("request_vote", 2, 1), Step("vote_reply", 1, 2)]
 TIERS = {
     **dict.fromkeys(("one_page", "votes_twice", "heartbeat_leaves_timer", "entries_sent_once"), merge_test),
     **dict.fromkeys(("guarded", "figure_8", "old_append_reply", "no_no_op", "old_confirmations"), slow_test),
@@ -44,6 +45,25 @@ def test_harmless_departure_is_a_hint():
     verdict = check(CORRECT["timer_reset_by_new_term"], 1)
     assert verdict.has_passed
     assert "Hint: A refused vote resets the timer" in verdict.text
+    assert "A hint is no mistake" in verdict.text
+
+
+def test_stall_shows_the_step_of_its_hint():
+    text = check(WRONG["strictly_newer"], replay=Run(1, 3, [Step("heal")])).text
+    node, step = re.search(r"Hint for (S\d) in step (\d+): A node refuses its vote", text).groups()
+    assert re.search(rf" {step}\. {node} gets .* says no", text)
+    assert "S2 gets from S1 RequestVote(term 1," in text
+
+
+def test_stall_shows_the_requests_that_were_lost():
+    text = check(WRONG["entries_sent_once"], replay=Run(2, 3, [*ELECTION, Step("write", 1), Step("heal")])).text
+    assert "lost: AppendEntries(term 1, prev 0:0, [-:1 w1:1], commit 0) to S2 and S3" in text
+
+
+def test_story_points_to_a_second_term_of_a_leader():
+    run = Run(3, 3, [*ELECTION, Step("crash", 1), *ELECTION, Step("write", 1), Step("heal")])
+    assert "Hint for S1 in step 3: A node leads again" in check(WRONG["commit_only_with_entries"], replay=run).text
+    assert "Hint" not in check(ONE_PAGE, replay=run).text
 
 
 @pytest.mark.parametrize(("stage", "replies", "steps"), [(2, [2, 3], 2), (1, [2, 3], 6), (2, [2, 2, 3], 7)])

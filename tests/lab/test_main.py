@@ -16,6 +16,7 @@ STORY = '{"format": 1, "stage": 1, "size": 3, "steps": [["election_timeout", 1, 
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("mine.py").write_text(ONE_PAGE)
+    Path("other.py").write_text(WRONG["votes_twice"])
     Path("story").write_text(STORY)
     Path("damaged").write_text(STORY.replace("1, 0, 0", "9, 0, 0"))
 
@@ -35,7 +36,7 @@ def test_story_is_saved_shown_and_replayed_on_changed_code():
     Path("wrong.py").write_text(WRONG["votes_twice"])
     assert main(["check", "wrong.py", "--save", "saved", "--page", "page.html"]) == 1
     assert "has voted for" in Path("page.html").read_text("utf-8")
-    assert main(["check", "wrong.py", "--replay", "saved"]) == 1
+    assert main(["check", "wrong.py", "--replay", "saved", "--save", "saved", "--page", "page.html"]) == 1
     assert main(["check", "mine.py", "--replay", "saved"]) == 0
 
 
@@ -52,6 +53,10 @@ def test_story_is_saved_shown_and_replayed_on_changed_code():
         ("check mine.py --replay mine.py", "is not a story"),
         ("check mine.py --replay damaged", "is not a story"),
         ("check mine.py --page ./mine.py", "would overwrite your solution"),
+        ("check other.py --page mine.py", "is no story of the lab"),
+        ("check other.py --save mine.py", "is no story of the lab"),
+        ("check mine.py --save both --page ./both", "two different files"),
+        ("check story", "after --replay"),
     ],
 )
 def test_wrong_usage_gives_one_line_and_keeps_the_solution(line, text, capsys):

@@ -40,6 +40,15 @@ def test_slip_is_named(code, end):
     assert verdict.text.splitlines()[-1].startswith(end)
 
 
+def test_exception_quotes_its_line():
+    assert "\n4 | self.log[7]\nLine 4: IndexError" in check(START + "self.log[7]", replay=TIMEOUT).text
+
+
+def test_misspelt_handler_is_named():
+    text = check(START.replace("timeout", "timout") + "pass", replay=TIMEOUT).text
+    assert text.endswith("Line 3: AttributeError: your class has no on_election_timeout, but it has on_election_timout")
+
+
 def test_file_without_a_node_is_named():
     assert check("").text == "NameError: the file has no `class Node(Server)`"
 

@@ -83,7 +83,7 @@
     const playButton = element("button", { type: "button", class: "play", onclick: () => (timer ? pause() : play()) });
     const slider = element("input", { type: "range", id: "time", step: "any" });
     const place = element("output", { "aria-live": "off" });
-    const choice = element("select", { "aria-label": "Speed" }, speeds.map((value) => element("option", { value }, `${value} × real time`)));
+    const choice = element("select", { "aria-label": "Speed" }, speeds.map((value) => element("option", { value }, `${value} ${raft.recording?.is_untimed ? "steps/s" : "× real time"}`)));
     choice.value = speed;
 
     const drawPlace = () => {

@@ -56,7 +56,7 @@
     speeds: SPEEDS,
     speed: SPEEDS.filter((value) => value <= timeout / 2).at(-1) ?? SPEEDS[0],
     momentOf: (step, time) => ({ run: `${recording.seed}`, members: membersAt(step, time) }),
-    placeOf: (time, number) => `${time.toFixed(6)} s, step ${number + 1} of ${steps.length}`,
+    placeOf: (time, number) => `${recording.is_untimed ? "Step" : `${time.toFixed(6)} s, step`} ${number + 1} of ${steps.length}`,
     isShown: (event) => !hidden.has(event.kind),
   });
   const { go, goToEvent } = player;
@@ -101,7 +101,7 @@
   });
 
   document.getElementById("replay").append(
-    element("details", {}, element("summary", {}, `Seed ${recording.seed}`), element("p", {}, recording.plan)),
+    element("details", {}, element("summary", {}, recording.title ?? `Seed ${recording.seed}`), element("p", {}, recording.plan)),
     violation
       ? element("p", { class: "violation" }, `${violation.details.text} `, element("button", { type: "button", onclick: () => goToEvent(violation) }, "Go to the violation"))
       : "",
@@ -115,6 +115,7 @@
   /** The scripts that come later use this to look into the recording. */
   raft.replay = { steps, trace, go, step: player.step };
 
+  if (recording.is_untimed) for (const ring of document.querySelectorAll(".legend .ring")) ring.parentElement.remove();
   if (violation) goToEvent(violation);
   else go(0);
 })();
