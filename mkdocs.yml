@@ -23,6 +23,7 @@ theme:
 extra_css: [site.css]
 
 markdown_extensions:
+  - md_in_html
   - pymdownx.highlight: { default_lang: python }
   - pymdownx.superfences
   - sane_lists
