@@ -132,7 +132,7 @@ class Cluster:
             raise _as_violation(error, None) from None
         self.work += 1
         self.promises.check_restart(self.states[id])
-        self._finish(before, "Volatile state")
+        self._finish(before, "Restart")
 
     def _trigger(self, kind: str, id: int) -> None:
         before = self.states[id]

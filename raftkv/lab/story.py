@@ -23,6 +23,7 @@ RULES: Final = rules.RULES | {
         "A leader answers each read unless it is deposed. It commits a no-op instead of waiting for a write, and "
         "repeats heartbeats that were lost.",
     ),
+    "Restart": Rule("5.3", "A node starts with a commit index of 0: its saved entries may never have been committed."),
     "Stale read": Rule(
         "8",
         "A read sees each write that was committed before it. So a leader first commits an entry of its own term, "
@@ -78,7 +79,8 @@ class Story(Cluster):
                 effects = self.effects(step.node)
                 text += ", resets its timer" * (effects.has_reset_timer and self.stage == ELECTIONS)
                 text += "".join(f", answers read {read}" for read, _ in effects.answered[:_MAX_PRINTED])
-                if led and (node := self.states[step.node]).role == LEADER and node.term not in led:
+                role = getattr(self.nodes[step.node], "role", None)  # `states` misses a handler that has raised
+                if led and role == LEADER and self.states[step.node].term not in led:
                     self.promises.hint("Leader's state", _LEADS_AGAIN)
             hints = {hint: (rule, step.node) for hint, rule in self.promises.hints.items()}
             scene = Scene(step, text, printed[:_MAX_PRINTED], dict(self.states), message, self.sent[known:], hints)

@@ -9,7 +9,7 @@ from raftkv.lab.judge import Run
 from raftkv.lab.story import RULES
 from raftkv.lab.verdict import check, parse_story
 from raftkv.view.paper import code_of
-from tests.lab.samples import CORRECT, MANUAL, ONE_PAGE, WRONG
+from tests.lab.samples import CORRECT, MANUAL, NO_OP, ONE_PAGE, WRONG, before, edited
 from tests.support.long_tests import long_test, merge_test, slow_test
 from tests.support.processes import ROOT
 
@@ -64,6 +64,12 @@ def test_story_points_to_a_second_term_of_a_leader():
     run = Run(3, 3, [*ELECTION, Step("crash", 1), *ELECTION, Step("write", 1), Step("heal")])
     assert "Hint for S1 in step 3: A node leads again" in check(WRONG["commit_only_with_entries"], replay=run).text
     assert "Hint" not in check(ONE_PAGE, replay=run).text
+    assert "A node leads again" in check(edited(*before(NO_OP, "assert self.current_term == 1")), replay=run).text
+
+
+def test_commit_at_the_start_breaks_the_rule_of_restarts():
+    text = check(WRONG["start_commits_log"], replay=Run(3, 3, [*ELECTION, Step("crash", 1)])).text
+    assert "Rule: A node starts with a commit index of 0" in text
 
 
 @pytest.mark.parametrize(("stage", "replies", "steps"), [(2, [2, 3], 2), (1, [2, 3], 6), (2, [2, 2, 3], 7)])
