@@ -45,8 +45,8 @@ def set_common(cluster, *lines):
     (cluster.admin.directory / "cluster/common.env").write_text("\n".join([*steady, *lines]))
 
 
-def gather_wheels(cluster, program, name="wheels"):
-    cluster.admin.run(f"mkdir {name}; cp {program.wheel} {program.layers[1].parent}/*.whl {name}")
+def gather_wheels(cluster, program):
+    cluster.admin.run(f"mkdir wheels; cp {program.wheel} {program.layers[1].parent}/*.whl wheels")
 
 
 def interrupt_each_step(cluster, options=""):
@@ -108,38 +108,42 @@ def test_bare_machines_become_a_cluster_in_which_a_live_and_a_dead_one_are_repla
         assert not cluster.admin.succeeds(f"raftkv 10.0.0.1:2379 --profile cluster/10.0.0.{number}/backup KEYS")
 
 
-@only_systemd
-def test_upgrade_from_1_4_0_is_interrupted_at_each_step_and_two_runs_at_once_go_back(cluster):
-    def have_apply():
-        pairs = zip(cluster.hosts, cluster.processes(), strict=True)
-        return {
-            host.succeeds(f"$(cut -d '' -f 1 /proc/{id}/cmdline) -m raftkv.cli.cluster.apply") for host, id in pairs
-        }
+def are_new(cluster):
+    """By the environment of each running node, since this tree may still have the number of the last release."""
+    pairs = zip(cluster.hosts, cluster.processes(), strict=True)
+    return {host.succeeds(f"$(cut -d '' -f 1 /proc/{id}/cmdline) -m raftkv.cli.cluster.apply") for host, id in pairs}
 
-    admin, old = cluster.admin, release(BEFORE_APPLY)
-    cluster.set_up(program=old)
+
+@only_systemd
+def test_upgrade_from_1_4_0_is_interrupted_at_each_step(cluster):
+    cluster.set_up(program=release(BEFORE_APPLY))
     gather_wheels(cluster, this_tree())
-    gather_wheels(cluster, old, "old")
     with Writer(cluster.network):
-        admin.use(None)
+        cluster.admin.use(None)
         assert sum("restart" in each for each in interrupt_each_step(cluster, "--package wheels")) == 3
-        assert have_apply() == {True}
+        assert are_new(cluster) == {True}
         assert "before-upgrade" in cluster[1].run("raftkv-machine backups")
 
-        run = "--yes --package old 2>&1"
-        said = admin.run(f"cp -a cluster copy; raftkv apply copy {run} & raftkv apply cluster {run} & wait", 900)
-        assert (said.count("another `raftkv apply`"), said.count("DOCTOR says"), have_apply()) == (1, 1, {False})
+
+@only_systemd
+def test_cluster_goes_back_to_1_4_0(cluster):
+    cluster.set_up()
+    gather_wheels(cluster, release(BEFORE_APPLY))
+    with Writer(cluster.network):
+        follow(cluster, commands("upgrading.md", "Upgrade member by member"))
+        assert are_new(cluster) == {False}
 
 
 @only_systemd
-def test_certificates_change_without_a_restart_and_an_old_copy_changes_nothing(cluster):
+def test_certificates_change_without_a_restart_and_neither_a_second_run_nor_an_old_copy_interferes(cluster):
     admin = cluster.admin
     cluster.set_up()
     admin.run(f"{COPY_THE_PROFILE}; cp -a cluster copy")
     processes = cluster.processes()
     with Writer(cluster.network, "deployed"):
         follow(cluster, commands("certificates.md", "Renew"))
-        apply(cluster)
+        said = admin.run("cp -a cluster twin; for each in cluster twin; do raftkv apply $each --yes 2>&1 & done; wait")
+        assert (said.count("another `raftkv apply`"), len(steps_in(said))) == (1, 3)
         cluster.wait_for_certificates()
         said = apply(cluster, folder="copy", status=1)
         assert (said.count("older than the installed one"), steps_in(said)) == (3, [])

@@ -32,7 +32,7 @@ def installed(monkeypatch):
     """The files that the machines report, by their paths in the folder."""
 
     def report(remote, sent, verb, *_):
-        assert verb == "report"
+        assert verb == "check"
         assert not any(b"PRIVATE KEY" in each for each in sent.values())
         lines = ["Welcome!", "fact running"]
         for name in INSTALLED_FILES:

@@ -56,7 +56,7 @@ class SshSite:
         machines = sorted((*cluster.members, *leaving), key=lambda each: each.id)
         self._remotes = {each: Remote(each, options.ssh_user) for each in machines}
         self._unreachable: dict[int, str] = {}
-        self._has_begun = False
+        self._has_begun = self._has_taken_step = False
         self._latest: Situation | None = None
 
     def _read_folder(self) -> None:
@@ -101,8 +101,9 @@ class SshSite:
 
     def _state_of(self, machine: Machine) -> MachineState | None:
         is_removed, files, options = machine in self._cluster.removed, self._files[machine], self._options
+        verb = "report" if self._has_taken_step or is_removed else "check"
         try:
-            facts = facts_in(self._run(machine, "report", self._public_files(machine), *INSTALLED_FILES))
+            facts = facts_in(self._run(machine, verb, self._public_files(machine), *INSTALLED_FILES))
         except Failed as error:
             if isinstance(error, Unreachable) or is_removed:
                 self._unreachable[machine.id] = str(error)
@@ -131,6 +132,7 @@ class SshSite:
             self._say(note)
 
     def take(self, step: Step) -> None:
+        self._has_taken_step = True
         try:
             self._take(step.action, step.machine)
         except (Failed, Error) as error:

@@ -42,7 +42,6 @@ do_report() {
     why=$(check_is_same_member 2>&1) || { fact obstacle "$why" && return; }
     if installed_members | grep -qxF "$target"; then fact member "$id"; fi
     if is_running; then fact running; fi
-    has_other_certificates=false
     for file; do
         place=$(place_of "$file")
         [ -f "$place" ] || continue
@@ -57,15 +56,20 @@ do_report() {
         place=$(running_file "$file")
         [ ! -f "$place" ] || fact "running:$file" "$(base64 -w 0 <"$place")"
     done
-    if $has_other_certificates; then
-        why=$(check_not_expired 2>&1) || fact obstacle "${why#"$here"/}"
-        why=$(check_not_older 2>&1) || fact older "$why"
-    fi
     data=$(data_folder)
     cluster=$(cat "$data/decided-recovery/identity" "$data/identity" 2>/dev/null |
         sed -n 's/.*"cluster_id": "\([0-9a-f]*\)".*/\1/p' | head -n 1)
     fact cluster "$cluster"
     report_program
+}
+
+# The report before the first step. Comparing the certificates' ages is slow, and install.sh does it again.
+do_check() {
+    has_other_certificates=false
+    do_report "$@"
+    $has_other_certificates || return 0
+    why=$(check_not_expired 2>&1) || fact obstacle "${why#"$here"/}"
+    why=$(check_not_older 2>&1) || fact older "$why"
 }
 
 # `BACKUP --keep` deletes only the names that it has given, and a second link takes no space.
