@@ -205,6 +205,7 @@ class TextPrinter:
         self._table(headings, table)
 
     def _clients(self, found: ClientList) -> None:
+        self._write(b"".join(to_bytes(f"incomplete, without the clients of {each}\n") for each in found.missing))
         table: list[tuple[list[str], str | None]] = []
         for row in found.clients:
             names = printable(row.user.encode()), row.address, row.host, row.pid, row.program, row.library
@@ -214,10 +215,9 @@ class TextPrinter:
         lines = [] if found.clients else ["no clients"]
         lines += [f"and {found.more_clients} more, which --limit N shows"] * bool(found.more_clients)
         lines += [row.denials for row in found.clients if row.denied]
-        lines += ["the busiest keys, from a sample:"] * bool(found.keys)
+        lines += ["the busiest keys, from a sample:" if found.keys else "no key is frequent in the sample"]
         for key, rate, client in found.keys:
-            lines.append(f"{rate:8.0f}/s  {printable(key)}{client and '  mostly by '}{client}")
-        lines += [f"without the clients of {member}" for member in found.missing]
+            lines.append(f"{rate:8.1f}/s  {printable(key)}{client and '  mostly by '}{client}")
         self._write(b"".join(to_bytes(line) + b"\n" for line in lines))
 
     def _table(self, headings: Sequence[str], rows: list[tuple[list[str], str | None]]) -> None:

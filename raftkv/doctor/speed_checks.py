@@ -97,7 +97,7 @@ def check_processors(view: ExaminedCluster) -> Iterator[Finding]:
                 "starved",
                 f"{member.name} is short of processor time: its threads wait up to {_ms(_stall_of(member))} to run",
                 "Raise its CPU limit, move other programs away from its machine, or send it fewer requests. Its syncs "
-                "and responses seem slow for the same reason.",
+                "and responses seem slow for the same reason. CLIENTS shows who sends the most.",
                 [member.id],
             )
 

@@ -1,6 +1,7 @@
 """Reports the requests of a client's stream to the server's `Traffic`, with the outcomes that their replies show.
 
 The usual batch is counted by its codes. It is decoded only if it is sampled, slow or refused, or has transactions.
+The keys of a timed request are always sampled, and stand only for themselves: at a low rate, chance draws too few.
 """
 
 from __future__ import annotations
@@ -73,10 +74,11 @@ class StreamMeter:
         self.client.reads += 1
         if GET not in traffic.timed:
             traffic.note_duration(GET, seconds)
+            traffic.clients.sample(self.client, pending[2], 1)
+        elif random() < SAMPLED:
+            traffic.clients.sample(self.client, pending[2], 1 / SAMPLED)
         if seconds >= traffic.slow_s:
             traffic.note_slow(self.client, GET, pending[2][0], seconds)
-        if random() < SAMPLED:
-            traffic.clients.sample(self.client, pending[2], 1 / SAMPLED)
 
     def end(self, reply: wire.ClientReply, caller: Caller) -> None:
         if (pending := self.pending.pop(reply.id, None)) is None:
@@ -91,15 +93,17 @@ class StreamMeter:
             return
         self.client.writes += len(codes)
         self.client.reads += len(statuses) - len(codes)
+        share = SAMPLED
         for name, count in [(KINDS[code], codes.count(code)) for code in set(codes)] or [(kind, len(statuses))]:
             traffic.operations[name, OK] += count
             if name not in traffic.timed:
                 traffic.note_duration(name, seconds)
-        if random() < SAMPLED:
-            self._sample(self._decode(kind, subject)[1])
+                share = 1
+        if random() < share:
+            self._sample(self._decode(kind, subject)[1], share)
 
     def _end_each(self, reply: wire.ClientReply, caller: Caller, kind: str, subject: Any, seconds: float) -> None:
-        traffic, client = self._traffic, self.client
+        traffic, client, share = self._traffic, self.client, SAMPLED
         kinds, items = self._decode(kind, subject)
         ends = [*zip(kinds, _outcomes(reply, len(kinds)), strict=False)]
         for (name, outcome), count in Counter(ends).items() if len(ends) > 1 else [(ends[0], 1)]:
@@ -113,14 +117,15 @@ class StreamMeter:
                 traffic.note_failure(client, name, _key_of(item, caller if outcome == DENIED else None), outcome, count)
             elif name not in traffic.timed:
                 traffic.note_duration(name, seconds)
+                share = 1
             if name in subjects.ADMINISTRATIVE and outcome == OK:  # the client repeats one that is in doubt
                 for end, item in zip(ends, items, strict=False):
                     if end == (name, OK):
                         traffic.note_change(client, name, Operation(*item), OK)
         if seconds >= traffic.slow_s:
             traffic.note_slow(client, kinds[0], _key_of(items[0]), seconds, len(items))
-        if random() < SAMPLED:
-            self._sample([item for end, item in zip(ends, items, strict=False) if end[1] == OK])
+        if random() < share:
+            self._sample([item for end, item in zip(ends, items, strict=False) if end[1] == OK], share)
 
     def _decode(self, kind: str, subject: Any) -> tuple[list[str], Sequence[Any]]:
         """The kind of each operation, and its key or its `Fields`. The request may have been refused unchecked."""
@@ -134,10 +139,10 @@ class StreamMeter:
             return [UNKNOWN], [b""]
         return subjects.kinds_of(items), items
 
-    def _sample(self, items: Sequence[Any]) -> None:
+    def _sample(self, items: Sequence[Any], share: float) -> None:
         some = [items[at] for at in sample(range(len(items)), _SAMPLED_KEYS)] if len(items) > _SAMPLED_KEYS else items
         if some:
-            self._traffic.clients.sample(self.client, [*map(_key_of, some)], len(items) / len(some) / SAMPLED)
+            self._traffic.clients.sample(self.client, [*map(_key_of, some)], len(items) / len(some) / share)
 
 
 def _key_of(item: Any, denied: Caller | None = None) -> bytes:

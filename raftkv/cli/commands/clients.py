@@ -15,6 +15,8 @@ from raftkv.wire import raft_pb2 as wire
 CLIENTS_SHOWN: Final = 20
 _KEYS_SHOWN: Final = 10
 _MAX_ASKED: Final = 1 << 20
+_ATTEMPTS: Final = 3
+"""An overloaded leader responds late, and it has most clients."""
 
 
 def clients(client: Client, limit: int = CLIENTS_SHOWN) -> ClientList:
@@ -26,9 +28,17 @@ def clients(client: Client, limit: int = CLIENTS_SHOWN) -> ClientList:
             return ExaminedMember(id, address, error=error.details)
         return ExaminedMember(id, address, reply, "" if reply.HasField("load") else "too old for CLIENTS: upgrade it")
 
-    members = ask_members(client, ask)
+    for _ in range(_ATTEMPTS):
+        members = ask_members(client, ask)
+        leader = max((member.reply for member in members), key=lambda reply: reply.term).leader_id
+        if any(member.reply.role == "leader" for member in members):
+            break
     loads = [member.reply.load for member in members if member.reply.HasField("load")]
-    missing = [f"{member.name}: {member.error}" for member in members if not member.reply.HasField("load")]
+    missing = [
+        f"{member.name}{', which leads and has most of them' * (member.id == leader)}: {member.error}"
+        for member in members
+        if not member.reply.HasField("load")
+    ]
     if not loads:
         raise NotApplied(f"no member has listed its clients: {'; '.join(missing)}", "UNAVAILABLE")
     rows = merge_clients(loads)

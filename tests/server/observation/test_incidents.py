@@ -13,6 +13,7 @@ import pytest
 
 from raftkv import Client, Delete, NotApplied, Put
 from raftkv.api.call_meter import CallMeter
+from raftkv.api.native import stream_meter
 from raftkv.cli.client import main
 from raftkv.cli.commands.clients import clients
 from raftkv.cli.commands.locks import _scan_for_locks, locks
@@ -280,6 +281,33 @@ def test_meter_keeps_no_traceback_which_would_keep_the_refused_value(members, mo
     outcome_of(members.channel_to(members.leader()), "/etcdserverpb.KV/Put", request, token_of(members, "bob"))
     wait_until(lambda: any(errors), "the call has ended")
     assert [error.__traceback__ for error in errors if error] == [None]
+
+
+@merge_test
+def test_key_with_a_low_rate_is_listed_without_luck(members, alice, monkeypatch):
+    monkeypatch.setattr(stream_meter, "random", lambda: 0.99)
+    traffic = members.leader().server.traffic
+    monkeypatch.setattr("raftkv.server.observation.clients._LISTED_KEYS", 1000)
+    monkeypatch.setattr("raftkv.cli.commands.clients._KEYS_SHOWN", 1000)
+    for _ in range(4):
+        traffic.timed.clear()
+        alice.get("a/read")
+        alice.set("a/written", "")
+        alice.entry("a/entry")
+    assert {each.key for each in clients(alice).keys} >= {b"a/read", b"a/written", b"a/entry"}
+
+
+@merge_test
+def test_clients_asks_a_late_leader_again_and_says_first_that_it_is_missing(say, monkeypatch):
+    is_late = iter([True] * 4 + [False])
+
+    def ask_members(client, ask):
+        found, role = view.ask_members(client, ask), "leader" if next(is_late) else None
+        return [view.ExaminedMember(m.id, m.address, error="late") if m.reply.role == role else m for m in found]
+
+    monkeypatch.setattr("raftkv.cli.commands.clients.ask_members", ask_members)
+    assert say("-c", "CLIENTS").splitlines()[0].endswith("which leads and has most of them: late")
+    assert "incomplete" not in say("-c", "CLIENTS")
 
 
 FORKING = """
