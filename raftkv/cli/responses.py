@@ -51,6 +51,7 @@ class HeldLock(NamedTuple):
     held: float | None = None
     """In seconds; None if that is not known, or if the ticket only waits for a semaphore."""
     is_at_least: bool = False
+    is_lasting: bool = False
 
 
 class HeldJob(NamedTuple):
@@ -319,6 +320,7 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     if isinstance(row, HeldLock):
         text = f" lease {row.lease} token {row.token} waiting {row.waiting}"
         text += "" if row.held is None else f" {show_hold(row.holder, row.held, row.is_at_least)}"
+        text += ", as an election or a schedule" * row.is_lasting
     elif isinstance(row, Quota):
         text = f" uses {show_bytes(row.size)} of its quota of {show_bytes(row.max_bytes)}{', and evicts' * row.evict}"
     else:

@@ -405,18 +405,20 @@ class LocksRequest(_message.Message):
 class LocksResponse(_message.Message):
     __slots__ = ("holds", "locks", "next")
     class Lock(_message.Message):
-        __slots__ = ("name", "lease", "token", "waiting", "hold")
+        __slots__ = ("name", "lease", "token", "waiting", "hold", "is_lasting")
         NAME_FIELD_NUMBER: _ClassVar[int]
         LEASE_FIELD_NUMBER: _ClassVar[int]
         TOKEN_FIELD_NUMBER: _ClassVar[int]
         WAITING_FIELD_NUMBER: _ClassVar[int]
         HOLD_FIELD_NUMBER: _ClassVar[int]
+        IS_LASTING_FIELD_NUMBER: _ClassVar[int]
         name: bytes
         lease: int
         token: int
         waiting: int
         hold: Hold
-        def __init__(self, name: _Optional[bytes] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., waiting: _Optional[int] = ..., hold: _Optional[_Union[Hold, _Mapping]] = ...) -> None: ...
+        is_lasting: bool
+        def __init__(self, name: _Optional[bytes] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., waiting: _Optional[int] = ..., hold: _Optional[_Union[Hold, _Mapping]] = ..., is_lasting: bool = ...) -> None: ...
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]

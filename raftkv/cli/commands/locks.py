@@ -53,7 +53,9 @@ def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
 def _row(lock: LocksResponse.Lock) -> HeldLock:
     hold = lock.hold
     holder, seconds = show_process(hold.process, hold.program), hold.held_ms / 1000 if lock.HasField("hold") else None
-    return HeldLock(lock.name, f"{lock.lease:x}", lock.token, lock.waiting, holder, seconds, hold.is_at_least)
+    return HeldLock(
+        lock.name, f"{lock.lease:x}", lock.token, lock.waiting, holder, seconds, hold.is_at_least, lock.is_lasting
+    )
 
 
 def _scan_for_locks(client: Client, prefix: bytes) -> list[HeldLock]:

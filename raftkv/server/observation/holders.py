@@ -95,12 +95,14 @@ def _first_names(
 def _describe_name(machine: StateMachine, name: bytes, time_ms: int) -> wire.LocksResponse.Lock:
     tickets = machine.tickets.of(name)
     revision, key = tickets[0]
+    hold = describe_lock(machine, key, time_ms) if _holds(machine, key) else None
     return wire.LocksResponse.Lock(
         name=name,
         lease=lease_of(machine.find(key) or b""),
         token=to_etcd(revision),
         waiting=len(tickets) - 1,
-        hold=describe_lock(machine, key, time_ms) if _holds(machine, key) else None,
+        hold=hold,
+        is_lasting=hold is not None and _is_lasting(machine, key),
     )
 
 

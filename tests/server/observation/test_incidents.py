@@ -203,6 +203,7 @@ def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatc
     assert alice.get_async("wrong/key").exception()
     with hung.take(), alice.lock("a/stuck", ttl=600), alice.election("a/leader", ttl=600) as election:
         election.campaign("me")
+        assert ["as an election" in line for line in say("-c", "LOCKS a/").splitlines()] == [True, False]
         wait_until(lambda: " expired 1" in say("-c", "QUEUES"), "the job has expired")
         findings = [*application_checks.check_applications(view.look(root))]
         assert f" s by {me()} (" in say("-c", "QUEUES a/hung").partition("\n  job attempt 1 held for ")[2]
