@@ -150,6 +150,8 @@ def without_advice(text: str) -> str:
 def member_failure(address: str, code: StatusCode, details: str) -> MemberFailure:
     if details.startswith(PROXY_ERROR):
         return MemberFailure(details)
+    if "it responds with 'HTTP/1.1 400" in details:  # as nginx does to plain text at a port with TLS
+        return MemberFailure(f"{PROXY_ERROR} 400", "check the port, and whether it expects TLS (ca, --cacert)")
     if code in (StatusCode.OK, StatusCode.INTERNAL, StatusCode.UNIMPLEMENTED):
         return MemberFailure("not a raftkv node")
     if advised := _with_advice(details):

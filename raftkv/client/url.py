@@ -41,7 +41,6 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
     # A login without a host is more likely a mistake than meant for the default address.
     hosts = places.rstrip("/").split(",") if places.rstrip("/") or (login and "profile=" not in query) else []
     options = [option.partition("=")[::2] for option in query.split("&") if option]
-    hosts += [host for name, value in options if name == "members" and value for host in unquote(value).split(",")]
     try:
         addresses = [address for place in hosts for address in parse_members([place]).values()]
     except AddressError:
@@ -49,6 +48,7 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
     arguments: dict[str, Any] = {}
     for name, value in options:
         if name == "members":
+            addresses += _members(unquote(value))
             continue
         if name not in _OPTIONS:
             raise WrongValue(f"the URL has an unknown option; the options are {', '.join(_OPTIONS)}, members")
@@ -65,3 +65,12 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
                 raise WrongValue("the URL has both a password and the option password_file: leave one out")
             arguments["password"] = unquote(password, errors="surrogateescape")
     return addresses, arguments
+
+
+def _members(text: str) -> list[str]:
+    places = filter(None, map(str.strip, text.split(",")))
+    try:
+        return [address for place in places for address in parse_members([place]).values()]
+    except AddressError:
+        advice = "write & in place of a second ?" if "?" in text else "give each a port, and put commas between them"
+        raise WrongValue(f"the URL's option members must have the form host:port,host:port: {advice}") from None

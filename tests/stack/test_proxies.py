@@ -5,13 +5,16 @@ import os
 import re
 import shutil
 import subprocess
+from concurrent.futures import wait
 from contextlib import contextmanager
 
 import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown
 from raftkv.rpc.transports import TRANSPORTS
+from tests.processes.test_durability import slow_syncs
 from tests.stack.proxies import Haproxy, Nginx, Traefik
+from tests.support import strace
 from tests.support.certificates import LOCAL, Authority
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import long_test
@@ -159,6 +162,33 @@ def test_users_get_past_a_hung_member_to_which_the_proxy_still_leads(tmp_path):
                             assert old.incr("count") + 1 == new.incr("count")
 
 
+@pytest.mark.skipif(bool(strace.why_not()), reason=strace.why_not())
+def test_slow_disks_behind_a_proxy_cost_no_connection(tmp_path):
+    with (
+        hidden_cluster(tmp_path, {"ELECTION_TIMEOUT": 10, "LEASES": "off"}) as cluster,
+        plain_nginx(tmp_path, *cluster.published.values()) as address,
+        Client(address, 30) as client,
+    ):
+        assert client.incr("count") == 1
+        connection = client._driver._connection
+        with slow_syncs(cluster.nodes.nodes, tmp_path, 5):
+            assert client.incr("count") == 2
+        assert client._driver._connection is connection
+
+
+def test_leader_that_waits_for_its_quorum_is_not_taken_for_hung(tmp_path):
+    with (
+        hidden_cluster(tmp_path, {"ELECTION_TIMEOUT": 20}) as cluster,
+        plain_nginx(tmp_path, cluster.published[2]) as address,
+        Client(address, 30) as client,
+    ):
+        assert client.incr("count") == 1
+        connection = client._driver._connection
+        with hung(cluster.nodes[1]), hung(cluster.nodes[3]):
+            assert not wait([write := client.incr_async("count")], 6).done
+        assert (write.result(), client._driver._connection) == (2, connection)
+
+
 @pytest.mark.parametrize(("transport", "release"), [("builtin", None), ("grpcio", None), ("builtin", LAST_RELEASE)])
 def test_only_a_value_that_is_too_large_for_nginx_fails(tmp_path, transport, release):
     [address] = free_addresses(1)
@@ -184,3 +214,12 @@ def test_error_of_a_proxy_is_named_with_its_status(tmp_path, transport):
         wait_until(lambda: "HTTP status 502" in client.status()[0].error, "the proxy responds")
         with pytest.raises(NotApplied, match="a proxy or web server responds with HTTP status 502"):
             client.set("key", "value")
+
+
+def test_client_without_tls_is_told_that_nginx_may_need_it(authority, tmp_path):
+    nginx, files = Nginx(tmp_path, *free_addresses(1)), authority.issue("proxy")
+    tls = f"ssl_certificate {files.cert}; ssl_certificate_key {files.key};"
+    with nginx.running(f"server {{ listen {nginx.address} ssl http2; {tls} }}"), Client(nginx.address, 3) as client:
+        wait_until(lambda: "HTTP status 400" in client.status()[0].error, "the proxy responds")
+        with pytest.raises(NotApplied, match=r"HTTP status 400.*expects TLS"):
+            client.get("key")
