@@ -7,6 +7,7 @@ from typing import Final
 from raftkv.cli.responses import BusyKey, ClientList
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied
+from raftkv.client.failures import is_token_refused
 from raftkv.doctor.applications import merge_clients
 from raftkv.doctor.view import CallStatus, ExaminedMember, ask_members
 from raftkv.rpc.errors import RpcError
@@ -31,16 +32,18 @@ def clients(client: Client, limit: int = CLIENTS_SHOWN) -> ClientList:
     for _ in range(_ATTEMPTS):
         members = ask_members(client, ask)
         leader = max((member.reply for member in members), key=lambda reply: reply.term).leader_id
-        if any(member.reply.role == "leader" for member in members):
+        if not leader or any(member.reply.role == "leader" for member in members):
             break
     loads = [member.reply.load for member in members if member.reply.HasField("load")]
     missing = [
-        f"{member.name}{', which leads and has most of them' * (member.id == leader)}: {member.error}"
+        f"{member.name}{', which leads and has most of them' * (0 < leader == member.id)}: {member.error}"
         for member in members
         if not member.reply.HasField("load")
     ]
     if not loads:
-        raise NotApplied(f"no member has listed its clients: {'; '.join(missing)}", "UNAVAILABLE")
+        advice = next((f"; {member.advice}" for member in members if member.advice), "")
+        code = "UNAUTHENTICATED" if any(is_token_refused(member.error) for member in members) else "UNAVAILABLE"
+        raise NotApplied(f"no member has listed its clients: {'; '.join(missing)}{advice}", code)
     rows = merge_clients(loads)
     shown = rows[:limit] + [row for row in rows[limit:] if row.denied][:limit]
     more = len(rows) - len(shown) + sum(load.more_clients for load in loads)

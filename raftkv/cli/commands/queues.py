@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from difflib import get_close_matches
 from typing import Any, Final
 
 from raftkv.cli.commands.keys import scan_keys
-from raftkv.cli.responses import HeldJob, QueueRow
-from raftkv.cli.words import UsageError, shown
+from raftkv.cli.responses import HeldJob, QueueRow, notify
+from raftkv.cli.words import UsageError, printable, shown
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
@@ -19,6 +20,7 @@ from raftkv.wire.raft_pb2 import QueuesResponse
 
 FAILED_SHOWN: Final = 100
 _HOLDS_SHOWN: Final = 100
+_SIMILAR_SHOWN: Final = 5
 _RETRIED_AT_ONCE: Final = 200
 
 
@@ -26,7 +28,16 @@ def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
     if name is None:
         return [_row(queue)._replace(holds=[]) for queue in read_queues(client)]
     client.queue(name)  # checks the name
-    return [*map(_row, read_queues(client, name, _HOLDS_SHOWN) or [QueuesResponse.Queue(name=name)])]
+    found = read_queues(client, name, _HOLDS_SHOWN)
+    if not found and (similar := _similar_queues(client, printable(name))):
+        notify(f"no queue with this name has jobs, but these have: {', '.join(similar)}")
+    return [*map(_row, found or [QueuesResponse.Queue(name=name)])]
+
+
+def _similar_queues(client: Client, name: str) -> list[str]:
+    """A misspelt name, or a part of one such as Celery's name for its queue, looks like an idle queue."""
+    names = [printable(each) for each in client.queues()]
+    return [each for each in names if name in each][:_SIMILAR_SHOWN] or get_close_matches(name, names, 1, 0.85)
 
 
 def _row(queue: QueuesResponse.Queue) -> QueueRow:

@@ -311,6 +311,21 @@ def test_clients_asks_a_late_leader_again_and_says_first_that_it_is_missing(say,
     assert "incomplete" not in say("-c", "CLIENTS")
 
 
+@merge_test
+def test_queues_suggests_what_a_wrong_name_may_mean(alice, capsys):
+    alice.queue("a/celery/search").put(1)
+    for name, is_similar in (b"a/celery/serach", True), (b"a/celery", True), (b"a/mail", False):
+        assert [row.waiting for row in queues(alice, name)] == [0]
+        assert ("these have: a/celery/search" in capsys.readouterr().err) == is_similar
+
+
+@merge_test
+def test_clients_without_a_login_says_how_to_log_in(members):
+    with Client([address_of(members.leader())]) as client, pytest.raises(NotApplied, match="--user") as refusal:
+        clients(client)
+    assert refusal.value.code == "UNAUTHENTICATED"
+
+
 FORKING = """
 import os, sys, raftkv
 client = raftkv.Client(sys.argv[1:], timeout=60)
