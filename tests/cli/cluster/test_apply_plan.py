@@ -7,6 +7,7 @@ from itertools import count, product
 import pytest
 
 from raftkv.cli.cluster.folder import Description, Machine
+from raftkv.cli.cluster.planning.plan import plan
 from raftkv.cli.cluster.planning.situation import MachineState, MemberState, Situation
 from raftkv.cli.cluster.planning.steps import Action
 from raftkv.cli.cluster.rollout.loop import Rollout
@@ -245,6 +246,7 @@ def test_no_step_is_unsafe_if_a_machine_dies_during_the_run(victim):
         ({"added": [4], "removed": [2], "never_votes": {4}}, "add 4, start 4, await_vote 4", "kv4 is no voter"),
         ({"added": [4], "removed": [2], "behind": {4}}, "add 4, start 4, await_vote 4", "4 is down or behind"),
         ({"removed": [2], "running": {1, 2}, "no_ssh": {3}}, "", "3 is down"),
+        ({"removed": [2], "no_ssh": {1, 2, 3}}, "", "can't lock a majority"),
         ({"added": [4], "overrides": {4: {"version": "2"}}}, "", "the same version"),
         ({"added": [4], "data": {4: ID}}, "", "it has data"),
         ({"added": [4], "learners": {4}, "addresses": {4: "other:2380"}}, "", "another machine has its id"),
@@ -275,6 +277,18 @@ def test_first_failure_ends_the_run_before_the_others_get_the_setting():
     with suppress(Failed):
         model.apply()
     assert (model.taken, model.stale) == (["restart 2"], {1, 2, 3})
+
+
+def test_node_that_cannot_start_keeps_no_renewal_from_the_others():
+    model = Model(running={2, 3}, stale={1, 2, 3}, broken={1})
+    with pytest.raises(Failed):
+        model.apply()
+    assert model.stale == {1}
+
+
+def test_voter_that_only_seems_down_is_not_removed_while_the_leader_needs_it():
+    now = Model(removed=[2], running={1, 2}, no_ssh={3}).look().with_member(2, is_up=False)
+    assert plan(now).steps == []
 
 
 def test_restart_without_effect_is_not_repeated():

@@ -16,6 +16,7 @@ from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
 from raftkv.doctor.folder_checks import differences
 
 NO_LEADER: Final = "no leader responds; a majority must run, and this computer must reach their port for clients"
+_NO_LOCKS: Final = "this run can't lock a majority of the machines"
 
 
 class Plan(NamedTuple):
@@ -71,6 +72,11 @@ def _possible_steps(now: Situation) -> Iterator[Step]:
         if any(not state.is_running or not _why_no_restart(now, machine) for machine, state in upgraded):
             yield from (Step(Action.BACK_UP, machine) for machine, _ in usable if machine.id in now.voting)
     usable = [(machine, state) for machine, state in usable if not _awaits_backup(now, state)]
+    if any(not state.is_running and (state.cluster_id or machine.id in now.voters) for machine, state in usable):
+        # That node may be unable to start, which must not keep a renewal or a revocation from the others.
+        for machine, state in usable:
+            if state.is_running and not state.has_files and not state.is_outdated:
+                yield Step(Action.INSTALL, machine, state.changes)
     for machine, state in usable:
         if not state.is_running:
             yield Step(Action.START, machine, state.changes)
@@ -122,10 +128,14 @@ def _is_needed(now: Situation, machine: Machine) -> bool:
     return machine.id in now.voting and len(now.voting) - 1 <= len(now.voters) // 2
 
 
-def _why_no_restart(now: Situation, machine: Machine) -> str:
+def _has_locks(now: Situation) -> bool:
     lockable = now.voters or {each.id for each in now.cluster.members}
-    if len(lockable & now.machines.keys()) <= len(lockable) // 2:
-        return "this run can't lock a majority of the machines"
+    return len(lockable & now.machines.keys()) > len(lockable) // 2
+
+
+def _why_no_restart(now: Situation, machine: Machine) -> str:
+    if not _has_locks(now):
+        return _NO_LOCKS
     if not now.leader and not now.awaits_init:
         return "the members can't be asked; if a restart is the repair, run `raftkv-machine restart` there"
     if _is_needed(now, machine) and (absent := now.voters - now.voting):
@@ -150,10 +160,14 @@ def _why_no_removal(now: Situation, machine: Machine) -> str:
     for other in now.cluster.members:
         if not now.is_member(other) or other.id not in now.voters:
             return f"{other.name} is no voter yet"
-    for id in sorted(now.voters - {machine.id}) if machine.id in now.voting else ():
+    remaining = now.voters - {machine.id}
+    # One that refuses this computer seems down. But if the others are no majority, the leader has its vote.
+    if machine.id not in now.voting and len(now.voting) > len(remaining) // 2:
+        return ""
+    for id in sorted(remaining):
         if id not in now.voting or now.members[id].has_backlog:
             return f"member {id} is down or behind"
-    return ""
+    return "" if _has_locks(now) else _NO_LOCKS  # another run may be about to restart one of the others
 
 
 def _problems(now: Situation) -> Iterator[str]:
