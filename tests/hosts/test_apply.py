@@ -108,6 +108,18 @@ def test_bare_machines_become_a_cluster_in_which_a_live_and_a_dead_one_are_repla
         assert not cluster.admin.succeeds(f"raftkv 10.0.0.1:2379 --profile cluster/10.0.0.{number}/backup KEYS")
 
 
+@only_systemd
+def test_only_machine_is_replaced(cluster):
+    cluster.set_up(size=1)
+    cluster.admin.run("raftkv --profile cluster/admin SET key kept")
+    follow(cluster, ["raftkv setup cluster --add 10.0.0.2", "raftkv setup cluster --remove 10.0.0.1"])
+    cluster.allow_for_a_busy_machine(cluster.boot(2))
+    apply(cluster)
+    assert cluster.processes()[0] == 0
+    assert "kept" in cluster.admin.run("raftkv --profile cluster/admin GET key")
+    assert "nothing to do" in apply(cluster)
+
+
 def are_new(cluster):
     """By the environment of each running node, since this tree may still have the number of the last release."""
     pairs = zip(cluster.hosts, cluster.processes(), strict=True)

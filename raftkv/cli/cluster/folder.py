@@ -145,6 +145,15 @@ class Description:
         return sorted((each for each in (*self.members, *self.removed) if each.is_founder), key=lambda each: each.id)
 
     @property
+    def predecessors(self) -> list[Machine]:
+        """The removed machines that may still be the only members, since none of the others need have joined yet."""
+        if any(each.is_founder for each in self.members):
+            return []
+        holders = {each.holder for each in self.issued if not each.revoked_at}
+        names = {each.name for each in self.members}
+        return [each for each in self.removed if each.holder in holders and each.name not in names]
+
+    @property
     def client_addresses(self) -> list[str]:
         """For the profiles of applications."""
         return [each.client_address for each in self.members] + self._former_addresses
@@ -155,7 +164,8 @@ class Description:
 
     @property
     def _former_addresses(self) -> list[str]:
-        return [address for each in self.members for address in each.moving_from]
+        moving = [address for each in self.members for address in each.moving_from]
+        return moving + [each.client_address for each in self.predecessors]
 
 
 def read_description(admin: Path) -> Description:

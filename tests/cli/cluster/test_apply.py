@@ -12,12 +12,15 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.cli.cluster.apply import main
-from raftkv.cli.cluster.folder import read_certificates, read_description
+from raftkv.cli.cluster.editing.history import History
+from raftkv.cli.cluster.folder import read_certificates, read_description, write_description
+from raftkv.cli.cluster.members.safety import STILL_A_MEMBER, Members
+from raftkv.cli.cluster.planning.steps import Action, Step
 from raftkv.cli.cluster.rollout import site
 from raftkv.cli.cluster.rollout.membership import lockouts
 from raftkv.cli.cluster.rollout.package import read_package
 from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES
-from raftkv.cli.cluster.rollout.ssh import Remote
+from raftkv.cli.cluster.rollout.ssh import Remote, Unreachable
 from raftkv.doctor.certificates import MemberCertificates, SeenClient, TlsInUse
 from tests.cli.cluster.test_released_folders import SAMPLES, unpack
 from tests.cli.cluster.test_setup import ADMIN, DIR, set_up_with_app
@@ -113,6 +116,39 @@ def test_each_file_that_install_sh_copies_is_compared(form, tmp_path):
     assert FakeMachine(tmp_path / "root").install(tmp_path / DIR / "a").returncode == 0
     files = contents(DIR / "a")
     assert {*contents(tmp_path / "root").values()} == {files[name] for name in INSTALLED_FILES if name in files}
+
+
+@pytest.fixture
+def replacing(monkeypatch):
+    """The site of a cluster of one, whose folder has `new` in place of `old`."""
+    set_up(DIR, "old")
+    write_description(ADMIN, replace(read_description(ADMIN), cluster_id="ab" * 16))
+    monkeypatch.setattr(Members, "why_not_gone", lambda _, machines: dict.fromkeys(machines, STILL_A_MEMBER))
+    set_up(DIR, "--add", "new")
+    set_up(DIR, "--remove", "old")
+    monkeypatch.setattr(Members, "why_not_gone", lambda _, machines: dict.fromkeys(machines, ""))
+    return site.SshSite(DIR.absolute(), site.Options("root", None, False, True, 1.0), print)
+
+
+def test_only_member_is_found_until_its_replacement_has_taken_over(replacing, monkeypatch):
+    cluster = read_description(ADMIN)
+    assert "old:2379" in (ADMIN / "addresses").read_text()
+    assert 'RAFTKV_JOIN="old:2380"' in (DIR / "new/node.env").read_text()
+    (DIR / "new/backup.env").write_text("EDITED=meanwhile")
+    replacing.take(Step(Action.REVOKE, *cluster.removed))
+    assert "old:" not in (ADMIN / "addresses").read_text()
+    monkeypatch.setattr(Remote, "run", run := Mock(return_value=""))
+    replacing.take(Step(Action.INSTALL, *cluster.members))
+    folder = contents(DIR / "new")
+    assert [name for name, sent in run.call_args.args[0].items() if sent != folder[name]] == ["backup.env"]
+
+
+def test_removed_machine_is_not_given_up_if_ssh_reaches_none(replacing, monkeypatch):
+    replacing.take(Step(Action.REVOKE, *read_description(ADMIN).removed))
+    monkeypatch.setattr(Remote, "run", Mock(side_effect=Unreachable("Permission denied")))
+    monkeypatch.setattr(site, "with_members", lambda now, _: replace(now, leader=2).with_member(2))
+    assert run_main(main, DIR, "--yes").status == 1
+    assert History(DIR).retired == set()
 
 
 def test_wrong_arguments_name_the_fix():

@@ -180,11 +180,14 @@ class SshSite:
             if why != STILL_A_MEMBER or self.time() >= deadline:  # else its removal is not committed yet
                 raise Failed(why)
             self.sleep(0.5)
-        write_folder(self._directory, with_revoked(before, {machine.holder}), before, renews=False)
         agreed = self._files
         self._read_folder()
+        present = self._files
+        write_folder(self._directory, with_revoked(before, {machine.holder}), before, renews=False)
+        self._read_folder()
         for each, files in agreed.items():
-            self._files[each] = {**self._files[each], **{name: files[name] for name in SETTINGS if name in files}}
+            edited = [name for name in files.keys() & SETTINGS if files[name] != present[each].get(name)]
+            self._files[each] = {**self._files[each], **{name: files[name] for name in edited}}
 
     def finish(self) -> None:
         """Record the settings, which may have been installed by hand, and the removed machines that need no more."""
@@ -193,7 +196,8 @@ class SshSite:
             if now and now.leader and each.id not in {*now.members, *now.machines, *now.unrevoked}:
                 if each.id in now.unreachable:
                     self._say(f"{each.name} can't be reached. If it returns, run `raftkv-machine uninstall` there.")
-                self._history.retired.add(each.id)
+                if now.reached:  # else the fault may lie here, as with a wrong --ssh-user
+                    self._history.retired.add(each.id)
         self._history.save()
 
     def _public_files(self, machine: Machine) -> Files:

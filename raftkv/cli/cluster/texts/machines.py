@@ -34,7 +34,7 @@ def files(cluster: Description, common: Sequence[str]) -> dict[str, str]:
 
 
 def _node_env(cluster: Description, machine: Machine, common: Sequence[str]) -> str:
-    others = [each for each in cluster.members if each != machine] or [machine]
+    others = [each for each in (*cluster.members, *cluster.predecessors) if each != machine] or [machine]
     key, listed = ("MEMBERS", cluster.founders) if machine.is_founder and not cluster.has_moved else ("JOIN", others)
     settings = {
         "ID": str(machine.id),
