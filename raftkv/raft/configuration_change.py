@@ -67,14 +67,14 @@ def _reachable(member: Member, leader: Leader) -> list[int]:
 
 
 def _require_replacement(member: Member, leader: Leader, removed: int) -> None:
-    """A live voter stays while the newest one, which may be its replacement, has a backlog and can serve no client."""
+    """A live voter stays while a newer one, which may be its replacement, has a backlog and can serve no client."""
     joined, live = member.configuration.joined, member.configuration.voters.intersection(_reachable(member, leader))
     if removed not in live:
         return
-    newest = max(live, key=lambda voter: joined.get(voter, 0))
-    if newest != member.id and joined.get(newest, 0) > joined.get(removed, 0) and leader.progress[newest].backlog:
-        text = f"the new member {newest} still applies its log: wait, reduce the load, or stop node {removed} first"
-        raise ChangeRefused(text, try_again=True)
+    for voter in sorted(live - {member.id}):
+        if joined.get(voter, 0) > joined.get(removed, 0) and leader.progress[voter].backlog:
+            text = f"the new member {voter} still applies its log: wait, reduce the load, or stop node {removed} first"
+            raise ChangeRefused(text, try_again=True)
 
 
 def _requested_promotion(member: Member, leader: Leader, learner: int) -> Promote:

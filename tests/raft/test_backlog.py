@@ -273,6 +273,16 @@ def test_live_voter_stays_while_its_replacement_has_a_backlog(later, removed):
     assert removed not in lone.raft.configuration.members
 
 
+def test_second_replacement_does_not_hide_the_backlog_of_the_first():
+    lone = with_learner(is_held=False)
+    keep_reporting(lone, {2: 0, 3: 0, 4: LONG}, 22)
+    lone.change(Add(5, "five:5"))
+    keep_reporting(lone, {2: 0, 3: 0, 4: LONG, 5: 0}, 2)
+    assert 5 in lone.raft.configuration.voters
+    with pytest.raises(ChangeRefused, match="new member 4 still applies its log"):
+        lone.change(Remove(2))
+
+
 def test_request_to_promote_is_refused_during_the_backlog():
     lone = with_learner(is_held=True)
     with pytest.raises(ChangeRefused, match="has not caught up"):
