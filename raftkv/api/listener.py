@@ -104,10 +104,12 @@ class Listener:
         speak_http1: Callable[[ServerConnection], Receiver] = Http1Refusal,
         speak_http2: Callable[[Call], Receiver] | None = None,
         user_of: Callable[[Any], str] | None = None,
+        client_address: Callable[[], str] = str,
     ) -> None:
         """`fail` has to stop the node. It gets an exception after which the node's responses could be wrong. A loop
         calls `run_queued` after it has read all data that had arrived. The next two arguments handle the requests that
-        are not gRPC, and `user_of` is as in `Calls`. None of these four is called before `start`."""
+        are not gRPC, `user_of` is as in `Calls`, and `client_address` is told to a client at the port for members. None
+        of these five is called before `start`."""
         self.member_tls = None if tls is None else tls.members
         """How to connect to other members."""
         self.has_tls = tls is not None and tls.needs_clients
@@ -149,7 +151,7 @@ class Listener:
             min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1)),
             limits.share_per_address,
             self._is_member,
-            refusal_at,
+            partial(refusal_at, client_address=client_address),
             run_queued,
             speak_http2,
         )

@@ -6,6 +6,7 @@ tells which port the call is meant for. A firewall or TLS keeps others away from
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from raftkv.peers.membership import CLUSTER_HEADER, MEMBER_HEADER
@@ -34,13 +35,15 @@ def claims_membership(request: RequestHeaders) -> bool:
     return any(header in request.fields for header in _HEADERS)
 
 
-def refusal_at(audience: Audience, request: RequestHeaders) -> str:
+def refusal_at(audience: Audience, request: RequestHeaders, client_address: Callable[[], str] = str) -> str:
     """Why the call is not served at a port for this audience; empty if it is."""
     match audience:
         case Audience.CLIENTS if request.path in OF_MEMBERS or claims_membership(request):
             return _ONLY_FOR_CLIENTS
         case Audience.MEMBERS if request.path not in OF_MEMBERS:
-            return "" if request.path in _OF_BOTH and claims_membership(request) else ONLY_FOR_MEMBERS
+            if claims_membership(request):  # members compare the whole text
+                return "" if request.path in _OF_BOTH else ONLY_FOR_MEMBERS
+            return f"{ONLY_FOR_MEMBERS}, such as {address}" if (address := client_address()) else ONLY_FOR_MEMBERS
         case Audience.MONITORING:
             return _ONLY_FOR_MONITORING
     return ""

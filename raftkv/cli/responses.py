@@ -200,7 +200,7 @@ class TextPrinter:
         headings = ["id", "address", "role"]
         table = [([str(row.id), row.address, kinds[row.id]], styles.get(kinds[row.id])) for row in rows]
         if any(row.member_address not in ("", row.address) for row in rows):
-            headings.append("member address")
+            headings = ["id", "client address", "role", "member address"]
             for row, (words, _) in zip(rows, table, strict=True):
                 words.append(row.member_address)
         self._table(headings, table)
@@ -248,7 +248,7 @@ class TextPrinter:
         self._out.flush()
 
 
-_TEXT_COLUMNS: Final = ("address", "role", "user", "host", "program", "library")
+_TEXT_COLUMNS: Final = ("address", "client address", "member address", "role", "user", "host", "program", "library")
 
 
 def _plain_table(rows: Sequence[Sequence[str]]) -> str:

@@ -165,6 +165,7 @@ def listener_for(
         (lambda connection: node().apis.http.begin_http1(connection)) if has_http else _refuse_http,
         (lambda call: node().apis.http.begin_http2(call)) if has_http else None,
         lambda call: node().server.callers.name_for_limits(call),
+        lambda: node().server.directory.client_address(node().membership.me),
     )
 
 

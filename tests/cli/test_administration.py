@@ -35,7 +35,15 @@ def test_members_command_lists_the_members(cluster: FakeCluster):
         "is_learner": True,
         "is_leader": False,
         "is_wiped": False,
+        "member_address": "",
     }
+
+
+def test_table_says_whom_each_of_two_addresses_serves(capsys):
+    TextPrinter(sys.stdout).value([ClusterMember(1, "a:2379", False, True, member_address="a:2380")])
+    headings, row = capsys.readouterr().out.splitlines()
+    assert headings.index("client address") == row.index("a:2379")
+    assert headings.index("member address") == row.index("a:2380")
 
 
 def test_table_shows_ipv6_addresses_unchanged(capsys):

@@ -135,8 +135,9 @@ def test_members_port_does_not_tell_a_member_of_etcd_that_it_was_removed(alone):
 
 
 def test_library_says_that_it_was_given_the_members_port(alone):
-    with Client([alone.members]) as client, pytest.raises(Exception, match=r"only for members.*CLIENT_LISTEN"):
+    with Client([alone.members]) as client, pytest.raises(Exception, match=r"only for members.*CLIENT_LISTEN") as error:
         client.get("key")
+    assert f"such as {alone.clients}" in str(error.value)
 
 
 def test_monitoring_port_has_only_metrics_and_probes(alone):
