@@ -93,8 +93,12 @@ groups:
             its network.
 
       # Each change interrupts writes for up to a second or two. A rolling restart of three members causes at most three.
+      # An operator's transfers do not count. Only members that vote in one know of it, and none of 1.4.0 does.
       - alert: RaftkvManyLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total{job=~"raftkv.*"}[15m]) > 4
+        expr: >-
+          (increase(etcd_server_leader_changes_seen_total{job=~"raftkv.*"}[15m])
+          - on (job) group_left () max by (job) (increase(raftkv_operator_transfers_total{job=~"raftkv.*"}[15m]))
+          or increase(etcd_server_leader_changes_seen_total{job=~"raftkv.*"}[15m])) > 4
         for: 1m
         labels: { severity: warning }
         annotations:

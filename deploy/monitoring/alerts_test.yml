@@ -214,6 +214,26 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvManyLeaderChanges"}', value: 1 }
 
+  # An operator asks for the first ten changes, but not for the rest. Member 2 is a learner.
+  - interval: 1m
+    input_series:
+      - series: 'etcd_server_leader_changes_seen_total{job="raftkv",instance="1"}'
+        values: '1+1x30'
+      - series: 'etcd_server_leader_changes_seen_total{job="raftkv",instance="2"}'
+        values: '1+1x30'
+      - series: 'raftkv_operator_transfers_total{job="raftkv",instance="1"}'
+        values: '0+1x10 10x20'
+      - series: 'raftkv_operator_transfers_total{job="raftkv",instance="2"}'
+        values: '0x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="RaftkvManyLeaderChanges"}', value: 2 }
+
   # One sync in fifty takes longer than 128 ms.
   - interval: 15s
     input_series:

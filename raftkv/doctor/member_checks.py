@@ -124,7 +124,7 @@ def check_leader_changes(view: ExaminedCluster) -> Iterator[Finding]:
         hours = (member.clocks[-1].time - member.metric("process_start_time_seconds")) / 3600
         period = f"{hours:.0f} hours" if hours >= 2 else f"{max(60 * hours, 1):.0f} minutes"
         changes = member.metric("etcd_server_leader_changes_seen_total") - 1  # its first leader is no change
-        changes -= member.metric("raftkv_operator_transfers_total")
+        changes -= max(each.metric("raftkv_operator_transfers_total") for each in started)  # it may not have voted
         if changes >= _LEADER_CHANGES * max(hours, 1):
             yield Finding(
                 WARNING,

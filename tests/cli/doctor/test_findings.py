@@ -304,10 +304,11 @@ def test_small_differences_are_no_findings(change):
     assert findings(seen) == []
 
 
-def test_operators_transfers_are_no_unstable_leadership():
+@pytest.mark.parametrize("voters", [(1, 2, 3), (2, 3)])
+def test_operators_transfers_are_no_unstable_leadership(voters):
     seen = cluster()
     change_metric("etcd_server_leader_changes_seen_total", 60, (1, 2, 3))(seen)
-    change_metric("raftkv_operator_transfers_total", 58, (1, 2, 3))(seen)
+    change_metric("raftkv_operator_transfers_total", 58, voters)(seen)
     assert findings(seen) == []
 
 
