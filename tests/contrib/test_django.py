@@ -463,6 +463,17 @@ def test_tasks_under_an_evicting_quota_get_a_warning(jobs, client, prefix, caplo
     assert caplog.text.count("evicting quota") == warnings
 
 
+def test_result_that_is_larger_than_its_evicting_quota_evicts_nothing(jobs, client, prefix):
+    client.set_quota(prefix, "50 kB", evict=True)
+    results = [jobs.repeat.enqueue("x", size) for size in (3, 100_000)]
+    for result in results:
+        result.task.get_backend().work("default", stop := threading.Event(), stop.set)
+    small, large = map(finished, results)
+    assert (small.return_value, large.status) == ("xxx", "SUCCESSFUL")
+    with pytest.raises(ValueError, match="return value could not be stored"):
+        _ = large.return_value
+
+
 @slow_test
 def test_worker_keeps_a_result_until_its_certificate_and_its_rights_are_back(jobs, start, tmp_path):
     with application(tmp_path / "shop") as shop, override_settings(TASKS=tasks_setting(shop.root_url, "shop/")):
