@@ -11,7 +11,7 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
-from raftkv.client.errors import Error, OutcomeUnknown
+from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.signs_of_life import end_lease as end_lease
 from raftkv.client.keys.signs_of_life import has_lease as has_lease
 from raftkv.client.keys.signs_of_life import make_leases as make_leases
@@ -110,11 +110,12 @@ def repeat_refused(job: AsyncJob[Any], on_refusal: Callable[[Error], bool]) -> N
 
 
 async def despite_refusals(job: AsyncJob[Any], write: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Make another write that ends the job, and repeat it in the same way."""
+    """Make another write that ends the job, and repeat it in the same way. But not if its outcome is unknown, as when
+    only a retry was refused: a job that it has moved may be done by now, and would be put again."""
     while True:
         try:
             return await write()
-        except Error as error:
+        except NotApplied as error:
             if not await job._ticket.pause_if_refused(error):
                 raise
 

@@ -1,11 +1,15 @@
 """Messages that return to their queue again and again."""
 
+import asyncio
 from contextlib import suppress
 
 import pytest
 from kombu import Connection, Queue
 
 from benchmarks.celery_tasks import fill
+from raftkv import AsyncClient, OutcomeUnknown
+from raftkv.client.internal import repeat_refused
+from raftkv.contrib.celery.attempts import JOBS, move_to_end
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
@@ -98,3 +102,24 @@ def test_task_that_only_waits_in_a_worker_that_stops_has_had_no_attempt(app, wor
     assert app.control.ping(timeout=30, limit=1)
     running.process.terminate()
     assert (running.process.wait(60), jobs(client, prefix).take(30).attempts) == (0, 1)
+
+
+def test_move_is_not_repeated_if_only_its_retry_was_refused(url, client, prefix, monkeypatch):
+    async def apply_and_lose_the_response(*arguments, **options):
+        monkeypatch.setattr(AsyncClient, "transaction", transaction)
+        assert await transaction(*arguments, **options)
+        (moved,) = client.keys(prefix.encode() + b"own" + JOBS)
+        client.delete(moved)  # another worker has done it
+        raise OutcomeUnknown("permission denied", "PERMISSION_DENIED")
+
+    async def move():
+        async with AsyncClient(url) as own:
+            await (queue := own.queue(prefix + "own", (bytes, bytes))).put(b"task")
+            repeat_refused(job := await queue.take(), lambda _: True)
+            monkeypatch.setattr(AsyncClient, "transaction", apply_and_lose_the_response)
+            with suppress(OutcomeUnknown):
+                await move_to_end(own, job)
+
+    transaction = AsyncClient.transaction
+    asyncio.run(move())
+    assert client.keys(prefix.encode() + b"own" + JOBS) == []
