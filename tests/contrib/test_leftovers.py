@@ -75,8 +75,8 @@ def test_library(client, prefix, check_limits):
 
 
 def test_celerys_chords_chains_and_retries(app, worker, check_limits):
-    running, echo = worker("--without-mingle"), app.tasks["echo"]
-    results = [(chord([echo.s(1), app.tasks["retry"].s()], echo.s()) | echo.s()).delay() for _ in range(TIMES)]
+    running, echo = worker("--without-mingle", "-P", "threads", "-c", "50"), app.tasks["echo"]
+    results = repeat(lambda _: (chord([echo.s(1), app.tasks["retry"].s()], echo.s(), app=app) | echo.s()).delay())
     assert [result.get(600) for result in results] == [[1, 2]] * TIMES
     running.process.terminate()
     running.process.wait(60)
