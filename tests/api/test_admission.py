@@ -172,7 +172,7 @@ def test_every_method_and_page_has_a_kind(members):
 def test_method_without_a_kind_is_refused():
     methods = Methods(pytest.fail)
     methods.bidirectional("/RaftNode/Forgotten", pytest.fail)
-    gate = Gate(Admission(FakeHost().status, 1.0, 1.0), methods, pytest.fail)
+    gate = Gate(Admission(FakeHost().status, 1.0, 1.0), methods, pytest.fail, pytest.fail)
     gate.tick()
     with pytest.raises(RpcError, match="does not have the method"):
         methods.find("/RaftNode/Forgotten").begin(Call())

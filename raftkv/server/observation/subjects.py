@@ -28,7 +28,7 @@ UNAUTHENTICATED, UNAVAILABLE = "unauthenticated", "unavailable"
 REFUSALS: Final = {
     DENIED: "permission denied",
     INVALID: "invalid, or too large",
-    NO_SPACE: "the store or the quota is full",
+    NO_SPACE: "no space in the store or the quota",
     EXHAUSTED: "a limit of the node is reached",
 }
 """The outcomes that are logged. The client's error message may have a whole key, so the log has these words."""
