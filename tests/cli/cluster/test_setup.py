@@ -257,6 +257,28 @@ def test_common_settings_reach_each_machine_and_its_own_override_them(encoding):
     assert (config_of("a").leases, contents(DIR, "*.old")) == (True, {})
 
 
+@pytest.mark.parametrize("is_common_first", [False, True])
+def test_own_setting_among_the_generated_ones_overrides_the_common_one_until_it_is_deleted(is_common_first):
+    def share(gib):
+        (DIR / "common.env").write_text(f"RAFTKV_LEASES=off\nRAFTKV_MAX_STATE_BYTES={gib}GiB")
+        set_up(DIR)
+        return [(each.leases, each.max_state_bytes >> 30) for each in map(config_of, "ab")]
+
+    def edit(name, old, new):
+        path = DIR / name / "node.env"
+        path.write_text(re.sub(old, new, path.read_text(), count=1))
+
+    set_up(DIR, "a", "b")
+    if is_common_first:
+        share(1)
+    edit("a", "\n", "\nRAFTKV_LEASES=on\n")
+    edit("b", "MAX_STATE_BYTES=.*", "MAX_STATE_BYTES=5GiB")
+    for gib in 1, 2:
+        assert share(gib) == [(True, gib), (False, 5)]
+    edit("a", "RAFTKV_LEASES=on\n", "")
+    assert share(2) == [(False, 2), (False, 5)]
+
+
 def test_setting_that_only_the_new_machine_lacks_is_named():
     set_up(DIR, "a", "b")
     for name, own in ("a", "RAFTKV_LEADER_PRIORITY=1"), ("b", ""):

@@ -12,6 +12,7 @@ from raftkv.cli.cluster.texts.variables import COMMON
 from raftkv.client.access.layout import BACKUP_PROFILE
 from raftkv.protocol.addresses import is_numeric
 
+COMMON_SETTINGS: Final = f"# From {COMMON}:"
 OWN_SETTINGS: Final = (
     "# Put your own settings below this line. They override those above, and `raftkv setup` keeps them."
 )
@@ -47,7 +48,7 @@ def _node_env(cluster: Description, machine: Machine, common: Sequence[str]) -> 
         **common_settings(cluster.memory_bytes),
     }
     head = f"# Written by `raftkv setup` for {cluster.memory_bytes >> 20} MiB of memory."
-    shared = [f"# From {COMMON}:", *common] if common else []
+    shared = [COMMON_SETTINGS, *common] if common else []
     return "\n".join([head, *(f'RAFTKV_{key}="{value}"' for key, value in settings.items()), *shared, OWN_SETTINGS, ""])
 
 

@@ -21,7 +21,7 @@ from raftkv.cli.cluster.folder import Description, read_file, write_file
 from raftkv.cli.cluster.texts import kubernetes, machines
 from raftkv.cli.cluster.texts.first_texts import common_part, first_text
 from raftkv.cli.cluster.texts.merge import merge
-from raftkv.cli.cluster.texts.variables import COMMON, EMPTY_COMMON, common_lines, read_text
+from raftkv.cli.cluster.texts.variables import COMMON, EMPTY_COMMON, assignments, common_lines, read_text
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 
@@ -59,13 +59,18 @@ class Texts:
         written, notes = read_record(directory) or {**self._first}, list[str]()
         for name, text in self._new.items():
             path, key, is_script = directory / name, _key(name, self._cluster), text.startswith("#!")
-            base, written[key] = written.get(key, ""), _digest(text) if is_script else text
+            base = written.get(key, "")
+            former = self._former.get(key, base)
+            if machines.COMMON_SETTINGS in text and base and path.exists():
+                own = _edited_keys(path, base + former + text)
+                former, text = _without_common(former, own), _without_common(text, own)
+            written[key] = _digest(text) if is_script else text
             if not path.exists():
                 write(path, text.encode(), 0o755 if is_script else 0o644)
             elif base != written[key] and is_script:
                 notes += _replace_script(path, text, base, write)
             elif base != written[key]:
-                notes += _update(path, text, base, self._former.get(key, base), write)
+                notes += _update(path, text, base, former, write)
         if self._cluster.form != "kubernetes" and not (directory / COMMON).exists():
             write(directory / COMMON, EMPTY_COMMON.encode())
         _write_record(directory, written, write)
@@ -157,6 +162,17 @@ def _without_keys(text: str, keys: set[str]) -> str:
     """A new line of ours must not override a setting that the operator has added. But a move changes whom to join."""
     keys = keys - {"RAFTKV_JOIN"}
     return _GENERATED_SETTING.sub(lambda found: "" if (found[1] or found[2]) in keys else found[0], text)
+
+
+def _edited_keys(path: Path, generated: str) -> set[str]:
+    """Those that the operator has set among the generated lines, where a common setting would override them."""
+    found = assignments(read_text(path).partition(machines.OWN_SETTINGS)[0])
+    return {key for key, _ in found - assignments(generated)}
+
+
+def _without_common(text: str, keys: set[str]) -> str:
+    head, line, common = text.partition(machines.COMMON_SETTINGS)
+    return head + line + _without_keys(common, keys)
 
 
 def _is_valid_yaml(text: str) -> bool:

@@ -35,6 +35,10 @@ def effective_lines(content: bytes) -> list[str]:
     return [line.rstrip() for line in decoded(content).splitlines() if line.strip()[:1] not in ("", "#", ";")]
 
 
+def assignments(text: str) -> set[tuple[str, str]]:
+    return {(key, value.strip("\"'")) for key, value in _ASSIGNMENT.findall(text)}
+
+
 def common_lines(directory: Path) -> Iterator[str]:
     """In the spelling that both systemd and Compose accept."""
     path = directory / COMMON
