@@ -151,6 +151,13 @@ def test_removed_machine_is_not_given_up_if_ssh_reaches_none(replacing, monkeypa
     assert History(DIR).retired == set()
 
 
+def test_recovery_on_a_removed_machine_is_seen(replacing, monkeypatch):
+    reports = {"old": f"fact member 1\nfact cluster {'cd' * 16}", "new": f"fact cluster {'ab' * 16}"}
+    monkeypatch.setattr(Remote, "run", lambda remote, *_: reports[remote._machine.name])
+    status, said = apply(DIR, "--dry-run")
+    assert (status, "old has cluster cdcdcdcd" in said, "The plan" in said) == (1, True, False)
+
+
 def test_wrong_arguments_name_the_fix():
     for form in "systemd", "compose", "kubernetes":
         set_up(form, "kv-0", "--for", form)

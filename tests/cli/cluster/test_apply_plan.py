@@ -241,6 +241,8 @@ def test_no_step_is_unsafe_if_a_machine_dies_during_the_run(victim):
         ({"running": set(), "upgrade": True}, PREPARE, "--no-backup"),
         ({"running": set(), "data": {1: "cd" * 16, 2: ID}}, "", "recovery"),
         ({"running": set(), "data": {1: "cd" * 16}}, "", "recovery"),
+        ({"removed": [2], "running": set(), "data": {1: ID, 2: "cd" * 16, 3: ID}}, "", "recovery"),
+        ({"removed": [2], "data": {1: ID, 2: "cd" * 16, 3: ID}}, "", "recovery"),
         ({"stale": {1, 2}, "overrides": {3: {"obstacle": "older"}}}, "", "kv3: older"),
         ({"added": [4], "removed": [2], "no_ssh": {4}}, "", "kv4 is no voter"),
         ({"added": [4], "removed": [2], "never_votes": {4}}, "add 4, start 4, await_vote 4", "kv4 is no voter"),
@@ -256,6 +258,11 @@ def test_no_step_is_unsafe_if_a_machine_dies_during_the_run(victim):
 def test_run_takes_only_the_safe_steps_and_names_what_is_left(sets, steps, problem):
     taken, problems = Model(**sets).apply()
     assert (taken, problem in problems) == (steps, True), problems
+
+
+def test_machine_that_a_finished_recovery_has_left_out_is_uninstalled():
+    model = Model(removed=[2], voters={1, 3}, data={1: ID, 2: "cd" * 16, 3: ID})
+    assert model.apply() == ("revoke 2, install 1, install 3, uninstall 2", "")
 
 
 def test_stopped_cluster_is_upgraded_without_a_backup_on_request():

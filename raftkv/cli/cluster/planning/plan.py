@@ -54,6 +54,10 @@ def _refusals(now: Situation) -> Iterator[str]:
             yield f"{machine.name} is being moved; first complete the steps that `raftkv setup DIR --move` prints"
     yield from (f"{machine.name}: {state.obstacle}" for machine, state in now.reached if state.obstacle)
     ids = {machine.name: state.cluster_id for machine, state in now.reached} | {"the leader": now.leaders_cluster_id}
+    for machine in now.cluster.removed:
+        # One that a finished recovery has left out still has the former id.
+        if machine.id in now.machines and (not now.leader or machine.id in now.members):
+            ids[f"the removed {machine.name}"] = now.machines[machine.id].cluster_id
     if others := [f"{name} has cluster {id[:8]}" for name, id in ids.items() if id not in ("", now.cluster.cluster_id)]:
         yield (
             f"{', '.join(others)}, but the folder records {(now.cluster.cluster_id or 'none')[:8]}. If a recovery is "

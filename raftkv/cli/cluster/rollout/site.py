@@ -110,7 +110,8 @@ class SshSite:
                 return None
             return MachineState(obstacle=str(error))
         if is_removed:
-            return MachineState(is_running="running" in facts) if facts.get("member") == str(machine.id) else None
+            state = MachineState(is_running="running" in facts, cluster_id=facts.get("cluster", ""))
+            return state if facts.get("member") == str(machine.id) else None
         return compare(facts, files, options.package, partial(self._history.knows, machine.id), options.overwrites)
 
     def _unrevoked(self) -> frozenset[int]:
