@@ -138,7 +138,7 @@ class Service:
         self.link, self.before_compaction, self.auth_changed = server.link, server.applied, guard.check_open_calls
         self._native = NativeApi(server, guard, listener)
         EtcdApi(server, guard, listener)
-        self._gate = Gate(server.admission, listener.methods, self._later)
+        self._gate = Gate(server.admission, listener.methods, self._later, guard.note_limit)
         connections.servers[self.name] = self
         self._repeat(TICK_S, self._tick)
         self._repeat(LOOK_S, self._server.leases.lessor.check)
