@@ -74,7 +74,6 @@ _OWNED_BY_ROOT: Final = (
     "the directory and its files belong to root; if the node has another user, give them to that one"
 )
 _RUN_INIT: Final = "once it serves, run `raftkv init` too: it records the new id in the administrator's folder"
-_INIT_REFUSES_COPY: Final = "warning: `raftkv init` refuses a copy in the folder of the original"
 _MIN_BUMP: Final = 10**9
 _REVISION_EPOCH_S: Final = 1_767_225_600
 """The beginning of 2026."""
@@ -335,7 +334,6 @@ def _plan_recovery(
             *(f"warning: {warning}" for warning in (backup.warnings if backup else ())),
             *(() if arguments.address or node.address or old.identity else _warn_of_move(members[node.id], config)),
             *notes_on(lineage),
-            *([_INIT_REFUSES_COPY] if lineage.is_copy and config.founding == "init" else []),
             "recover only one member" + ("" if backup else ": that with the highest term, and then the highest entry"),
         ],
         (members, backup and backup.fingerprint, lineage.replaces_original),
