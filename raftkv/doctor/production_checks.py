@@ -170,13 +170,20 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     if not has_users:
         advice = 'Run `raftkv init`; or, without `raftkv setup`, see "Users and roles" in the manual.'
         yield Finding(WARNING, "no_users", "users are off, so every client may read and write all keys", advice)
+    elif view.newest.reply.certificates.is_denied:  # if it tried, the next DOCTOR would report it as a denied client
+        yield _contents_not_checked("permission denied")
+        return
     try:
         users = client.users.all() if has_users else {}
         yield from check_backups(view, BACKUP_USER in users)
         yield from _check_rights(client, users, view.newest.reply.quota_bytes)
     except Error as error:
-        problem = f"rights, quotas and backups are not checked: {parts_of(error).reason}"
-        yield Finding(WARNING, "not_checked", problem, "Repeat the command as root, as with --profile DIR/admin.")
+        yield _contents_not_checked(parts_of(error).reason)
+
+
+def _contents_not_checked(reason: str) -> Finding:
+    problem = f"rights, quotas and backups are not checked: {reason}"
+    return Finding(WARNING, "not_checked", problem, "Repeat the command as root, as with --profile DIR/admin.")
 
 
 def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding]:
