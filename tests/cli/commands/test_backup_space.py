@@ -1,5 +1,6 @@
 """BACKUP on a nearly full file system, which a node may share."""
 
+import math
 import os
 import shutil
 
@@ -53,6 +54,11 @@ def test_oldest_backups_make_room_for_the_node_and_the_latest_always_stays(folde
         leave_free(folder, 113)
         for place in folder, folder / "monday":
             assert back_up(cluster.addresses, place)[0] == 1
+        status, text = back_up(cluster.addresses, folder, "--keep", 8)
+        assert (status, f"delete them here: {old[0].name};" in text) == (1, True), text
+
+        # From here on, the padded files stand for backups of a store that has not shrunk.
+        monkeypatch.setattr("raftkv.cli.commands.backup_space._MAX_SHRINKAGE", math.inf)
         with monkeypatch.context() as patch:
             patch.setattr("raftkv.client.backup_file._Download.finish", break_off)
             assert "the leader has stopped" in back_up(cluster.addresses, folder, "--keep", 8)[1]
