@@ -109,7 +109,7 @@ def test_editor_indents_and_lets_the_keyboard_leave(page):
 
 def test_call_that_blocks_is_ended_and_the_next_check_works(page):
     assert "does not return" in verdict(page, edited(*before(TIMEOUT, "sum(range(10**15))")))
-    assert "has voted for" in verdict(page, WRONG["votes_twice"])
+    assert verdict(page, WRONG["votes_twice"]) == check(WRONG["votes_twice"]).text
 
 
 def test_text_survives_a_reload_and_no_link_carries_code(page, site):

@@ -35,7 +35,7 @@ def test_skeleton_fails_and_a_solution_passes(tmp_path):
 def test_story_is_saved_shown_and_replayed_on_changed_code():
     Path("wrong.py").write_text(WRONG["votes_twice"])
     assert main(["check", "wrong.py", "--save", "saved", "--page", "page.html"]) == 1
-    assert "has voted for" in Path("page.html").read_text("utf-8")
+    assert "leads term 1 with 1 of 3 votes" in Path("page.html").read_text("utf-8")
     assert main(["check", "wrong.py", "--replay", "saved", "--save", "saved", "--page", "page.html"]) == 1
     assert main(["check", "mine.py", "--replay", "saved"]) == 0
 
