@@ -170,6 +170,8 @@ def test_slow_disks_behind_a_proxy_cost_no_connection(tmp_path):
         Client(address, 30) as client,
     ):
         assert client.incr("count") == 1
+        with cluster.inside() as inside:  # a new cluster changes its log's format, and five such syncs amount to a hang
+            wait_until(lambda: len({row.commit_index for row in inside.status()}) == 1, "all have the same log")
         connection = client._driver._connection
         with slow_syncs(cluster.nodes.nodes, tmp_path, 5):
             assert client.incr("count") == 2
