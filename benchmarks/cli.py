@@ -20,7 +20,7 @@ from typing import Final
 
 from benchmarks import ROOT, machine, programs, report
 from benchmarks.clusters import MEMBERS, Cluster, Etcd, PySyncObj, Raftkv, raftkv_label
-from benchmarks.command import run_command, say
+from benchmarks.command import chosen_packages, run_command, say
 from benchmarks.rounds import run_round
 from benchmarks.rows import Round, Row, pool
 from benchmarks.work import ALL, COMPARED, GO, NATIVE, STREAM, Work
@@ -85,10 +85,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         options.seconds = 2.0 if options.quick else 5.0
     if not 0 < options.seconds < math.inf:
         parser.error("--seconds must be a number above 0")
-    options.package = [package.resolve() for package in options.package or [ROOT]]
-    for package in options.package:
-        if not (package / "raftkv").is_dir():
-            parser.error(f"{package} has no raftkv: pip install --no-deps --target {package} .")
+    options.package = chosen_packages(parser, options.package)
     return options
 
 

@@ -1,10 +1,23 @@
-"""What the commands of the benchmarks share: progress on stderr, and one line if they fail."""
+"""What the commands of the benchmarks share: the option --package, progress on stderr, and one line if they fail."""
 
 from __future__ import annotations
 
+import argparse
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from benchmarks import ROOT
+
+
+def chosen_packages(parser: argparse.ArgumentParser, given: Sequence[Path] | None) -> list[Path]:
+    """The directories of a repeated --package, or this checkout."""
+    packages = [package.resolve() for package in given or [ROOT]]
+    for package in packages:
+        if not (package / "raftkv").is_dir():
+            parser.error(f"{package} has no raftkv: pip install --no-deps --target {package} .")
+    return packages
 
 
 def run_command(name: str, work: Callable[[], int]) -> int:

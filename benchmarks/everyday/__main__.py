@@ -1,8 +1,8 @@
 """Measures what Python programs call all day, and prints tables in Markdown.
 
-calls: each kind of call, beside one Redis that syncs each write. processes: blocking calls of several processes, also
-beside a replicated Redis. secured: the same calls with TLS, a user and a quota, beside an open cluster. queue: a long
-queue, and one with many workers, beside a short one. memory: of a key and of a job.
+production: blocking calls of several processes with TLS, beside a replicated Redis and a single one. calls: each kind
+of call from asyncio, beside one Redis. queue: a long queue, and one with many workers, beside a short one. memory: of
+a key and of a job.
 Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
@@ -15,18 +15,34 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks import machine
-from benchmarks.command import run_command
-from benchmarks.everyday import calls, memory, processes, queues, secured
+from benchmarks.command import chosen_packages, run_command
+from benchmarks.everyday import calls, memory, production, queues
 
-_PARTS = ("calls", "processes", "secured", "queue", "memory")
+_PARTS = ("production", "calls", "queue", "memory")
+_FORMER_PARTS = {"processes": "production", "secured": "production"}
 
 
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.everyday", description=__doc__)
-    parser.add_argument("--only", nargs="+", choices=_PARTS, default=_PARTS, help="default: all parts")
+    parser.add_argument(
+        "--only",
+        nargs="+",
+        type=lambda part: _FORMER_PARTS.get(part, part),
+        choices=_PARTS,
+        default=_PARTS,
+        help="default: all parts",
+    )
     parser.add_argument("--rows", nargs="+", default=[""], metavar="TEXT", help="only the rows with one of these texts")
     parser.add_argument("--seconds", type=float, default=2.0, help="of each turn; default: %(default)s")
+    parser.add_argument(
+        "--package",
+        type=Path,
+        action="append",
+        metavar="DIRECTORY",
+        help="with --only production: measure the nodes and clients installed there; repeat it for a table each",
+    )
     for name, default, what in (
+        ("runs", 1, "of each comparison; the one with the median ratio is shown"),
         ("callers", 64, "of the second column of calls"),
         ("blocking", 16, "processes with one blocking call at a time"),
         ("waiting", 1_000_000, "jobs in the long queue"),
@@ -40,6 +56,9 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     for name, value in vars(options).items():
         if isinstance(value, int | float) and value <= 0:
             parser.error(f"--{name} must be more than 0")
+    if options.package and {*options.only} != {"production"}:
+        parser.error("--package needs --only production")
+    options.package = chosen_packages(parser, options.package)
     return options
 
 
@@ -49,16 +68,14 @@ def _measure(options: argparse.Namespace) -> int:
 
     print(machine.description(Path(tempfile.gettempdir())))
     failed = 0
+    if "production" in options.only:
+        failed += production.compare(is_chosen, options.package, options.blocking, options.seconds, options.runs)
     if "calls" in options.only:
-        failed += calls.compare(is_chosen, options.callers, options.seconds)
-    if "processes" in options.only:
-        failed += processes.compare(is_chosen, options.blocking, options.seconds)
-    if "secured" in options.only:
-        failed += secured.compare(is_chosen, options.blocking, options.seconds)
+        failed += calls.compare(is_chosen, options.callers, options.seconds, options.runs)
     if "queue" in options.only:
         situations = queues.situations(options.waiting, options.delayed, options.workers, options.processes)
         chosen = {name: situation for name, situation in situations.items() if is_chosen(name)}
-        failed += queues.compare(chosen, options.processes, options.seconds)
+        failed += queues.compare(chosen, options.processes, options.seconds, options.runs)
     if "memory" in options.only:
         memory.report(is_chosen, options.items)
     print(f"\n{failed} calls failed")

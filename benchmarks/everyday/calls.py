@@ -70,7 +70,7 @@ def _rows(client: AsyncClient, rivals: Sequence[AsyncClient], redis: Any) -> dic
 
 
 @contextmanager
-def redis_server(parent: Path, *options: object) -> Iterator[int]:
+def redis_server(parent: Path, *options: object, has_tls: bool = False) -> Iterator[int]:
     """Yields its port."""
     if not (program := find_redis()):
         raise RuntimeError(f"redis-server is missing: {INSTALL}")
@@ -78,7 +78,8 @@ def redis_server(parent: Path, *options: object) -> Iterator[int]:
     directory.mkdir()
     log = directory / "redis.log"
     durable = ["--dir", directory, "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
-    server = spawn([program, "--bind", "127.0.0.1", "--port", port, *durable, *options], log)
+    ports = ["--port", 0, "--tls-port", port] if has_tls else ["--port", port]
+    server = spawn([program, "--bind", "127.0.0.1", *ports, *durable, *options], log)
     try:
         wait_until(lambda: "Ready to accept" in log.read_text(), "Redis is ready", _WAIT_S)
         yield port
@@ -86,7 +87,7 @@ def redis_server(parent: Path, *options: object) -> Iterator[int]:
         end(server)
 
 
-def compare(is_chosen: Callable[[str], bool], callers: int, seconds: float) -> int:
+def compare(is_chosen: Callable[[str], bool], callers: int, seconds: float, runs: int) -> int:
     """Print the table. Returns the number of failed calls."""
     try:
         from redis.asyncio import Redis
@@ -105,7 +106,7 @@ def compare(is_chosen: Callable[[str], bool], callers: int, seconds: float) -> i
             failed = 0
             for name, (ours, theirs) in _rows(client, rivals, redis).items():
                 if is_chosen(name):
-                    order = ours, theirs, theirs, ours
+                    order = (ours, theirs, theirs, ours) * runs
                     alone = [await repeat(call, 1, seconds) for call in order]
                     columns = [alone, [await repeat(call, callers, seconds) for call in order]]
                     failed += sum(turn.failed for turns in columns for turn in turns)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from raftkv import Error
 
 Call = Callable[[int], Awaitable[object]]
 """Takes the number of the caller, or of the item."""
+_Run = TypeVar("_Run")
 
 VALUE: Final = "v" * 100
 _IN_FLIGHT: Final = 1000
@@ -20,6 +21,8 @@ class Turn(NamedTuple):
     rate: float
     """Successful calls a second."""
     failed: int
+    caller_us: float = 0.0
+    """The processor time of a call in the calling process, where that is measured."""
 
 
 async def repeat(call: Call, callers: int, seconds: float) -> Turn:
@@ -54,7 +57,20 @@ async def fill(call: Call, count: int) -> None:
         raise RuntimeError(f"{count:,} items can't be written: {error}") from None
 
 
+def ratio(first: float, second: float) -> float:
+    return first / second if second else float("inf")
+
+
+def median_run(runs: Sequence[_Run], ratio_of: Callable[[_Run], float]) -> _Run:
+    """The run whose ratio is the median, or the lower of the two in the middle.
+
+    A table shows this run whole, because the medians of the rates need not have the median's ratio."""
+    return sorted(runs, key=ratio_of)[(len(runs) - 1) // 2]
+
+
 def cell(turns: Sequence[Turn]) -> str:
-    """The ratio and both rates, from turns in the order A B B A."""
-    first, second = (turns[0].rate + turns[3].rate) / 2, (turns[1].rate + turns[2].rate) / 2
-    return f"**{first / second if second else float('inf'):.2f}x** {first:,.0f} / {second:,.0f}"
+    """The ratio and both rates of the median run. Each run has four turns, in the order A B B A."""
+    rates = [turn.rate for turn in turns]
+    runs = [((rates[i] + rates[i + 3]) / 2, (rates[i + 1] + rates[i + 2]) / 2) for i in range(0, len(rates), 4)]
+    first, second = median_run(runs, lambda run: ratio(*run))
+    return f"**{ratio(first, second):.2f}x** {first:,.0f} / {second:,.0f}"

@@ -39,14 +39,14 @@ def situations(waiting: int, delayed: int, workers: int, processes: int) -> dict
     }
 
 
-def compare(chosen: Mapping[str, Situation], processes: int, seconds: float) -> int:
+def compare(chosen: Mapping[str, Situation], processes: int, seconds: float, runs: int) -> int:
     """Print the table. Returns the number of failed calls."""
     print(f"\n| jobs a second | this / {_SHORT:,} waiting jobs, {processes} workers | failed calls |\n|---|---:|---:|")
     total = 0
     with _running(Situation(_SHORT, 0, processes), processes) as small:
         for name, situation in chosen.items():
             with _running(situation, processes) as large:
-                turns = [work(seconds) for work in (large, small, small, large)]
+                turns = [work(seconds) for work in (large, small, small, large) * runs]
             total += (failed := sum(turn.failed for turn in turns))
             print(f"| {name} | {cell(turns)} | {failed} |", flush=True)
     return total

@@ -2,12 +2,15 @@
 
 import asyncio
 import re
+import shutil
 import subprocess
 import sys
 
 import pytest
 
 from benchmarks import ROOT
+from benchmarks.everyday import production
+from benchmarks.everyday.__main__ import main
 from benchmarks.everyday.load import Turn, cell, repeat
 from benchmarks.programs import find_redis
 from raftkv import NotHeld
@@ -34,17 +37,35 @@ def test_each_call_is_compared_with_redis():
 
 @slow_test
 @pytest.mark.skipif(not find_redis(), reason="needs scripts/install_clients.sh benchmarks")
-def test_blocking_processes_are_compared_with_one_redis_and_a_replicated_one():
-    rows, rate = rows_of("--only", "processes", "--blocking", "2"), r"[\d,]+ \(\d+\)"
-    assert len(rows) == 8
-    assert all(re.fullmatch(rf"[12] \| {rate}( \| \*\*[\d.]+x\*\* {rate}){{2}}", cells) for _, cells in rows), rows
+def test_nodes_and_clients_of_each_package_are_compared_with_redis_as_in_production(tmp_path):
+    shutil.copytree(ROOT / "raftkv", tmp_path / "raftkv")
+    with (tmp_path / "raftkv/__init__.py").open("a") as file:
+        file.write(f"import sys\nwith open({str(tmp_path / 'users')!r}, 'a') as f: print(sys.orig_argv[-1], file=f)\n")
+    options = "--blocking", "2", "--seconds", "0.001", "--runs", "3", "--package", ROOT, "--package", tmp_path
+    rows, rate = rows_of("--only", "production", *options), r"[\d,]+ \([\d,]+\)"
+    del rows[4]  # the head of the second table
+    assert [name for name, _ in rows] == ["get", "set", "lock and unlock", "job: put, take, ack"] * 2
+    assert all(re.fullmatch(rf"{rate}( \| \*\*[\d.]+x\*\* {rate}){{2}}", cells) for _, cells in rows), rows
+    users = (tmp_path / "users").read_text()
+    assert (users.count("raftkv.cli.node"), users.count("--multiprocessing-fork")) == (3, 2)
 
 
-@slow_test
-def test_a_secured_cluster_is_compared_with_an_open_one():
-    rows = rows_of("--only", "secured", "--blocking", "1", "--seconds", "0.001")
-    assert [name for name, _ in rows] == ["get", "set", "set with ttl", "put a job"]
-    assert all(re.fullmatch(r"[\d,]+( \| \*\*[\d.]+x\*\* [\d,]+){2}", cells) for _, cells in rows), rows
+@pytest.mark.parametrize(
+    ("part", "error"),
+    [("calls", "needs --only production"), ("processes", "has no raftkv"), ("secured", "has no raftkv")],
+)
+def test_a_package_that_would_not_be_measured_is_refused(part, error, tmp_path, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["--only", part, "--package", str(tmp_path)])
+    assert error in capsys.readouterr().err
+
+
+def test_a_row_is_the_run_with_the_median_ratio_to_the_replicated_redis():
+    runs = [
+        {"ours": Turn(ours, 0, ours / 10), "replicated Redis": Turn(replicated, 0, 2), "one Redis": Turn(alone, 0, 1)}
+        for ours, replicated, alone in [(100, 200, 800), (200, 800, 900), (300, 400, 500)]
+    ]
+    assert production.cells(runs, "ours") == "100 (10) | **0.50x** 200 (2) | **0.12x** 800 (1)"
 
 
 @slow_test
@@ -66,6 +87,12 @@ def test_failed_calls_are_counted_and_add_nothing_to_the_rate():
         raise NotHeld("the job is lost")
 
     assert asyncio.run(repeat(fail, 3, 0.0)) == Turn(rate=0, failed=3)
+
+
+def test_a_cell_has_the_rates_of_the_run_with_the_median_ratio():
+    turns = [Turn(rate, 0) for a, b in [(100, 200), (200, 800), (300, 400)] for rate in (a, b, b, a)]
+    assert cell(turns) == "**0.50x** 100 / 200"
+    assert cell(turns[:8]) == "**0.25x** 200 / 800"
 
 
 def test_a_cell_compares_the_outer_turns_with_the_inner_ones():
