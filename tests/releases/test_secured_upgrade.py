@@ -9,7 +9,7 @@ from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
 from tests.support.long_tests import slow_variants
 from tests.support.processes import ROOT, unexpected_in, wait_until
-from tests.support.releases import PEER_RELEASES, program_of
+from tests.support.releases import LAST_RELEASE, PEER_RELEASES, program_of
 from tests.support.rolling import has_caught_up, takes_over
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import STEADY
@@ -73,21 +73,27 @@ def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(release, tm
                     with pytest.raises(NotApplied, match="permission denied"):
                         client.set("private", "overwritten")
 
+            def roll_out(source):
+                for node in cluster.leader_first():
+                    node.stop()
+                    assert node.exit_status == 0
+                    node.source = source
+                    node.start()
+                    wait_until(lambda node=node: has_caught_up(cluster, node), f"node {node.id} has caught up", 60)
+                    check_service()
+                    wait_until(lambda node=node: takes_over(node, root), f"node {node.id} leads", 60)
+                    check_service()
+
             check_service()
-            for node in cluster.leader_first():
-                node.stop()
-                assert node.exit_status == 0
-                node.source = ROOT
-                node.start()
-                wait_until(lambda node=node: has_caught_up(cluster, node), f"node {node.id} has caught up", 60)
-                check_service()
-                wait_until(lambda node=node: takes_over(node, root), f"node {node.id} leads", 60)
-                check_service()
+            roll_out(ROOT)
             wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen", 60)
             check_service()
+            assert {node.status(60).version for node in cluster.nodes} == {__version__}
+            if release == LAST_RELEASE:  # it has the same formats, so the manual promises a way back
+                roll_out(released)
+                assert {node.status(60).version for node in cluster.nodes} == {version}
             workers.stop_and_check()
 
-        assert {node.status(60).version for node in cluster.nodes} == {__version__}
         assert (root.get("private"), 3000 < root.ttl("private") < 3600) == (b"kept", True)
         assert [quota.max_bytes for quota in root.quotas()] == [1 << 20]
         revision = root.put("last", "")
