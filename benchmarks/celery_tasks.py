@@ -26,6 +26,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from uuid import uuid4
 
+from benchmarks.programs import find_redis
 from benchmarks.rabbitmq import kill, rabbitmq
 from raftkv import Client, NotApplied, Put
 from tests.nemesis.application import KEYS, NAME, url_of
@@ -127,7 +128,7 @@ def secured(quota: str) -> Iterator[SecuredCluster]:
 def redis(*options: str) -> Iterator[tuple[str, None]]:
     [address] = free_addresses(1)
     host, port = address.split(":")
-    command = ["redis-server", "--bind", host, "--port", port, *options]
+    command = [find_redis() or "redis-server", "--bind", host, "--port", port, *options]
     with (
         tempfile.TemporaryDirectory() as place,
         subprocess.Popen(command, cwd=place, stdout=subprocess.DEVNULL) as server,
