@@ -97,7 +97,10 @@ def test_bare_machines_become_a_cluster_in_which_a_live_and_a_dead_one_are_repla
 
         cluster[3].cut_power()
         set_common(cluster, "RAFTKV_LEASES=off")
+        cluster.admin.run("raftkv setup cluster --renew")
         assert "first bring back member 3" in apply(cluster, status=1)
+        assert "LEASES=off" not in cluster[1].run("cat /etc/raftkv/node.env")
+        cluster.wait_for_certificates()
         assert cluster.processes()[0] == processes[0]
         cluster.boot(5)
         follow(cluster, ["raftkv setup cluster --add 10.0.0.5", "raftkv setup cluster --remove 10.0.0.3"])
@@ -134,7 +137,8 @@ def test_upgrade_from_1_4_0_is_interrupted_at_each_step(cluster):
         cluster.admin.use(None)
         assert sum("restart" in each for each in interrupt_each_step(cluster, "--package wheels")) == 3
         assert are_new(cluster) == {True}
-        assert "before-upgrade" in cluster[1].run("raftkv-machine backups")
+        # Only two runs make their backups before the first restart.
+        assert cluster[1].run("raftkv-machine backups").count("before-upgrade") in (1, 2)
 
 
 @only_systemd

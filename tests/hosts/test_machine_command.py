@@ -53,5 +53,9 @@ def test_status_names_a_failed_backup_until_one_succeeds(cluster, form):
     host.attempt("systemctl start raftkv-backup" if form == "systemd" else in_compose)
     failure = "backup has failed: .*raftkv.part: Is a directory"
     wait_until(lambda: re.search(failure, host.run("raftkv-machine status")), "status names the failure")
+    if form == "systemd":
+        host.reboot()
+        wait_until(lambda: host.succeeds("raftkv-machine status"), "the node serves after the boot", 120)
+        assert "backup has failed" in host.run("raftkv-machine status")
     host.run(f"rmdir {part}; raftkv-machine backup")
     assert "has failed" not in host.run("raftkv-machine status")

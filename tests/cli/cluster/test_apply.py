@@ -16,7 +16,7 @@ from raftkv.cli.cluster.editing.history import History
 from raftkv.cli.cluster.folder import read_certificates, read_description, write_description
 from raftkv.cli.cluster.members.safety import STILL_A_MEMBER, Members
 from raftkv.cli.cluster.planning.steps import Action, Step
-from raftkv.cli.cluster.rollout import site
+from raftkv.cli.cluster.rollout import loop, site
 from raftkv.cli.cluster.rollout.membership import lockouts
 from raftkv.cli.cluster.rollout.package import read_package
 from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES
@@ -35,7 +35,10 @@ def installed(monkeypatch):
     """The files that the machines report, by their paths in the folder."""
 
     def report(remote, sent, verb, *_):
-        assert verb == "check"
+        if verb == "install":
+            files.update({f"{remote._machine.name}/{name}": content for name, content in sent.items()})
+            return ""
+        assert verb == "check" or (verb == "report" and remote.is_locked)
         assert not any(b"PRIVATE KEY" in each for each in sent.values())
         lines = ["Welcome!", "fact running"]
         for name in INSTALLED_FILES:
@@ -87,6 +90,31 @@ def test_only_a_yes_at_the_terminal_begins_the_run(answer, begins, monkeypatch, 
     monkeypatch.setattr(Remote, "lock", lock := Mock(side_effect=KeyboardInterrupt))
     assert (main([str(DIR)]), lock.called) == (130 if begins else 1, begins)
     assert "The plan" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("form", ["systemd", "compose"])
+def test_node_that_cannot_be_restarted_gets_a_revocation_but_no_new_settings(form, installed, monkeypatch):
+    set_up(DIR, "a", "--for", form)
+    write_description(ADMIN, replace(read_description(ADMIN), cluster_id="ab" * 16))
+    installed |= (before := contents(DIR))
+    set_up(DIR, "--revoke", "root")
+    set_up(DIR, "--renew", "--memory", "2GiB")
+    monkeypatch.setattr(Remote, "lock", Mock())
+    monkeypatch.setattr(Remote, "is_locked", True)
+    monkeypatch.setattr(loop, "_SETTLE_S", 0)
+    assert b"a is not restarted" in run_main(main, DIR, "--yes").out
+    changed = {name for name in before if installed[name] != before[name]}
+    assert changed >= {"a/crl.pem", "a/server.pem", "a/peer.pem"}
+    assert changed.isdisjoint({"a/node.env", "a/compose.yaml"})
+    assert "The plan" not in apply(DIR, "--dry-run")[1]
+
+
+def test_edit_that_an_update_would_replace_is_named_before_the_question():
+    folder = unpack(SAMPLES / "folders-1.4.0.tar.xz", "systemd")
+    script = folder / read_description(folder / "admin").members[0].name / "install.sh"
+    script.write_text(script.read_text() + "echo mine\n")
+    for options in [], ["--dry-run"]:
+        assert "install.sh.old. Repeat any changes" in apply(folder, *options)[1]
 
 
 def test_old_copy_stops_with_the_difference_but_the_latest_may_go_back(installed):

@@ -31,7 +31,7 @@ class Model:
         self.cluster = Description(members, "systemd", 1 << 30, ID, tuple(map(machine, removed)))
         self.data, self.running, self.voters, self.unrevoked = dict.fromkeys(old, ID), {*old}, {*old}, {*removed}
         self.learners, self.no_ssh, self.outdated, self.stale, self.uninstalled = set(), set(), set(), {*added}, set()
-        self.behind, self.broken, self.never_votes = set(), set(), set()
+        self.behind, self.broken, self.never_votes, self.renewed = set(), set(), set(), set()
         self.old_program, self.unprepared = ({*self.ids} if upgrade else set() for _ in range(2))
         self.leader, self.clock, self.started_at, self.has_backup, self.is_locked = 1, 0, -100, False, False
         self.overrides, self.addresses, self.options = {}, {}, {}
@@ -49,6 +49,8 @@ class Model:
                 cluster_id=self.data.get(id, ""),
                 has_files=id not in self.stale,
                 is_outdated=id in self.running & (self.outdated | self.old_program),
+                lacks_only_settings=id in self.renewed,
+                changes_settings=id in self.running & self.outdated,
                 is_prepared=id not in self.unprepared,
                 changes_program=id in self.old_program,
                 **self.overrides.get(id, {}),
@@ -88,7 +90,11 @@ class Model:
         self.has_backup = True
 
     def install(self, id):
+        assert id not in self.outdated
         self.stale.discard(id)
+
+    def install_partly(self, id):
+        self.renewed.add(id)
 
     def start(self, id):
         assert id not in self.unprepared
@@ -127,6 +133,7 @@ class Model:
     def revoke(self, id):
         assert id not in self.voters
         self.unrevoked.remove(id)
+        self.renewed.clear()
         self.stale |= {each.id for each in self.cluster.members}
 
     def uninstall(self, id):
@@ -234,10 +241,17 @@ def test_no_step_is_unsafe_if_a_machine_dies_during_the_run(victim):
 @pytest.mark.parametrize(
     ("sets", "steps", "problem"),
     [
-        ({"running": {1, 2}, "no_ssh": {3}, "stale": {1, 2}, "outdated": {1}}, "install 1, install 2", "back member 3"),
+        (
+            {"running": {1, 2}, "no_ssh": {3}, "stale": {1, 2}, "outdated": {1}},
+            "install_partly 1, install 2",
+            "back member 3",
+        ),
         ({"no_ssh": {3}, "outdated": {1, 2, 3}}, "restart 2, restart 1", "kv3 can't be reached"),
-        ({"no_ssh": {2, 3}, "outdated": {1}, "stale": {1}}, "install 1", "can't lock a majority"),
-        ({"no_ssh": {2, 3}, "running": set()}, "start 1", "no leader"),
+        ({"no_ssh": {2, 3}, "outdated": {1}, "stale": {1}}, "install_partly 1", "can't lock a majority"),
+        ({"size": 5, "no_ssh": {3, 4, 5}, "running": {2}}, "start 1", "no leader"),
+        ({"no_ssh": {3}, "running": {2}}, "start 1", "kv3 can't be reached"),
+        ({"no_ssh": {2, 3}, "running": set()}, "", "under way on kv2 or kv3"),
+        ({"no_ssh": {1}, "running": set(), "data": {1: "cd" * 16, 2: ID, 3: ID}}, "", "under way on kv1"),
         ({"running": set(), "upgrade": True}, PREPARE, "--no-backup"),
         ({"running": set(), "data": {1: "cd" * 16, 2: ID}}, "", "recovery"),
         ({"running": set(), "data": {1: "cd" * 16}}, "", "recovery"),
@@ -291,6 +305,21 @@ def test_node_that_cannot_start_keeps_no_renewal_from_the_others():
     with pytest.raises(Failed):
         model.apply()
     assert model.stale == {1}
+
+
+def test_node_that_cannot_start_with_a_new_setting_leaves_the_others_with_only_the_renewal():
+    model = Model(running={2, 3}, stale={1, 2, 3}, outdated={1, 2, 3}, broken={1})
+    with pytest.raises(Failed):
+        model.apply()
+    assert model.taken == ["install_partly 2", "install_partly 3", "start 1"]
+
+
+def test_upgrade_counts_as_resumed_only_once_a_member_runs_the_new_version():
+    model = Model(upgrade=True)
+    resumed = []
+    model.after_step = lambda: resumed.append(model.look().has_upgraded_member)
+    model.apply()
+    assert resumed == ["restart" in step for step in model.taken]
 
 
 def test_voter_that_only_seems_down_is_not_removed_while_the_leader_needs_it():

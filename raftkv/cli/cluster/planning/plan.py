@@ -63,6 +63,18 @@ def _refusals(now: Situation) -> Iterator[str]:
             f"{', '.join(others)}, but the folder records {(now.cluster.cluster_id or 'none')[:8]}. If a recovery is "
             'under way, finish it ("Loss of a majority" in the manual). Else use the latest copy, or run `raftkv init`'
         )
+    elif _may_hide_recovery(now):
+        names = [each.name for each in (*now.cluster.members, *now.cluster.removed) if each.id in now.unreachable]
+        yield (
+            f"the nodes are stopped, and a recovery may be under way on {' or '.join(names)}, which can't be reached. "
+            "If none is, start one node by hand, with `raftkv-machine start` or its install.sh"
+        )
+
+
+def _may_hide_recovery(now: Situation) -> bool:
+    """A recovery begins by stopping all nodes. If they ran again, they would acknowledge writes that it discards."""
+    with_data = [state for state in now.machines.values() if state.cluster_id]
+    return bool(now.unreachable and with_data) and not now.leader and not any(each.is_running for each in with_data)
 
 
 def _possible_steps(now: Situation) -> Iterator[Step]:
@@ -78,9 +90,7 @@ def _possible_steps(now: Situation) -> Iterator[Step]:
     usable = [(machine, state) for machine, state in usable if not _awaits_backup(now, state)]
     if any(not state.is_running and (state.cluster_id or machine.id in now.voters) for machine, state in usable):
         # That node may be unable to start, which must not keep a renewal or a revocation from the others.
-        for machine, state in usable:
-            if state.is_running and not state.has_files and not state.is_outdated:
-                yield Step(Action.INSTALL, machine, state.changes)
+        yield from _installations(now)
     for machine, state in usable:
         if not state.is_running:
             yield Step(Action.START, machine, state.changes)
@@ -89,12 +99,20 @@ def _possible_steps(now: Situation) -> Iterator[Step]:
     for machine, state in sorted(usable, key=lambda each: (each[0].id == now.leader, each[0].id in now.voting)):
         if state.is_outdated and not _why_no_restart(now, machine):
             yield Step(Action.RESTART, machine, state.changes)
-    for machine, state in now.reached:
-        if state.is_running and not state.has_files:
-            yield Step(Action.INSTALL, machine, state.changes)
+    yield from _installations(now)
     for machine in now.cluster.removed:
         if now.leader and machine.id in now.machines and machine.id not in now.members:
             yield Step(Action.UNINSTALL, machine)
+
+
+def _installations(now: Situation) -> Iterator[Step]:
+    """New settings come only with a restart, which can be rolled back. Otherwise a reboot would take them untried."""
+    for machine, state in now.reached:
+        if state.is_running and not state.has_files:
+            if not state.changes_settings:
+                yield Step(Action.INSTALL, machine, state.changes)
+            elif not state.lacks_only_settings:
+                yield Step(Action.INSTALL_PARTLY, machine, state.other_changes)
 
 
 def _changes_of_members(now: Situation) -> Iterator[Step]:
@@ -141,7 +159,7 @@ def _why_no_restart(now: Situation, machine: Machine) -> str:
     if not _has_locks(now):
         return _NO_LOCKS
     if not now.leader and not now.awaits_init:
-        return "the members can't be asked; if a restart is the repair, run `raftkv-machine restart` there"
+        return "the members can't be asked; if a restart is the repair, run its install.sh and `raftkv-machine restart`"
     if _is_needed(now, machine) and (absent := now.voters - now.voting):
         return f"the cluster would have no majority; first bring back member {min(absent)}"
     return ""
@@ -202,9 +220,11 @@ def _after(now: Situation, step: Step) -> Situation:
             return now.with_machine(id, is_prepared=True)
         case Action.INSTALL:
             return now.with_machine(id, has_files=True, changes=())
+        case Action.INSTALL_PARTLY:
+            return now.with_machine(id, lacks_only_settings=True)
         case Action.START | Action.RESTART:
             now = now.with_machine(id, is_running=True, is_outdated=False, changes_program=False)
-            now = now.with_machine(id, has_files=True, changes=())
+            now = now.with_machine(id, has_files=True, changes=(), changes_settings=False)
             return now.with_member(id, is_up=True, version=now.machines[id].version) if now.leader else now
         case Action.ADD:
             return now.with_member(id, is_learner=True)
@@ -214,7 +234,7 @@ def _after(now: Situation, step: Step) -> Situation:
             return replace(now, members={key: each for key, each in now.members.items() if key != id})
         case Action.REVOKE:
             for machine, _ in now.reached:
-                now = now.with_machine(machine.id, has_files=False)
+                now = now.with_machine(machine.id, has_files=False, lacks_only_settings=False)
             return replace(now, unrevoked=now.unrevoked - {id})
         case Action.UNINSTALL:
             return replace(now, machines={key: each for key, each in now.machines.items() if key != id})

@@ -21,12 +21,18 @@ class MachineState:
     cluster_id: str = ""
     """That of its data; empty if it has none."""
     has_files: bool = True
+    lacks_only_settings: bool = False
+    """Whether it has all files but those with the node's settings."""
     changes: tuple[str, ...] = ()
     """What installing its folder would change, for people."""
+    other_changes: tuple[str, ...] = ()
+    """Those beside the node's settings and its program."""
     is_outdated: bool = False
     """Whether the running process has other settings or another program than it should."""
     is_prepared: bool = True
     """Whether it has the wanted package or image."""
+    changes_settings: bool = False
+    """Whether the folder has other settings than the running process."""
     changes_program: bool = False
     version: str = ""
     """With which its node would start; empty if that is not known yet."""
@@ -85,6 +91,10 @@ class Situation:
     @property
     def awaits_init(self) -> bool:
         return not self.cluster.cluster_id
+
+    @property
+    def has_upgraded_member(self) -> bool:
+        return any(state.is_running and state.cluster_id and not state.changes_program for _, state in self.reached)
 
     def is_member(self, machine: Machine) -> bool:
         """Another copy of the folder may have given the same id to another machine."""

@@ -11,9 +11,10 @@ from raftkv.cli.cluster.folder import Machine
 
 class Action(Enum):
     PREPARE = "install the new version beside the present one"
-    BACK_UP = "make a backup that is never rotated out"
+    BACK_UP = "make a backup; the one from before the upgrade is never rotated out"
     START = "install its folder, and start the node"
     INSTALL = "install its folder"
+    INSTALL_PARTLY = "install its folder, except the node's settings"
     RESTART = "install its folder, and restart the node"
     ADD = "add it as member {id}"
     AWAIT_VOTE = "wait until it is a voter"
@@ -22,7 +23,7 @@ class Action(Enum):
     UNINSTALL = "uninstall the node, and keep its data"
 
 
-INSTALLING: Final = (Action.START, Action.INSTALL, Action.RESTART)
+INSTALLING: Final = (Action.START, Action.INSTALL, Action.INSTALL_PARTLY, Action.RESTART)
 
 
 @dataclass(frozen=True, slots=True)

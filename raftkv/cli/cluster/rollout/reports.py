@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 from base64 import b64decode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from typing import Any, Final
@@ -31,6 +31,10 @@ def facts_in(output: str) -> Facts:
     return {key: value.strip() for key, _, value in lines}
 
 
+def settings_in(facts: Facts, kind: str, names: Sequence[str] = SETTINGS) -> Files:
+    return {name: b64decode(facts[f"{kind}:{name}"]) for name in names if f"{kind}:{name}" in facts}
+
+
 def node_service(compose: bytes) -> dict[str, Any]:
     """Empty if the file has a mistake, which Compose then explains."""
     with suppress(yaml.YAMLError, TypeError, KeyError):
@@ -42,15 +46,13 @@ def compare(
     facts: Facts, files: Files, package: Package | None, is_known: Callable[[str, bytes], bool], overwrites: bool
 ) -> MachineState:
     """`is_known` tells whether the folder has ever had this content in the file with this name."""
-    installed, running = (
-        {name: b64decode(facts[f"{kind}:{name}"]) for name in SETTINGS if f"{kind}:{name}" in facts}
-        for kind in ("installed", "running")
-    )
+    installed, running = settings_in(facts, "installed"), settings_in(facts, "running")
     digests = {name: sha256(content).hexdigest() for name, content in files.items()}
     stale = [name for name in INSTALLED_FILES if facts.get(f"digest:{name}") != digests.get(name)]
     changes = [line for name in installed for line in _difference(name, installed[name], files.get(name, b""))]
     if installed and (others := [name for name in stale if name not in SETTINGS]):
         changes.append(f"new: {' '.join(others)}")
+    other_changes = tuple(each for each in changes if not each.startswith(NODE_SETTINGS))
     changes_program = "changes_program" in facts
     has_other_settings = any(_for_node(name, running) != _for_node(name, files) for name in NODE_SETTINGS)
     if "running" in facts and (has_other_settings or "outdated" in facts) and not changes:
@@ -64,9 +66,12 @@ def compare(
         is_running="running" in facts,
         cluster_id=facts.get("cluster", ""),
         has_files=not stale,
+        lacks_only_settings={*stale} <= {*NODE_SETTINGS},
         changes=(*([f"raftkv {package.name}"] if package and changes_program else []), *changes),
+        other_changes=other_changes,
         is_outdated="running" in facts and (has_other_settings or changes_program or "outdated" in facts),
         is_prepared="unprepared" not in facts,
+        changes_settings="running" in facts and has_other_settings,
         changes_program=changes_program,
         version=package.version if package else facts.get("version", ""),
     )

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from raftkv.cli.cluster.editing.history import SETTINGS, History
+from raftkv.cli.cluster.editing.history import NODE_SETTINGS, SETTINGS, History
 from raftkv.cli.cluster.editing.inventory import remembered, with_revoked
 from raftkv.cli.cluster.editing.writing import write_folder
 from raftkv.cli.cluster.folder import (
@@ -24,7 +24,7 @@ from raftkv.cli.cluster.planning.situation import MachineState, Situation
 from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
 from raftkv.cli.cluster.rollout.membership import with_members
 from raftkv.cli.cluster.rollout.package import Package
-from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES, Files, compare, facts_in, node_service
+from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES, Files, compare, facts_in, node_service, settings_in
 from raftkv.cli.cluster.rollout.ssh import Remote, Unreachable
 from raftkv.cli.cluster.texts.updating import Texts, read_record
 from raftkv.cli.cluster.texts.variables import missing_settings
@@ -56,6 +56,7 @@ class SshSite:
         machines = sorted((*cluster.members, *leaving), key=lambda each: each.id)
         self._remotes = {each: Remote(each, options.ssh_user) for each in machines}
         self._unreachable: dict[int, str] = {}
+        self._installed_settings: dict[Machine, Files] = {}
         self._has_begun = self._has_taken_step = False
         self._latest: Situation | None = None
 
@@ -72,7 +73,7 @@ class SshSite:
 
         self._cluster = cluster = read_description(self._admin)
         self._texts = Texts(directory, cluster, cluster)
-        self._texts.write(keep)
+        self._merge_notes = self._texts.write(keep)
         self._files = {each: files_of(each) for each in (*cluster.members, *cluster.removed)}
         self._history = History(directory)
         self._history.add_folder(cluster, read_record(directory))
@@ -88,12 +89,14 @@ class SshSite:
         found = {machine.id: state for machine, state in zip(machines, states, strict=True) if state}
         new = [each for each in cluster.members if not each.is_founder and each.id in found]
         new = [each for each in new if not found[each.id].cluster_id]
+        notes = [f"once these steps or `raftkv setup` have updated the folder: {each}" for each in self._merge_notes]
+        notes += [note for each in new for note in missing_settings(self._directory, cluster, each)]
         now = Situation(
             cluster,
             found,
             {**self._unreachable},
             unrevoked=self._unrevoked(),
-            notes=tuple(note for each in new for note in missing_settings(self._directory, cluster, each)),
+            notes=tuple(notes),
             wants_backup=self._options.wants_backup,
         )
         self._latest = with_members(now, self._admin)
@@ -112,6 +115,7 @@ class SshSite:
         if is_removed:
             state = MachineState(is_running="running" in facts, cluster_id=facts.get("cluster", ""))
             return state if facts.get("member") == str(machine.id) else None
+        self._installed_settings[machine] = settings_in(facts, "installed", NODE_SETTINGS)
         return compare(facts, files, options.package, partial(self._history.knows, machine.id), options.overwrites)
 
     def _unrevoked(self) -> frozenset[int]:
@@ -130,7 +134,8 @@ class SshSite:
         self._has_begun = True
         self._history.save()
         for note in self._texts.write():
-            self._say(note)
+            if note not in self._merge_notes:
+                self._say(note)
 
     def take(self, step: Step) -> None:
         self._has_taken_step = True
@@ -155,6 +160,10 @@ class SshSite:
             files, words, package = self._public_files(machine), [], self._options.package
             if action in INSTALLING:
                 files, words = self._files[machine], ["--force"] * self._options.overwrites
+                if action is Action.INSTALL_PARTLY:
+                    action, files = Action.INSTALL, {**files, **self._installed_settings[machine]}
+            elif action is Action.BACK_UP and self._latest and self._latest.has_upgraded_member:
+                words = ["--resumed"]
             elif action is Action.PREPARE and package:
                 files = {**files, **{f"wheels/{name}": content for name, content in package.wheels.items()}}
                 words = ["--no-index"] * package.is_complete

@@ -72,13 +72,19 @@ do_check() {
     why=$(check_not_older 2>&1) || fact older "$why"
 }
 
+# do_back_up [--resumed]: with the option, a member runs the wanted program already.
 # `BACKUP --keep` deletes only the names that it has given, and a second link takes no space.
 do_back_up() {
     touch "$work/began"
     make_backup >"$work/backup" 2>&1 || fail "$(cat "$work/backup" && echo "--no-backup goes on without a backup")"
     made=$(find "$(backup_folder)/" -maxdepth 1 -name '*.raftkv' -newer "$work/began" | sort | tail -n 1)
     [ -n "$made" ] || fail "the backup is not in $(backup_folder); keep it yourself, and add --no-backup"
-    kept=${made%.raftkv}-before-upgrade.raftkv
+    build=$(wanted_build)
+    ending=-before-upgrade${build:+-to-$build}.raftkv
+    if [ "${1-}" = --resumed ] && [ -n "$build" ]; then
+        find "${made%/*}/" -maxdepth 1 -name "*$ending" | sort | tail -n 1 | grep . && return
+    fi
+    kept=${made%.raftkv}$ending
     ln "$made" "$kept" 2>/dev/null || cp -p "$made" "$kept"
     sync "$kept" "${kept%/*}"
     echo "$kept"

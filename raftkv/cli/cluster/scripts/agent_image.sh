@@ -15,6 +15,11 @@ report_program() {
     fi
 }
 
+# Not the tag, which one version after another may have.
+wanted_build() {
+    docker image inspect --format '{{.Id}}' "$wanted" 2>/dev/null | sed 's/.*://' | cut -c 1-12
+}
+
 do_prepare() {
     docker pull --quiet "$wanted" >/dev/null || fail "push $wanted to its registry, or load it on this machine"
 }

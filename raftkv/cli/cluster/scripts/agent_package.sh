@@ -57,6 +57,10 @@ report_version() {
     fi
 }
 
+wanted_build() {
+    echo "$wanted"
+}
+
 # do_prepare [OPTION OF PIP]
 do_prepare() {
     new=$packages/$wanted

@@ -81,7 +81,13 @@ make_backup() {
 # Prints why the last backup has failed, or nothing.
 backup_failure() {
     set -- "$(unit_property Result raftkv-backup.service)" "$(unit_property InvocationID raftkv-backup.service)"
-    [ "${1:-success}" != success ] || return 0
+    if [ "${1:-success}" = success ]; then
+        # After a reboot, only the journal knows.
+        job=$(journalctl --quiet --no-pager --output export --lines 1 UNIT=raftkv-backup.service JOB_TYPE=start \
+            JOB_RESULT=done JOB_RESULT=failed 2>/dev/null | grep -aE '^(JOB_RESULT|INVOCATION_ID)=') || return 0
+        echo "$job" | grep -qx JOB_RESULT=failed || return 0
+        set -- "it has printed nothing" "$(echo "$job" | sed -n 's/^INVOCATION_ID=//p')"
+    fi
     journalctl --quiet --no-pager --all --output cat --lines 1 "_SYSTEMD_INVOCATION_ID=$2" | grep -a . ||
         echo "$1; see journalctl --unit raftkv-backup"
 }
