@@ -32,7 +32,7 @@ from tests.api.access.test_every_call import ALLOWED, USER_PAGES
 from tests.support.long_tests import long_test, slow_test
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import wait_until
-from tests.support.secured_cluster import SecuredCluster
+from tests.support.secured_cluster import SecuredCluster, SecuredNode
 from tests.support.settings import FAIRLY_STEADY
 from tests.support.setup_folders import write_profile
 
@@ -396,3 +396,23 @@ def test_removed_founder_is_not_asked_for(cluster, init):
     write_description(cluster.admin, after)
     cluster[1].start()
     assert "of which no member has data" in init("--timeout", "20", status=1)
+
+
+@slow_test
+@pytest.mark.parametrize("removes_first", [False, True])
+def test_backup_is_recovered_as_advised_on_a_machine_that_it_does_not_name(cluster, init, removes_first):
+    with_shop(cluster, init)
+    founded, backup = recorded(cluster), cluster.directory / "backup"
+    cluster.raftkv("BACKUP", backup, "--profile", cluster.admin)
+    cluster.kill()
+    cluster.raftkv("setup", cluster.folder, "--add", host(4))
+    for lost in cluster.nodes if removes_first else ():
+        cluster.raftkv("setup", cluster.folder, "--remove", lost.address, "--force")
+    cluster.nodes.append(new := SecuredNode(cluster, read_description(cluster.admin).members[-1]))
+    new.install()
+    new.data_dir.mkdir(0o700, parents=True)
+    advice = re.search(r"--address \S+ --replaces-original", new.recover("--backup", backup, check=False).stderr)
+    recover(new, "--backup", backup, *advice[0].split())
+    new.start()
+    assert f"successor of {founded[:8]}" in init()
+    check_shop(cluster)
