@@ -7,6 +7,7 @@ even before there is a leader. Members that all have the default settings make n
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -45,6 +46,9 @@ class Directory:
         self._waiting: set[str] = set()
         """The addresses whose calls have not ended."""
         self._due_at = 0.0
+        self._proposals: dict[int, BlockingCaller] = {}
+        """By member, the last proposal of its profile, until its outcome has been seen."""
+        self._proposals_lock = threading.Lock()
 
     # ---- looking up --------------------------------------------------------------------------------------------------
 
@@ -162,8 +166,15 @@ class Directory:
                 self._record(identity.sender, profile)
 
     def _record(self, member: int, profile: Profile) -> None:
-        """On the leader, propose the profile if it is new. If that fails, its member introduces itself again."""
+        """On the leader, propose the profile if it is new and no proposal for the member is pending. The member
+        introduces itself again until the log has it."""
         host = self._host
-        is_new = member in host.membership.addresses and host.state.profiles.get(member) != profile
-        if is_new and host.is_leader:
-            host.delegate(Write(Proposal(EntryKind.SETTINGS, encode_profile(member, profile)), BlockingCaller()))
+        with self._proposals_lock:
+            if member in self._proposals and self._proposals[member].wait(0) is None:
+                return
+            self._proposals.pop(member, None)
+            is_new = member in host.membership.addresses and host.state.profiles.get(member) != profile
+            if not (is_new and host.is_leader):
+                return
+            caller = self._proposals[member] = BlockingCaller()
+        host.delegate(Write(Proposal(EntryKind.SETTINGS, encode_profile(member, profile)), caller))

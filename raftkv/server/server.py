@@ -128,6 +128,7 @@ class Server:
         self._revision = -1
         """The last revision for which the watches were notified."""
         self._announced_auth = machine.auth
+        self._pending: set[Operation] = set()
         self._stopping = threading.Event()
 
     def start(self) -> None:
@@ -166,16 +167,22 @@ class Server:
         """Propose the alarm, unless it is raised. As in etcd, member 0 stands for an unknown one. May fail silently."""
         if not is_corrupt(self._machine):
             request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
-            self._write_as_member(request_operation(RequestKind.ALARM, request))
+            self._write_once(request_operation(RequestKind.ALARM, request))
 
     def _raise_nospace_alarm(self, done: Callable[[object], None]) -> None:
         request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=self.host.member_id, alarm=rpc.NOSPACE)
         self._write_as_member(request_operation(RequestKind.ALARM, request), done)
 
     def _compact(self, revision: int) -> None:
-        self._write_as_member(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=to_etcd(revision))))
+        self._write_once(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=to_etcd(revision))))
 
-    def _write_as_member(self, operation: Operation, done: Callable[[object], None] = lambda _: None) -> None:
+    def _write_once(self, operation: Operation) -> None:
+        """For a write that one thread repeats until the state shows its effect: skip it while it is pending."""
+        if operation not in self._pending:
+            self._pending.add(operation)
+            self._write_as_member(operation, lambda _: self._pending.discard(operation))
+
+    def _write_as_member(self, operation: Operation, done: Callable[[object], None]) -> None:
         self.backend.write(operation, self.callers.this_member().revision, done)
 
     # ---- regular work ------------------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.replica.inputs import Unknown
 from raftkv.server.directory import Directory
 from raftkv.state.profiles import Profile
 from raftkv.wire import raft_pb2 as wire
@@ -28,6 +29,17 @@ def test_leader_appends_a_profile_once(host):
     introduce(directory)
     assert (host.state.profiles, len(host.submitted)) == ({2: TWO}, 1)
     assert directory.client_addresses() == {1: "one:1", 2: "two:2379", 3: "three:3"}
+
+
+def test_pending_profile_is_proposed_again_only_after_it_has_failed(host):
+    directory, host.submit_instead = Directory(host, Profile()), lambda _: None
+    introduce(directory)
+    introduce(directory)
+    (pending,) = host.submitted
+    pending.caller.respond(Unknown("leadership was lost"))
+    host.submit_instead = None
+    introduce(directory)
+    assert (host.state.profiles, len(host.submitted)) == ({2: TWO}, 2)
 
 
 def test_profile_is_used_but_not_appended_by_a_follower(host):

@@ -74,6 +74,8 @@ class LeaseService:
         self._most_in_entry = min(_MAX_REVOKED, backend.entry_bytes // _REVOCATION_BYTES) or 1
         self._expired: deque[tuple[int, LeaseRecord]] = deque()
         """The leases that the latest check has found, and that are still to be revoked."""
+        self._revoking: set[int] = set()
+        """The expired leases whose revocation is pending. If commits are slow, several checks find the same ones."""
         self._random = random.SystemRandom()
         self.renewed = self.expired = 0
         """How many leases this member has renewed, and has revoked at their end, while it led. For metrics."""
@@ -270,8 +272,12 @@ class LeaseService:
 
         while expired and expired is self._expired:
             found = yield partial(self._backend.read_after, self._backend.host.status().last_log_index, find)
-            if found:
-                yield from self._end(found, term)
+            if found := [id for id in found if id not in self._revoking]:
+                self._revoking.update(found)
+                try:
+                    yield from self._end(found, term)
+                finally:
+                    self._revoking.difference_update(found)
 
     def _end(self, leases: list[int], term: int) -> Steps[None]:
         """Revoke the leases in `term`. These revocations must not end a new lease with the same id. The caller holds
