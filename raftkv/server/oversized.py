@@ -14,15 +14,14 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftkv.protocol.key_ranges import quoted
-from raftkv.protocol.lock_keys import key_of
 from raftkv.protocol.operations import Code, decode_fields
 from raftkv.protocol.requests import RequestKind
-from raftkv.protocol.spared_keys import is_spared
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
-from raftkv.state.quotas.quota import PrefixQuota
-from raftkv.state.record import DEADLINE_BYTES, KEY_OVERHEAD_BYTES, LEASE_BYTES, lease_of, value_of
+from raftkv.state.etcd.leases import LeaseRecord
+from raftkv.state.quotas.quota import PrefixQuota, is_dispensable
+from raftkv.state.record import DEADLINE_BYTES, LEASE_BYTES, encode_record, lease_of, size_of, value_of
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -71,13 +70,13 @@ def _of_branch(store: Store, operations: Iterable[rpc.RequestOp]) -> Counter[Pre
 
 
 def _evictable_bytes(store: Store, put: rpc.PutRequest) -> int:
-    """Predicts what `PrefixQuota.add` will decide for the record."""
     key, old = put.key, store.find(put.key)
     value = value_of(old) if old and put.ignore_value else put.value
     id = lease_of(old) if old and put.ignore_lease else put.lease
-    lease = store.leases.get(id)
-    is_ttl = lease.ends_with_keys if lease else bool(id and store.leases.keys_of(id))
-    if (id and (not is_ttl or key.endswith(key_of(b"", id)))) or is_spared(key, value, is_ttl):
+    # The id may be a deadline's. The lease is looked up only once, since another thread may end it.
+    lease = store.leases.get(id) or LeaseRecord(0, ends_with_keys=bool(id and store.leases.keys_of(id)))
+    record = encode_record(value, 0, 0, 1, id)
+    if not is_dispensable(key, record, {id: lease}):
         return 0
-    expiry_bytes = 0 if not id else LEASE_BYTES if lease and lease.keys else DEADLINE_BYTES
-    return len(key) + len(value) + KEY_OVERHEAD_BYTES + expiry_bytes
+    gets_deadline = id and not lease.keys
+    return size_of(key, record) + (DEADLINE_BYTES - LEASE_BYTES if gets_deadline else 0)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from raftkv.protocol.json_fields import number
 from raftkv.protocol.lock_keys import key_of
 from raftkv.protocol.spared_keys import SPARED_PARTS, is_spared, may_be_spared
-from raftkv.state.etcd.leases import Leases
+from raftkv.state.etcd.leases import LeaseRecord, Leases
 from raftkv.state.quotas.eviction_order import EvictionOrder
 from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of, mod_revision_of, size_of, size_of_all, value_of
 
@@ -65,7 +65,7 @@ class PrefixQuota:
         size = size_of(key, record)
         self.keys += 1
         self.size += size
-        if self.evicts and _is_dispensable(key, record, leases):
+        if self.evicts and is_dispensable(key, record, leases):
             self.order.add(key, mod_revision_of(record))
         else:
             self.kept_bytes += size
@@ -102,7 +102,7 @@ def are_ordinary(keys: list[bytes]) -> bool:
     return len(set(keys)) == len(keys) and not any(part in names for part in SPARED_PARTS)
 
 
-def _is_dispensable(key: bytes, record: bytes, leases: Leases) -> bool:
+def is_dispensable(key: bytes, record: bytes, leases: dict[int, LeaseRecord]) -> bool:
     """The result must not change while the key keeps its record, since a member that loads a snapshot asks later."""
     if 0x80 <= record[FLAGS_AT] < TIMED_FLAGS:
         lease = lease_of(record)
