@@ -1,4 +1,5 @@
-"""What a node knows of the jobs of contrib/celery, for its figures of a queue. No result depends on it."""
+"""What a node knows of the jobs and keys of contrib/celery, for its figures of a queue and its count of leases. No
+result of the state machine depends on it."""
 
 from __future__ import annotations
 
@@ -17,6 +18,14 @@ _MOVED: Final = re.compile(rb"[0-9a-f]{32}\+(\d{1,9})")
 _ETA: Final = re.compile(rb'"eta": ?"([^"]{19,40})"')
 _HEADER_BYTES: Final = 32 << 10
 """The headers of a message follow its body, within so many bytes of its end."""
+_SIGN_OF_LIFE_KEY: Final = re.compile(rb"bindings/.*/alive$|sent/[0-9a-f]{32}$")
+_SEARCHED_BYTES: Final = 1024
+"""A key of etcd's API may be as long as a request, and the time of a search can grow with the square."""
+
+
+def is_sign_of_life(key: bytes) -> bool:
+    """Whether the key's lease is a sign of life. A snapshot lacks those leases' mark, so only the name tells."""
+    return _SIGN_OF_LIFE_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
 
 
 def is_control_queue(name: bytes) -> bool:

@@ -3,19 +3,15 @@ through the log (server/leases/lessor.py)."""
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from raftkv.protocol.celery_jobs import is_sign_of_life
 from raftkv.state.deadlines.index import DeadlineIndex
 
 _ID_BYTES: Final = 8
-_SIGN_OF_LIFE_KEY: Final = re.compile(rb"bindings/.*/alive$|sent/[0-9a-f]{32}$")
-"""The keys that Celery attaches to its signs of life. A snapshot lacks those leases' mark, so only these names tell."""
-_SEARCHED_BYTES: Final = 1024
-"""A key of etcd's API may be as long as a request, and the time of a search can grow with the square."""
 
 
 @dataclass(slots=True)
@@ -143,7 +139,7 @@ class Leases(dict[int, LeaseRecord]):
 
 
 def _is_bounded(lease: LeaseRecord, key: bytes) -> bool:
-    return lease.ends_with_keys or _SIGN_OF_LIFE_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
+    return lease.ends_with_keys or is_sign_of_life(key)
 
 
 def encode_renewals(ids: Sequence[int]) -> bytes:
