@@ -71,7 +71,7 @@ class ServiceLimits(SizeLimits):
             # That member allows larger requests. After an error, it would send this write again, ahead of all others.
             return {0: "the request is too large"}
         if len(data) > self.max_batch_bytes:
-            raise invalid(f"the batch has {len(data)} bytes; at most {self.max_batch_bytes} are allowed")
+            raise invalid(self._why_too_large(data))
         count = count_operations(data)
         if count > self.max_batch_operations:
             raise invalid(f"the batch has {count} operations; at most {self.max_batch_operations} are allowed")
@@ -84,6 +84,14 @@ class ServiceLimits(SizeLimits):
         if _REQUEST in codes and not is_forwarded:
             refused = dict(sorted({**_find_invalid(data, self.max_txn_ops), **refused}.items()))
         return refused
+
+    def _why_too_large(self, data: bytes) -> str:
+        """A single operation is told its own limit: with that of a batch, the next attempt would fail too."""
+        reason = f"the batch has {len(data)} bytes; at most {self.max_batch_bytes} are allowed"
+        try:
+            return find_refused(data, self)[1].get(0, reason) if count_operations(data) == 1 else reason
+        except Malformed:
+            return reason
 
     def check_keys(self, keys: Sequence[bytes]) -> dict[int, str]:
         """Find the keys that can't be read. Returns position -> reason, in order. Raises RpcError if there are so many

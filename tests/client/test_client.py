@@ -13,6 +13,7 @@ import pytest
 import raftkv
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
 from raftkv.client.errors import WrongType, WrongValue
+from raftkv.config.node_config import NodeConfig
 from tests.support.fake_cluster import FakeCluster, refuse
 from tests.support.long_tests import slow_variants
 from tests.support.ways import UNLIKE, WAYS
@@ -80,6 +81,7 @@ def test_value_may_be_larger_than_the_default_limit_of_grpc(client: Client) -> N
 def test_value_too_large_for_the_server_is_refused_at_once(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(WrongValue, match=r"larger than max .*; the write was not applied") as caught:
         client.set("key", bytes(9 << 20))
+    assert f"MAX_VALUE_BYTES, {NodeConfig().max_value_bytes >> 20} MiB by default" in str(caught.value)
     assert "gave up after" not in str(caught.value)
     assert client.keys() == []
 

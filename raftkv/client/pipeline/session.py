@@ -357,6 +357,8 @@ class ClientSession:
             largest = max(self._stream.in_flight.values(), key=lambda request: request.size)
             if len(largest.calls) == 1:
                 _had_no_effect(largest.calls)
+                if largest.kind == WRITE:  # the server has not read the request, so it names only the transport's limit
+                    text += "; the limit of a value is MAX_VALUE_BYTES, 1 MiB by default"
                 self.fail(largest.calls[0], "INVALID_ARGUMENT", text)
             else:
                 self._max_bytes = largest.size // 2

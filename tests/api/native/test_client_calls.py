@@ -118,6 +118,12 @@ def test_malformed_text_is_refused(node: FakeNode, request_: str, says: str) -> 
     assert not node.host.submitted
 
 
+@pytest.mark.parametrize("size", [21, 300], ids=["within a batch", "beyond a batch"])
+def test_oversized_value_is_told_the_limit_of_values(node: FakeNode, size: int) -> None:
+    refusal = node.refusal(batch=batch(Operation(Code.SET, b"k", bytes(size))))
+    assert refusal == (INVALID, f"the value has {size} bytes; at most 20 are allowed")
+
+
 def test_largest_key_and_value_are_accepted(node: FakeNode) -> None:
     assert node.serve(request=f"SET {'k' * 10} {'v' * 20}").success
 
