@@ -96,6 +96,15 @@ class Background:
             del signal.wakers[wake]
             self._sleepers.pop(number, None)
 
+    async def poll(self, check: Callable[[Signal], None], interval_s: float, seconds: float) -> None:
+        """Call `check` at least at this interval until it sets the signal, but at most for `seconds`. That costs a
+        fraction of resuming a coroutine."""
+        self.thread.checks[function := partial(check, signal := Signal())] = interval_s
+        try:
+            await self.wait(signal, seconds)
+        finally:
+            del self.thread.checks[function]
+
     def _step(self) -> float:
         RUNNER.set(self)
         now, timers = monotonic(), self._timers

@@ -294,9 +294,9 @@ class RemoteStore:
         """Ask whether a job or a lock is free. With a token, this begins a wait."""
         return wire.WaitResponse.FromString(await self._call("Wait", request, NOT_DONE))
 
-    def expect(self, wake: Callable[[], None]) -> tuple[int, list[int]]:
+    def expect(self, wake: Callable[[], None], is_tentative: bool = False) -> tuple[int, list[int]]:
         """Return the token for a wait, and a list that gets the revision of its `Wakeup` before `wake` is called; 0 if
-        the stream ends."""
+        the stream ends. `is_tentative`: the caller calls `confirm` before it sleeps."""
 
         def receive(revision: int) -> None:
             wakeups.append(revision)
@@ -304,12 +304,18 @@ class RemoteStore:
 
         wakeups: list[int] = []
         self._driver.waits[token := next(self._tokens)] = receive
+        if is_tentative:
+            self._driver.tentative_waits.add(token)
         return token, wakeups
+
+    def confirm(self, token: int) -> None:
+        self._driver.confirm_wait(token)
 
     def forget(self, token: int, tells_leader: bool = False) -> Callable[[int], None] | None:
         """Expect no `Wakeup` with this token any more. Returns the function that would have got it."""
         if tells_leader:
             self._driver.end_wait(token)
+        self._driver.tentative_waits.discard(token)
         return self._driver.waits.pop(token, None)
 
     # ---- calls in the client's session -------------------------------------------------------------------------------

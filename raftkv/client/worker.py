@@ -43,6 +43,8 @@ class Worker:
         self.lock = threading.RLock()
         """Guards the session and the search."""
         self.steps: list[Callable[[], float]] = []
+        self.checks: dict[Callable[[], object], float] = {}
+        """Function -> an interval. While it sleeps, the thread calls these without running the steps."""
         self.failed: Callable[[BaseException], object] = lambda bug: None
         """Called with an exception that a step or a job has raised. The cause is a bug or a lack of memory."""
         self.at_end: deque[Callable[[], object]] = deque()
@@ -152,14 +154,19 @@ class Worker:
 
     def _sleep(self, seconds: float) -> bool:
         """Returns whether there is more to do."""
-        if seconds == NEVER:
+        if seconds == NEVER and not self.checks:
             is_woken = self._wakeup.wait(IDLE_TIMEOUT_S if self.is_persistent else _SHORT_IDLE_TIMEOUT_S)
             return is_woken or (self.dependent is not None and self.dependent.is_running)
-        self._wakeup.wait(min(seconds, _LONGEST_S))
+        until, interval_s = monotonic() + seconds, min(self.checks.values(), default=_LONGEST_S)
+        while not self._wakeup.wait(min(seconds, interval_s)) and (seconds := until - monotonic()) > 0:
+            for check in self.checks:
+                check()
         return True
 
     def _work(self) -> float:
         """Returns after how many seconds to call this again."""
+        for check in self.checks:  # the thread may be woken more often than they are due
+            check()
         while self._jobs:
             self._jobs.popleft()()
         return max(min([step() for step in self.steps]) - monotonic(), 0.0)

@@ -155,6 +155,8 @@ class Stream(Channel):
         number, and gevent aborts the process if it finds it closed."""
         self._poller: Any = None
         """After `hand_over`, the system's poll object for reading. It serves one wait at a time."""
+        self.ends_wait = False
+        """Any thread may set this, so that a `wait` returns at its next tick. The waiter clears it beforehand."""
         self._unread: bytes | None = None
         """What `read_response` has received and left to `read`."""
         self._sent = self._response_count = 0
@@ -254,6 +256,7 @@ class Stream(Channel):
                 return
             if self._response_count >= self._sent:
                 self._asked_at = monotonic()
+                self._silent_since = self._silent_since or self._asked_at
             self._sent += 1
             size = 0
             try:
@@ -270,20 +273,28 @@ class Stream(Channel):
             self._discard()
             raise
 
-    def wait(self, seconds: float, to_write: bool = False) -> bool:
-        """Wait until the socket can be read (or written), or the call has ended. Any thread may call this."""
-        poll, polls = object(), self._polls
+    def wait(self, seconds: float, tick_s: float = math.inf, to_write: bool = False) -> bool:
+        """Wait until the socket can be read (or written), or the call has ended. Any thread may call this.
+
+        After `tick_s`, and whenever the time has doubled, the thread returns to the interpreter. Only there does it get
+        an interrupt that ends no system call: Ctrl-C on Windows, or the exception that another thread sends it."""
+        poll, polls, began = object(), self._polls, monotonic()
         try:
             polls.add(poll)
             # gevent and eventlet may have replaced or removed `poll` since the stream began.
             is_native = self._poller is not None and type(getattr(select, "poll", None)) is BuiltinFunctionType
-            if self._is_finished:
-                is_ready = True
-            elif is_native and len(polls) == 1 and not to_write:
-                is_ready = bool(self._poller.poll(seconds * 1000))
-            else:
-                descriptor = self._plain.fileno()
-                is_ready = descriptor < 0 or bool(wait_for((descriptor,), seconds, to_write))
+            part_s = tick_s if tick_s < seconds else seconds
+            while True:
+                if self._is_finished:
+                    is_ready = True
+                elif is_native and len(polls) == 1 and not to_write:
+                    is_ready = bool(self._poller.poll(part_s * 1000))
+                else:
+                    descriptor = self._plain.fileno()
+                    is_ready = descriptor < 0 or bool(wait_for((descriptor,), part_s, to_write))
+                if is_ready or self.ends_wait or (waited := monotonic() - began) >= seconds:
+                    break
+                part_s = min(waited, seconds - waited)
             polls.discard(poll)
             if self._is_finished:
                 self._end_poll(poll)

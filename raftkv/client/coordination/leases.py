@@ -26,6 +26,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final, cast
 
@@ -55,7 +56,8 @@ _RENEWALS: Final = 3
 _MAX_SENDERS: Final = 16
 """The most requests with renewals in flight."""
 _TICK_S: Final = 0.1
-"""How often the background looks for new leases, since waking it for each would double the cost of a lock."""
+"""How often the background looks for new leases, since waking it for each would double the cost of a lock. It also
+reads the clock then, since no timer counts the time for which the machine was suspended."""
 _SPARE_S: Final = 5.0
 """A lease without keys is kept for the next lock or job for at most this time after its last renewal."""
 _AGAIN_S: Final = 0.2
@@ -183,6 +185,7 @@ class KeptLease:
         """Stop the renewals. Only the first call returns True."""
         self._renewer.new.pop(self, None)
         was_kept = self._renewer.kept.pop(self, False)
+        self._renewer.has_changed = True
         if self.loop is not None and (monitor := self._renewer.monitors.get(self.loop)):
             monitor.leases.pop(self, None)
         return was_kept
@@ -196,8 +199,9 @@ class KeptLease:
                 report()
 
 
-def _is_fresh(ttl: int, age: float) -> bool:
-    return age < min(ttl / _RENEWALS, _SPARE_S)
+def _fresh_s(ttl: int) -> float:
+    """How long after its last renewal a spare lease may be reused."""
+    return min(ttl / _RENEWALS, _SPARE_S)
 
 
 class LeaseRenewer:
@@ -224,6 +228,8 @@ class LeaseRenewer:
         removing it: the first hands the key out, the second undoes it."""
         self.new: dict[KeptLease, None] = {}
         """The kept leases that are not in `_timers` yet."""
+        self.has_changed = False
+        """Since the last tick, a lease has ended or become a spare one."""
         self.later: dict[Callable[[], Coroutine[Any, Any, None]], int] = {}
         """Work that the background begins two ticks after this one, unless it is removed before."""
         self.sleepers: dict[Signal, None] = {}
@@ -262,7 +268,7 @@ class LeaseRenewer:
         self._start()
 
     def keep_spare(self, id: int, ttl: int, sent: float) -> None:
-        self._spares[ttl][id] = sent
+        self._spares[ttl][id], self.has_changed = sent, True
         if not self._is_running:
             with suppress(NotApplied):  # without a thread, the lease expires
                 self._start()
@@ -273,7 +279,7 @@ class LeaseRenewer:
             id, sent = self._spares[ttl].popitem()
         except KeyError:
             return
-        if _is_fresh(ttl, at - sent):
+        if at < sent + _fresh_s(ttl):
             lease.begin(id, ttl, sent)
         else:
             self.revoke(id)
@@ -342,7 +348,9 @@ class LeaseRenewer:
             self._is_running = True
             try:
                 while self._has_leases():
-                    await sleep(self._tick(now()))
+                    is_busy, self.has_changed = self.has_changed or bool(self.new), False
+                    self._tick(at := now())
+                    await self._await_work(at, is_busy)
                 self._timers.clear()
                 self.monitors.clear()
             finally:
@@ -351,8 +359,23 @@ class LeaseRenewer:
     def _has_leases(self) -> bool:
         return not self._is_closed and bool(self.kept or any(self._spares.copy().values()))
 
-    def _tick(self, at: float) -> float:
-        """Returns the seconds until the next call."""
+    async def _await_work(self, at: float, is_busy: bool) -> None:
+        due_at = max(self._timers[0][0], at) if self._timers else math.inf
+        if is_busy or self.later or self.monitors or self._due or not self._has_leases():
+            await sleep(min(due_at - at, _TICK_S))
+        else:
+            spares = self._spares.copy().items()
+            due_at = min([due_at, *(sent + _fresh_s(ttl) for ttl, each in spares for sent in each.copy().values())])
+            await self.store.background.poll(partial(self._check, due_at), _TICK_S, due_at - at)
+
+    def _check(self, due_at: float, has_work: Signal) -> None:
+        """Stands in for a tick that would have nothing to do."""
+        if (at := now()) >= due_at or self.has_changed or self.new or self.later or self._is_closed:
+            has_work.set()
+        else:
+            self._ran_at, self.ticks = at, self.ticks + 1
+
+    def _tick(self, at: float) -> None:
         timers, leases = self._timers, [lease for lease in self.new.copy() if self.new.pop(lease, True) is None]
         self._monitor_loops(leases, at)
         if len(timers) > 2 * len(self.kept):
@@ -378,7 +401,6 @@ class LeaseRenewer:
                 self.store.spawn_in_background(work())
         self._revoke_spares(at)
         self._ran_at, self.ticks = at, self.ticks + 1
-        return min(max(timers[0][0] - at, 0.0), _TICK_S) if timers else _TICK_S
 
     def _monitor_loops(self, new: list[KeptLease], at: float) -> None:
         for lease in new:
@@ -428,7 +450,7 @@ class LeaseRenewer:
     def _revoke_spares(self, at: float) -> None:
         for ttl, spares in self._spares.copy().items():
             for id, sent in spares.copy().items():
-                if not _is_fresh(ttl, at - sent) and spares.pop(id, None) is not None:
+                if at >= sent + _fresh_s(ttl) and spares.pop(id, None) is not None:
                     self.revoke(id)
 
     async def _revoke(self, id: int, undo: Undo | None, done: Signal) -> None:

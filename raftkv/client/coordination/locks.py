@@ -40,11 +40,14 @@ class LockTicket(Ticket):
     async def _enter(self, waits: bool) -> int:
         """Write the key. If it is behind others, that also begins a wait, which the leader ends when the key is
         deleted. Returns the revision of a `Wakeup`."""
-        token, wakeups = self._store.expect(self.wake) if waits else (0, [0])
+        token, wakeups = self._store.expect(self.wake, is_tentative=True) if waits else (0, [0])
         try:
             lock = ops.LockShared if self._is_shared else ops.Lock
             applied = await self._attach(partial(lock, self._name, self._value, waits=token), may_queue=True)
-            return applied.revision if applied.is_done or not applied.revision else await self._await_wakeup(wakeups)
+            if applied.is_done or not applied.revision:
+                return applied.revision
+            self._store.confirm(token)
+            return await self._await_wakeup(wakeups)
         finally:
             self._store.forget(token)
 

@@ -13,6 +13,7 @@ from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall, as_lon
 from raftkv.client.pipeline.driver import IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
 from raftkv.client.tasks import EVENT_LOOP, RUNNER, wake_tasks
 from raftkv.client.waiting import NEVER, call_soon
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
 
 
@@ -102,11 +103,15 @@ class LoopDriver(Driver):
                 call_soon(loop, reader.run_step, False)
 
     def _is_attended(self) -> bool:
-        return any(reader.is_ticking() for reader in self._readers.copy().values())
+        return any(reader.is_ticking(self._quiet_s()) for reader in self._readers.copy().values())
+
+    def _quiet_s(self) -> float:
+        return max(self._quiet_until - monotonic(), 0.0) if self._is_busy and not self._inbox else 0.0
 
 
 class _LoopReader:
-    """Runs an I/O step when the socket has data, and regularly while something is expected."""
+    """Runs an I/O step when the socket has data, and regularly while something is expected and the driver is not
+    quiet."""
 
     def __init__(self, driver: LoopDriver, loop: asyncio.AbstractEventLoop) -> None:
         self.stream: Stream | None = None
@@ -147,7 +152,7 @@ class _LoopReader:
                 self._loop.add_reader(self._socket.fileno(), self.run_step, True)
             self.stream = stream
         if stream is not None and (driver._is_busy or driver.waits):
-            now, seconds = self._loop.time(), TICK_S if driver._is_busy else IDLE_TICK_S
+            now, seconds = self._loop.time(), max(TICK_S, driver._quiet_s()) if driver._is_busy else IDLE_TICK_S
             if not now < self._tick_at <= now + seconds:
                 if self._timer is not None:
                     self._timer.cancel()
@@ -155,10 +160,13 @@ class _LoopReader:
 
     def _tick(self) -> None:
         self._tick_at = NEVER
-        self.run_step(True)
+        if self._driver._quiet_s() > TICK_S:  # the timer was set for an earlier call
+            self.plan_steps()
+        else:
+            self.run_step(True)
 
-    def is_ticking(self) -> bool:
-        return self._loop.is_running() and 0 < self._tick_at - self._loop.time() <= TICK_S
+    def is_ticking(self, quiet_s: float = 0.0) -> bool:
+        return self._loop.is_running() and 0 < self._tick_at - self._loop.time() <= quiet_s + TICK_S
 
     def unwatch(self) -> None:
         if (duplicate := self._socket) is not None:

@@ -20,20 +20,21 @@ from typing import Any, Final
 
 from raftkv.client.cluster import Cluster
 from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall, as_lone, call_of
-from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
+from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, QUIET_S, TICK_S, Driver
 from raftkv.client.pipeline.futures import CallFuture, Futures
 from raftkv.client.tasks import CALLERS_THREAD, RUNNER
 from raftkv.client.threads import why_own_thread
 from raftkv.client.waiting import NEVER, Mailbox, Wakeup, callers_wakeup
 from raftkv.client.worker import Worker
 from raftkv.rpc.clock import monotonic
+from raftkv.rpc.stream import Stream
 
 _FEW_CALLERS: Final = 3
 _SERVED_AT: Final[dict[str, float]] = {}
 """While a leader serves any client of the process, none searches for another. A search starts threads, and those of
 hundreds of clients compete for the GIL until all responses are late, and leases end."""
 _WAITING: Final[set[int]] = set()
-"""The ids of the drivers whose callers have waited for more than a tick. Their ticks compete for the GIL too."""
+"""The ids of the drivers whose callers have run a step in vain. Their ticks compete for the GIL too."""
 _TICK_SPACING_S: Final = 0.005
 
 
@@ -68,7 +69,7 @@ class BlockingDriver(Driver):
                 return PENDING
             if self._locked(self._begin_exchange, lone, stream, 0) is True:
                 began, tick_s = monotonic(), self._spaced(TICK_S) if _WAITING else TICK_S
-                stream.wait(tick_s if tick_s < seconds else seconds)
+                stream.wait(min(max(QUIET_S, tick_s), seconds), tick_s)
                 if (result := self._locked(self._end_exchange, lone, stream, LONG_TICK_S)) is PENDING:
                     self._attend(self._leave_exchange(lone), began + seconds - monotonic())
                     return PENDING
@@ -146,7 +147,7 @@ class BlockingDriver(Driver):
             while call.outcome is PENDING and seconds > 0:
                 stream = self._readable
                 if stream is not None and self._reader.setdefault(None, call) is call:
-                    is_woken = stream.wait(min(seconds, self._spaced(tick_s)))
+                    is_woken = self._await_data(stream, call, seconds, self._spaced(tick_s))
                     self.run_step(True)
                 elif not (is_woken := self._sleep(call, min(seconds, tick_s + LONG_TICK_S))):
                     self.run_step(False)
@@ -161,6 +162,12 @@ class BlockingDriver(Driver):
             self._leave(call)
             raise
         return call.outcome is not PENDING
+
+    def _await_data(self, stream: Stream, call: PendingCall, seconds: float, tick_s: float) -> bool:
+        """Returns False if the time is over first, or a step is due."""
+        stream.ends_wait = False  # before anything is read that other threads change
+        quiet_s = 0.0 if self._inbox else self._quiet_until - monotonic()
+        return call.outcome is not PENDING or stream.wait(min(max(quiet_s, tick_s), seconds), tick_s)
 
     def _spaced(self, tick_s: float) -> float:
         return max(tick_s, min(len(_WAITING) * _TICK_SPACING_S, IDLE_TICK_S)) if _WAITING else tick_s
@@ -184,7 +191,9 @@ class BlockingDriver(Driver):
             self._find_reader()
 
     def _find_reader(self) -> None:
-        if self._readable and not self._reader and not self._wake_caller() and (self._is_busy or self.waits):
+        if not self._readable or self._reader or self._wake_caller():
+            return
+        if self._is_busy or not self.waits.keys() <= self.tentative_waits:
             self._wake_reader_thread()
 
     def _wake_caller(self) -> bool:

@@ -68,7 +68,7 @@ class PendingCall:
     __slots__ = (
         *("code", "key", "value", "expected", "deadline", "kind", "size"),
         *("outcome", "callbacks", "future", "order", "sequence", "was_sent", "in_doubt"),
-        *("_claims", "is_submitted", "is_void"),
+        *("_claims", "is_submitted", "needs_worker", "is_void"),
     )
 
     def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float) -> None:
@@ -97,6 +97,8 @@ class PendingCall:
         self._claims: list[bool] = []
         """The first item decides; True is the session's. Appending is atomic, and may be repeated."""
         self.is_submitted = False
+        self.needs_worker = False
+        """No caller runs I/O steps for it."""
         self.is_void: Callable[[], bool] | None = None
         """Whether the lock or job in whose name the call is made is lost. It is checked before each attempt."""
 

@@ -9,6 +9,8 @@ A call that finds the driver idle takes an *exchange* instead: one short step se
 response. An exchange handles no failure. Any other step, or any other response, first makes the call an ordinary one
 that has been sent. docs/maintaining/architecture.md has the table of these states.
 
+While all calls are sent and no response is late, the driver is *quiet*: only a response or a new call causes a step.
+
 The worker's thread runs only to find the leader and connect, while responses are late, and for calls that no caller
 waits for. A new stream has a thread until its first response; one of grpcio keeps it.
 """
@@ -57,7 +59,9 @@ PATH: Final = "/RaftNode/ServeClientStream"
 _PROBE_INTERVAL_S: Final = 2.0
 """How often a client that only waits checks that its stream still leads to the leader."""
 TICK_S: Final = 0.02
-"""The time between steps while there are calls and nothing arrives."""
+"""The time between steps while there are calls and nothing arrives, unless the driver is quiet."""
+QUIET_S: Final = SLOW_S + TICK_S / 2
+"""How long the driver is quiet after a request. Until then the health check would have nothing to do."""
 LONG_TICK_S: Final = SLOW_S / 2
 """The same while responses are slow. Short ticks of many clients would make them slower still."""
 _CONNECTING_TICK_S: Final = 0.1
@@ -109,9 +113,14 @@ class Driver(ABC):
         """Calls that may have been sent, and for which nobody waits any longer."""
         self._responses_due: Container[int] = ()
         """The kinds of calls that need no step of their own: they are sent after the next response."""
+        self._batches_until = 0.0
+        """From this time on, new calls no longer wait for that response."""
+        self._quiet_until = 0.0
         self.waits: dict[int, Callable[[int], None]] = {}
         """Token -> the function that gets the revision of the `Wakeup` (raft.proto), or 0 if the stream ends. It must
         not block. Any thread may add and remove items."""
+        self.tentative_waits: set[int] = set()
+        """Tokens that need no reader before `confirm_wait`. Most locks are free, so no `Wakeup` follows."""
         self._is_busy = False
         """After the last step, the session had calls or awaited a response."""
         self._is_supervised = False
@@ -141,7 +150,7 @@ class Driver(ABC):
 
     @abstractmethod
     def _is_attended(self) -> bool:
-        """Whether callers run I/O steps regularly."""
+        """Whether callers run I/O steps when these are due."""
 
     def _spaced(self, tick_s: float) -> float:
         """The time until a tick at which there is probably nothing to do."""
@@ -168,11 +177,15 @@ class Driver(ABC):
         self._inbox.append(call)
         if self.worker.is_closed and call.withdraw():  # closed meanwhile: no step reads the inbox any more
             raise call.error(*CLOSED)
-        return call.kind not in self._responses_due or len(self._inbox) == MIN_CALLS
+        if (stream := self._readable) is not None:
+            stream.ends_wait = True
+        if call.kind not in self._responses_due or (waiting := len(self._inbox)) == MIN_CALLS:
+            return True
+        return waiting == 1 and monotonic() > self._batches_until
 
     def submit(self, call: PendingCall) -> None:
         """Begin a call for which the caller runs no steps. Raises NotApplied."""
-        self.worker.is_persistent = True
+        self.worker.is_persistent = call.needs_worker = True
         if self._enqueue(call) or not self._is_supervised:
             try:
                 self.worker.wake()
@@ -211,6 +224,10 @@ class Driver(ABC):
     def _wake_worker(self) -> None:
         with suppress(RuntimeError):  # the system cannot start a thread
             self.worker.wake()
+
+    def confirm_wait(self, token: int) -> None:
+        self.tentative_waits.discard(token)
+        self._find_reader()
 
     def end_wait(self, token: int) -> None:
         """Tell the leader that a wait is given up, so that it is offered no job."""
@@ -326,6 +343,7 @@ class Driver(ABC):
 
     def _complete_step(self, now: float, work: Callable[[], object] | None = None) -> None:
         self._responses_due = ()  # first: a call that is not in the inbox yet needs another step
+        self._quiet_until = 0.0
         if self._inbox or self._abandoned:
             self._read_inbox()
         if work is not None:
@@ -341,11 +359,14 @@ class Driver(ABC):
         if session.finished:
             self._notify(session.finished)
             session.finished = []
+        if self._readable is not None:  # this step may have read the response for which another thread waits
+            self._readable.ends_wait = True
         self.io.step = "complete"
 
     def _begin_exchange(self, lone: LoneCall, stream: Stream) -> bool:
         """A step that sends the call if the driver is idle. Returns whether it has."""
         io, health, now = self.io, self._health, monotonic()
+        stream.ends_wait = False  # before the inbox is read
         if self._is_busy or self._inbox or io.step == "running" or io.bug is not None or self.worker.is_closed:
             return False
         if stream is not self._readable or self._breaker.why_open or now > health.status_due_at:
@@ -355,6 +376,7 @@ class Driver(ABC):
             stream.read()
         if (request := self._session.begin_exchange(lone, now)) is not None:
             self._is_busy, self._breaker.waiting_since = True, now
+            self._batches_until, self._quiet_until = now + TICK_S, min(now + QUIET_S, lone[4])
             self._responses_due = _BATCHED_KINDS.get(lone[0], _WRITES)
             stream.send_now(request)
         io.step = "complete"
@@ -427,7 +449,9 @@ class Driver(ABC):
             requests = session.next_requests(now)
             kinds, waited = session.awaited(now)
             if waited < TICK_S:  # before sending, which lets other threads run
-                self._responses_due = kinds
+                self._batches_until, self._responses_due = now - waited + TICK_S, kinds
+            if not session.has_unsent():
+                self._quiet_until = min(now - waited + QUIET_S, session.next_deadline)
             send = self._connection.stream.send if self._readable is None else self._readable.send_now
             for request in requests:
                 send(request)
@@ -455,16 +479,21 @@ class Driver(ABC):
             self._is_supervised = True
             self._run_own_step(lambda: wake_at.append(self._supervise(now)), self._session.waited(now) >= TICK_S)
             session = self._session
-            # Futures and renewals must not rely on a caller, which may run a signal handler or block its event loop.
-            is_left_to_callers = self._is_attended() and not self.worker.is_persistent
-            is_left_to_callers = is_left_to_callers and not self._needs_worker(session.awaited(now)[1], now)
-            self._is_supervised = self._is_busy and not is_left_to_callers
+            self._is_supervised = self._is_busy and not self._is_left_to_callers(now)
+            if self._is_busy and not self._is_supervised:  # until now `submit` has relied on the next tick
+                self._is_supervised = any(call.needs_worker for call in self._inbox.copy())
             if self._closes_when_idle and all(type(call) is _Notice for call in session.calls()):
                 self._closes_when_idle = False
                 self.close()
             if not self._is_supervised:
                 return now + IDLE_TICK_S if self.waits and self._connection and not self._readable else NEVER
             return min(*wake_at, session.next_deadline, now + self._tick_s(session.waited(now)))
+
+    def _is_left_to_callers(self, now: float) -> bool:
+        if not self._is_attended() or self._needs_worker(self._session.awaited(now)[1], now):
+            return False
+        # Futures and renewals must not rely on a caller, which may run a signal handler or block its event loop.
+        return not (self.worker.is_persistent and any(call.needs_worker for call in self._session.calls()))
 
     def _tick_s(self, waited: float) -> float:
         if waited >= TICK_S and not self._session.has_unsent():

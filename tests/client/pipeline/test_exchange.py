@@ -119,11 +119,11 @@ def alter_beneath_tls(client, name, method):
 def during_the_wait(client, action):
     stream = client._driver._readable
 
-    def wait(seconds):
+    def wait(*times):
         del stream.wait
         assert client._driver._session.exchange
         action()
-        return stream.wait(seconds)
+        return stream.wait(*times)
 
     stream.wait = wait
 

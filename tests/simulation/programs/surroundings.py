@@ -103,7 +103,7 @@ class ClientThread(Worker):
     def _go_on(self, turn: int) -> None:
         if turn == self._turn and not self.is_over:
             self._is_woken = False
-            seconds = self.context.run(self._work)
+            seconds = min([self.context.run(self._work), *self.checks.values()])
             if seconds != NEVER and not self._is_woken:
                 self._schedule(seconds + 1e-6)  # rounding must not end the sleep too early
 
