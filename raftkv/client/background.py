@@ -96,15 +96,6 @@ class Background:
             del signal.wakers[wake]
             self._sleepers.pop(number, None)
 
-    async def poll(self, check: Callable[[Signal], None], interval_s: float, seconds: float) -> None:
-        """Call `check` at least at this interval until it sets the signal, but at most for `seconds`. That costs a
-        fraction of resuming a coroutine."""
-        self.thread.checks[function := partial(check, signal := Signal())] = interval_s
-        try:
-            await self.wait(signal, seconds)
-        finally:
-            del self.thread.checks[function]
-
     def _step(self) -> float:
         RUNNER.set(self)
         now, timers = monotonic(), self._timers
@@ -153,6 +144,21 @@ class Background:
             self.call_soon(begin_ending)
         else:
             self.thread.end()
+
+
+async def poll(check: Callable[[Signal], None], interval_s: float, seconds: float = NEVER) -> None:
+    """Call `check` at least at this interval until it sets the signal, but at most for `seconds`. On the background
+    thread, that costs a fraction of resuming a coroutine."""
+    runner, signal, until = RUNNER.get(), Signal(), monotonic() + seconds
+    if not isinstance(runner, Background):
+        while not await signal.wait(min(seconds, interval_s)) and (seconds := until - monotonic()) > 0:
+            check(signal)
+        return
+    runner.thread.checks[function := partial(check, signal)] = interval_s
+    try:
+        await runner.wait(signal, seconds)
+    finally:
+        del runner.thread.checks[function]
 
 
 @types.coroutine

@@ -159,8 +159,11 @@ class Worker:
             return is_woken or (self.dependent is not None and self.dependent.is_running)
         until, interval_s = monotonic() + seconds, min(self.checks.values(), default=_LONGEST_S)
         while not self._wakeup.wait(min(seconds, interval_s)) and (seconds := until - monotonic()) > 0:
-            for check in self.checks:
-                check()
+            try:
+                for check in self.checks:
+                    check()
+            except Exception:  # `_work` repeats the check, and `_serve` handles a failure there
+                break
         return True
 
     def _work(self) -> float:

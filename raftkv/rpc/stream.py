@@ -19,6 +19,7 @@ from contextlib import suppress
 from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from raftkv.compiling import IS_COMPILED
 from raftkv.rpc import StatusCode, frames, headers, http2, messages
 from raftkv.rpc.channel import Channel, ConnectionLost
 from raftkv.rpc.clock import monotonic
@@ -35,6 +36,7 @@ from raftkv.rpc.sockets.portable import (
     needs_polling,
     release_if_held,
     start_thread,
+    take_interrupts,
     wait_for,
 )
 from raftkv.rpc.tls.secure_socket import Incomplete, SecureSocket
@@ -295,6 +297,8 @@ class Stream(Channel):
                 if is_ready or self.ends_wait or (waited := monotonic() - began) >= seconds:
                     break
                 part_s = min(waited, seconds - waited)
+                if IS_COMPILED:
+                    take_interrupts()
             polls.discard(poll)
             if self._is_finished:
                 self._end_poll(poll)

@@ -30,6 +30,7 @@ from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final, cast
 
+from raftkv.client.background import poll
 from raftkv.client.clock import now
 from raftkv.client.coordination.loop_monitor import LoopMonitor
 from raftkv.client.coordination.loss import AsyncLoss, Loss
@@ -366,7 +367,7 @@ class LeaseRenewer:
         else:
             spares = self._spares.copy().items()
             due_at = min([due_at, *(sent + _fresh_s(ttl) for ttl, each in spares for sent in each.copy().values())])
-            await self.store.background.poll(partial(self._check, due_at), _TICK_S, due_at - at)
+            await poll(partial(self._check, due_at), _TICK_S, due_at - at)
 
     def _check(self, due_at: float, has_work: Signal) -> None:
         """Stands in for a tick that would have nothing to do."""

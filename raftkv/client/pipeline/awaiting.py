@@ -63,8 +63,10 @@ class LoopDriver(Driver):
             return
         if needs_step and self._ended_together <= 1:
             reader.run_step(False)
-        elif needs_step or (self._readable is not None and not reader.is_ticking()):
+        elif needs_step:
             reader.send_soon()
+        elif self._readable is not None and not reader.is_ticking():
+            reader.plan_steps()
 
     def _try_exchange(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> bool:
         """Returns whether the call has been sent. The loop's reader ends the exchange."""
@@ -152,15 +154,21 @@ class _LoopReader:
                 self._loop.add_reader(self._socket.fileno(), self.run_step, True)
             self.stream = stream
         if stream is not None and (driver._is_busy or driver.waits):
-            now, seconds = self._loop.time(), max(TICK_S, driver._quiet_s()) if driver._is_busy else IDLE_TICK_S
+            now, seconds = self._loop.time(), self._busy_tick_s() if driver._is_busy else IDLE_TICK_S
             if not now < self._tick_at <= now + seconds:
                 if self._timer is not None:
                     self._timer.cancel()
                 self._timer, self._tick_at = self._loop.call_later(seconds, self._tick), now + seconds
 
+    def _busy_tick_s(self) -> float:
+        if self._socket is not None and (quiet_s := self._driver._quiet_s()) > TICK_S:
+            return quiet_s
+        batching_s = self._driver._batches_until - monotonic()
+        return batching_s if 0 < batching_s < TICK_S else TICK_S
+
     def _tick(self) -> None:
         self._tick_at = NEVER
-        if self._driver._quiet_s() > TICK_S:  # the timer was set for an earlier call
+        if self._busy_tick_s() > TICK_S:  # the timer was set for an earlier call
             self.plan_steps()
         else:
             self.run_step(True)

@@ -191,10 +191,12 @@ class BlockingDriver(Driver):
             self._find_reader()
 
     def _find_reader(self) -> None:
-        if not self._readable or self._reader or self._wake_caller():
-            return
-        if self._is_busy or not self.waits.keys() <= self.tentative_waits:
+        if self._readable and not self._reader and not self._wake_caller() and self._expects_data():
             self._wake_reader_thread()
+
+    def _expects_data(self) -> bool:
+        waits, tentative = self.waits, self.tentative_waits
+        return self._is_busy or len(waits) > len(tentative) or not tentative.issuperset(waits.copy())
 
     def _wake_caller(self) -> bool:
         for call, wakeup in self._callers.copy().items():
@@ -251,7 +253,7 @@ class BlockingDriver(Driver):
         if is_over:
             thread.end()
         stream = self._readable
-        if thread.is_over or stream is None or not (self._is_busy or self.waits):
+        if thread.is_over or stream is None or not self._expects_data():
             return NEVER
         if self._wake_caller() or self._reader.setdefault(None, thread) is not thread:
             return NEVER

@@ -100,10 +100,14 @@ class HealthCheck:
         if is_success and self.served_at is not None:
             self.served_at[connection.leader.address] = now
 
+    def patience_s(self, connection: Connection) -> float:
+        """After this time a response is late."""
+        return SLOW_S + min(max(connection.leader.response_s, self._session.response_s), self._timeout / 4)
+
     def check(self, connection: Connection, now: float) -> Health:
         session, leader = self._session, connection.leader
         waited, self.status_due_at = session.waited(now), self._search.asked_at + self._status_interval_s()
-        if waited > SLOW_S + min(max(leader.response_s, session.response_s), self._timeout / 4):
+        if waited > self.patience_s(connection):
             if self._search.leader not in (None, leader):
                 return Health.DEPOSED
             is_serving = now - (self.served_at or {}).get(leader.address, -NEVER) < _SERVING_S

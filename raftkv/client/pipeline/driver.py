@@ -173,15 +173,15 @@ class Driver(ABC):
             return False
         if refusal := self.worker.refusal():
             raise call.error(*refusal)
-        call.is_submitted = True
+        call.is_submitted, is_first = True, not self._inbox
         self._inbox.append(call)
         if self.worker.is_closed and call.withdraw():  # closed meanwhile: no step reads the inbox any more
             raise call.error(*CLOSED)
         if (stream := self._readable) is not None:
             stream.ends_wait = True
-        if call.kind not in self._responses_due or (waiting := len(self._inbox)) == MIN_CALLS:
+        if call.kind not in self._responses_due or len(self._inbox) == MIN_CALLS:
             return True
-        return waiting == 1 and monotonic() > self._batches_until
+        return is_first and monotonic() > self._batches_until
 
     def submit(self, call: PendingCall) -> None:
         """Begin a call for which the caller runs no steps. Raises NotApplied."""
@@ -587,7 +587,8 @@ class Driver(ABC):
                 session.drain()
                 if session.is_drained:
                     self._disconnect()
-        return NEVER
+        left_s = self._health.patience_s(connection) - session.waited(now)
+        return now + left_s if 0 < left_s < LONG_TICK_S else NEVER
 
     def _recover(self, bug: BaseException) -> None:
         self.io.report(bug)

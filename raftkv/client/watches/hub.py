@@ -20,6 +20,7 @@ from typing import Final
 from weakref import WeakMethod
 
 from raftkv.client.access.relay import RelayAddress
+from raftkv.client.background import poll
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.failures import FailureKind, kind_of, plain, received_error
@@ -430,8 +431,13 @@ class RemoteWatchHub:
         """Close the connection when there is a new leader, unless the connection is to that member."""
         search = self._store.cluster.search
         first = search.leader
-        while search.leader in (None, first) or _is_same_route(search.leader.address, stream.address):
-            await sleep(_STEP_S)
+
+        def check(has_changed: Signal) -> None:
+            leader = search.leader
+            if leader is not None and leader is not first and not _is_same_route(leader.address, stream.address):
+                has_changed.set()
+
+        await poll(check, _STEP_S)
         stream.cancel("another member leads")
 
     async def _is_current(self, stream: MemberStream, began: float) -> bool:

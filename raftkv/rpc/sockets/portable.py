@@ -104,6 +104,10 @@ def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = Fals
     return [*{*writable, *failed}]
 
 
+def take_interrupts() -> None:
+    """For compiled code: the interpreter runs pending signal handlers when a Python function begins."""
+
+
 def needs_polling(connected: socket.socket) -> bool:
     """Whether the socket ignores or lacks SO_RCVTIMEO and MSG_DONTWAIT."""
     return sys.platform != "linux" or not DONT_WAIT or is_green(connected)

@@ -4,6 +4,7 @@ scenario, the node's address, and the address through which it is reached."""
 import asyncio
 import sys
 import time
+from statistics import median_low
 
 from benchmarks.python_calls import counter
 from raftkv import AsyncClient, Client
@@ -13,40 +14,40 @@ from raftkv.rpc.sockets.connecting import connect
 OPTIONS = {"timeout": 60, "transport": "builtin"}
 
 
-def fewest_calls(operation):
+def usual_calls(operation):
     """Connecting, a renewal or a busy machine add calls to some operations."""
 
     def total():
         return sum([count for name, count in counter.counts().items() if name.startswith(("client/", "rpc/"))])
 
     totals, until = [], time.monotonic() + 1
-    while len(totals) < 12 or time.monotonic() < until:
+    while len(totals) < 30 or time.monotonic() < until:
         before = total()
         operation()
         totals.append(total() - before)
-    return min(totals)
+    return median_low(totals)
 
 
 def write(address):
     with Client(address, **OPTIONS) as client:
-        return fewest_calls(lambda: client.set("key", "value"))
+        return usual_calls(lambda: client.set("key", "value"))
 
 
 def write_under_a_lock(address):
-    with Client(address, **OPTIONS) as client, client.lock("held"):
-        return fewest_calls(lambda: client.set("key", "value"))
+    with Client(address, **OPTIONS) as client, client.lock("held", ttl=600):
+        return usual_calls(lambda: client.set("key", "value"))
 
 
 def list_keys(address):
     """This takes no exchange."""
     with Client(address, **OPTIONS) as client:
-        return fewest_calls(lambda: client.keys("none"))
+        return usual_calls(lambda: client.keys("none"))
 
 
 def write_in_a_task(address):
     run, client = asyncio.new_event_loop().run_until_complete, AsyncClient(address, **OPTIONS)
     try:
-        return fewest_calls(lambda: run(client.set("key", "value")))
+        return usual_calls(lambda: run(client.set("key", "value")))
     finally:
         run(client.close())
 

@@ -13,6 +13,9 @@ import pytest
 
 from raftkv import AsyncClient, Client, OutcomeUnknown
 from raftkv.client.coordination import leases
+from raftkv.client.pipeline.calls import PendingCall
+from raftkv.protocol.operations import Code
+from raftkv.rpc.clock import monotonic
 from raftkv.testing import RaftCluster
 from tests.client.pipeline.test_exchange import during_the_wait, settle, spy
 from tests.client.pipeline.together import LONG, script
@@ -40,16 +43,19 @@ def test_slow_response_costs_hardly_more_python_calls(address, scenario):
     with slow_link(address, round_trip=0.1) as link:
         near, far = calls(address), calls(link)
     print(f"{scenario}: {near} Python calls, and {far} with a round trip of 100 ms")
-    assert 0 < far <= 1.1 * near + 8
+    assert 0 < far <= near + 15
 
 
 def test_free_lock_wakes_no_reader_thread(address):
     def needs_none():
-        with spy(type(client._driver), "_wake_reader_thread") as wake, client.lock("free"):
-            return not wake.called
+        with spy(type(client._driver), "_wake_reader_thread") as wake:
+            for _ in range(10):
+                with client.lock("free"):
+                    pass
+        return not wake.called
 
     with Client(address, LONG, transport="builtin") as client:
-        assert wait_until(needs_none, "the caller alone has acquired the lock")
+        assert wait_until(needs_none, "the caller alone has acquired the locks")
 
 
 @pytest.fixture
@@ -80,6 +86,16 @@ def test_resting_renewer_ends_with_its_last_lease(resting):
     client, lease = resting
     lease.revoke()
     assert wait_until(lambda: not client._renewer._is_running, "the renewer has ended")
+
+
+def test_resting_renewer_revokes_a_spare_lease(resting, monkeypatch):
+    (client, _), now = resting, leases.now
+    with mock.patch.object(client._store, "revoke", wraps=client._store.revoke) as revoke:
+        with client.lock("spare", ttl=HOUR):
+            pass
+        wait_until(lambda: not client._renewer.has_changed and client._store.background.thread.checks, "it rests")
+        monkeypatch.setattr(leases, "now", lambda: now() + 10)
+        assert wait_until(lambda: revoke.called, "the revocation")
 
 
 @pytest.fixture
@@ -117,6 +133,25 @@ def test_caller_notices_that_another_thread_has_read_its_response(quiet):
     with ThreadPoolExecutor() as pool:
         during_the_wait(quiet, lambda: pool.submit(lambda: quiet.get_async("key").result()).result(LONG))
         assert quiet.compare_and_set("key", "0", "1")
+
+
+def test_worker_leaves_a_call_to_its_caller_once_the_futures_have_ended(cluster, quiet):
+    has_arrived = script(cluster, wait_for(release := threading.Event()))
+    with ThreadPoolExecutor() as pool:
+        slow = pool.submit(quiet.get, "key")
+        wait_until(has_arrived, "the read has arrived")
+        quiet.set_async("key", "1").result(LONG)
+        wait_until(lambda: quiet._driver.worker.wake() or not quiet._driver._is_supervised, "the worker rests")
+        assert not slow.done()
+        release.set()
+
+
+def test_worker_suspects_the_leader_when_the_response_is_late_and_not_at_a_later_tick(cluster, quiet):
+    cluster.next_calls(hang)
+    asked_at, write = quiet._cluster.search.asked_at, PendingCall(Code.SET, b"key", b"1", b"", monotonic() + HOUR)
+    quiet._driver.submit(write)  # as a renewal; for a future the worker would also watch the reader thread
+    wait_until(lambda: quiet._cluster.search.asked_at > asked_at, "the client asks who leads")
+    assert write.in_doubt
 
 
 def while_hanging(cluster, action):
