@@ -103,6 +103,22 @@ def _parse_variables(environment: Mapping[str, str]) -> dict[str, Any]:
     return settings
 
 
+def mistake_in(variable: str, written: str) -> str:
+    """Why a node on another machine would refuse or ignore this variable; empty if nothing is wrong with it alone."""
+    key = variable.upper().removeprefix(PREFIX)
+    field = FIELDS.get(key.lower())
+    if not variable.startswith(PREFIX):
+        return f"{variable} has no effect; write {PREFIX}{key}" if field or key in ARGUMENTS else ""
+    if OTHER_VARIABLES.fullmatch(key):
+        return f"{variable} is no setting of a node{_suggestion(key, FIELDS, PREFIX) or '; delete it'}"
+    is_file_there = field and field.metadata["kind"] == "file"
+    try:
+        _parse_variables({variable: "" if is_file_there else written})
+    except ConfigError as e:
+        return str(e)
+    return ""
+
+
 def _read(path: Path) -> dict[str, str]:
     """The keys and values of the file's section [DEFAULT], as text."""
     parser = configparser.ConfigParser(interpolation=None, inline_comment_prefixes=("#", ";"))

@@ -95,7 +95,8 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
             WARNING,
             "no_spare",
             f"the cluster stops if {'the only member' if needed == 1 else 'one of its two members'} fails",
-            "Have at least three members: MEMBER ADD id=address, then start the new one with --join.",
+            "Have at least three members: MEMBER ADD id=address, then start the new one with --join. "
+            "With a folder of `setup`, use `raftkv setup DIR --add HOST` instead.",
         )
 
 

@@ -7,11 +7,12 @@ command can be repeated. 2: wrong arguments.
 from __future__ import annotations
 
 import argparse
+import glob
 import os
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from shlex import quote
 from typing import Final
@@ -67,7 +68,8 @@ def _parser() -> Parser:
 def _run(arguments: argparse.Namespace) -> int:
     directory: Path = arguments.dir
     if not os.path.lexists(directory / ADMIN / DESCRIPTION):
-        raise WrongUsage(f"{directory} has no {ADMIN}/{DESCRIPTION}; name the folder that `raftkv setup` has written")
+        fix = f"name the folder that `raftkv setup` has written{_suggestion(directory)}"
+        raise WrongUsage(f"{directory} has no {ADMIN}/{DESCRIPTION}; {fix}")
     if not 0 < arguments.timeout <= _DAY_S:
         raise WrongUsage(f"--timeout must be a positive number of seconds, up to {_DAY_S}")
     with file_errors(directory), locked(directory / ADMIN, lambda: _say("waiting for another command on this folder")):
@@ -80,8 +82,19 @@ def _run(arguments: argparse.Namespace) -> int:
                 return _examine(directory.absolute() / ADMIN)
         except Error as error:
             raise Failed(str(error)) from None
+        except KeyboardInterrupt:
+            with suppress(OSError):  # Ctrl-C also ends the reader of a pipe
+                print(f"\n{_PROGRAM}: interrupted; a started step may go on. Repeat the command", file=sys.stderr)
+            raise
     _say(f"The nodes wait until you found the cluster:\n  raftkv init --profile {quote(str(directory / ADMIN))}")
     return 0
+
+
+def _suggestion(directory: Path) -> str:
+    for pattern in "..", "*", "../*":
+        if found := glob.glob(os.path.normpath(Path(glob.escape(str(directory)), pattern, ADMIN, DESCRIPTION))):
+            return f", such as {' or '.join(quote(str(Path(each).parents[1])) for each in sorted(found))}"
+    return ""
 
 
 def _check_folder(arguments: argparse.Namespace, cluster: Description) -> None:

@@ -89,7 +89,8 @@ def test_only_a_yes_at_the_terminal_begins_the_run(answer, begins, monkeypatch, 
     monkeypatch.setattr("sys.stdin", Mock(buffer=io.BytesIO(answer)))
     monkeypatch.setattr(Remote, "lock", lock := Mock(side_effect=KeyboardInterrupt))
     assert (main([str(DIR)]), lock.called) == (130 if begins else 1, begins)
-    assert "The plan" in capsys.readouterr().out
+    out, errors = capsys.readouterr()
+    assert ("The plan" in out, "interrupted" in errors) == (True, begins)
 
 
 @pytest.mark.parametrize("form", ["systemd", "compose"])
@@ -193,7 +194,9 @@ def test_wrong_arguments_name_the_fix():
     write_wheel("raftkv-1.5.0").write_text("cut off")
     for words, fix in {
         "kubernetes": "kubectl apply -f kubernetes/kubernetes",
-        "systemd/admin": "name the folder",
+        "systemd/admin": "name the folder that `raftkv setup` has written, such as systemd\n",
+        "sytsemd": "or systemd",
+        ".": "or systemd",
         "compose --package wheels": "--image",
         "systemd --package missing": "No such file",
         "systemd --package .": "no wheel of raftkv",
@@ -236,3 +239,43 @@ def test_clients_that_would_be_locked_out_are_named_until_they_are(change, names
     cas = read_certificates(ADMIN / "ca.pem")
     assert named(before) == names
     assert named(replace(before, revoked={each.certificate.serial_number for each in clients})) == []
+    clients = [SeenClient("backup", "kv-1", clients[1].certificate, True, 0)]
+    assert named(before) == []
+
+
+@pytest.mark.parametrize("file", ["common.env", "b/node.env"])
+@pytest.mark.parametrize(
+    ("line", "fix"),
+    [("RAFTKV_LEASE=off", "RAFTKV_LEASES?"), ("LEASES=off", "write RAFTKV_LEASES"), ("RAFTKV_LEASES=of", "on or off")],
+)
+def test_mistaken_setting_is_named_once_until_it_is_corrected(file, line, fix):
+    set_up(DIR, "a", "b")
+    good = (DIR / file).read_text() + "TZ=UTC\nRAFTKV_TLS_CRL=/only/there\n"
+    (DIR / file).write_text(good + line)
+    for said in apply(DIR, "--dry-run")[1], set_up(DIR):
+        (warning,) = (each for each in said.splitlines() if fix in each)
+        assert f"{DIR / file}: " in warning
+    (DIR / file).write_text(good)
+    assert "Warning: /" not in apply(DIR, "--dry-run")[1]
+
+
+@pytest.mark.parametrize("form", ["systemd", "compose"])
+def test_only_compose_allows_a_comment_after_a_value(form):
+    set_up(DIR, "a", "--for", form)
+    (DIR / "common.env").write_text("RAFTKV_LEASES=off # why")
+    assert ("on or off" in set_up(DIR)) == (form == "systemd")
+
+
+def test_removed_machine_is_told_its_way_back(tmp_path):
+    set_up_with_app()
+    machine, folder = FakeMachine(tmp_path / "root"), tmp_path / DIR / "kv-1"
+    assert machine.install(folder).returncode == 0
+    set_up(DIR, "--add", "new")
+    said = set_up(DIR, "--remove", "kv-1")
+    assert ("--package" in said, "--add kv-1` undoes" in said) == (True, True)
+    set_up(DIR, "--remove", "kv-1", "--force")
+    assert "node.env.old" not in set_up(DIR, "--add", "kv-1")
+    assert "uninstall" in str(machine.install(folder).stderr)
+    next((tmp_path / "root").rglob("system/raftkv.service")).unlink()
+    said = str(machine.install(folder).stderr)
+    assert ("uninstall" in said, "/var/lib/raftkv" in said) == (False, True)

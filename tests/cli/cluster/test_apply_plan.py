@@ -338,3 +338,8 @@ def test_restart_without_effect_is_not_repeated():
 def test_restart_that_was_not_shown_needs_another_confirmation():
     model = Model(running={1}, outdated={1})
     assert (model.apply(), model.questions) == (("start 2, start 3, restart 1", ""), 2)
+
+
+def test_plan_says_that_a_removed_member_is_down():
+    assert plan(Model(removed=[2], running={1, 3}).look()).steps[0].changes == ("it seems to be down",)
+    assert plan(Model(removed=[2]).look()).steps[0].changes == ()

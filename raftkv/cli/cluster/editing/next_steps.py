@@ -24,7 +24,7 @@ from raftkv.cli.cluster.planning import assumed
 from raftkv.cli.cluster.planning.steps import Action, Step
 from raftkv.cli.cluster.texts.machines import KEPT_BACKUPS
 from raftkv.cli.cluster.texts.node_settings import limits_for
-from raftkv.cli.cluster.texts.variables import missing_settings
+from raftkv.cli.cluster.texts.variables import missing_settings, mistaken_settings
 from raftkv.client.access.layout import ADMIN, APPS, KUBERNETES
 from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.units import show_bytes
@@ -46,6 +46,7 @@ class Report:
 
     def lines(self, arguments: argparse.Namespace) -> Iterator[str]:
         cluster = self._cluster
+        yield from (f"Warning: {each}" for each in mistaken_settings(self._directory, cluster))
         for each in unrevoked_machines(cluster) if not arguments.remove else ():
             yield f"Warning: the former member {each.id} has valid certificates. Revoke them: {self._removal(each)}"
         if arguments.name or arguments.drop_name or (cluster.names and arguments.renew):
@@ -102,8 +103,12 @@ class Report:
     def _removed(self, machine: Machine) -> Iterator[str]:
         cluster = self._cluster
         if machine in unrevoked_machines(cluster):
-            yield f"{machine.name} was member {machine.id}. It has to be removed, and then revoked."
+            yield f"{machine.name} has left the folder. Next, remove member {machine.id}, and revoke its certificates."
             yield from self._steps(assumed.to_remove(cluster, machine, revokes=True))
+            if cluster.form == "systemd" and not all(each.is_founder for each in cluster.members):
+                yield "If an added machine has no raftkv yet, `apply` needs --package WHEELS."
+            if not find_machine(cluster.members, machine.name):
+                yield f"While it is a member, `{self._setup} --add {_host(machine.client_address)}` undoes this."
         elif not any(each.holder == machine.holder for each in cluster.issued):
             why = (
                 "pods share their certificates" if cluster.form == "kubernetes" else "the folder lacks its certificates"

@@ -126,7 +126,7 @@ def _changes_of_members(now: Situation) -> Iterator[Step]:
             yield Step(Action.ADD, machine)
     for machine in sorted(now.cluster.removed, key=lambda each: each.id in now.voting):
         if machine.id in now.members and not _why_no_removal(now, machine):
-            yield Step(Action.REMOVE, machine)
+            yield Step(Action.REMOVE, machine, () if now.members[machine.id].is_up else ("it seems to be down",))
         elif machine.id not in now.members and machine.id in now.unrevoked:
             yield Step(Action.REVOKE, machine)
 

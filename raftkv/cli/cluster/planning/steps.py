@@ -10,7 +10,7 @@ from raftkv.cli.cluster.folder import Machine
 
 
 class Action(Enum):
-    PREPARE = "install the new version beside the present one"
+    PREPARE = "install the new version, without starting it"
     BACK_UP = "make a backup; the one from before the upgrade is never rotated out"
     START = "install its folder, and start the node"
     INSTALL = "install its folder"

@@ -68,11 +68,14 @@ def lockouts(
     # These get their new files in the same step.
     holders = {each.holder for each in cluster.members}
     of_machines = {int(each.serial, 16) for each in cluster.issued if each.holder in holders}
+    # A removed machine is meant to lose its access, but a copy of its profile elsewhere may have been forgotten.
+    hosts = {each.holder: each.host for each in cluster.removed}
+    leaving = {(int(each.serial, 16), hosts[each.holder]) for each in cluster.issued if each.holder in hosts}
     sides = [each.for_clients for each in members if each.for_clients]
     for client in recent_clients(members):
         certificate, serial = client.certificate, client.certificate.serial_number
         trusted_now = [ca for side in sides if serial not in (side.revoked or ()) for ca in side.cas]
         trusted_then = () if serial in revoked else cas[-1:] if cluster.ca_step == "servers" else cas
         is_served, will_be = (any(is_issued_by(certificate, ca) for ca in each) for each in (trusted_now, trusted_then))
-        if is_served and not will_be and serial not in of_machines:
+        if is_served and not will_be and serial not in of_machines and (serial, client.host) not in leaving:
             yield f"this locks out {client.name!r} at {client.host}, unless it has got a new profile"

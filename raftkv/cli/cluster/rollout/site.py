@@ -27,7 +27,7 @@ from raftkv.cli.cluster.rollout.package import Package
 from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES, Files, compare, facts_in, node_service, settings_in
 from raftkv.cli.cluster.rollout.ssh import Remote, Unreachable
 from raftkv.cli.cluster.texts.updating import Texts, read_record
-from raftkv.cli.cluster.texts.variables import missing_settings
+from raftkv.cli.cluster.texts.variables import missing_settings, mistaken_settings
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 from raftkv.client.client import Client
@@ -74,6 +74,7 @@ class SshSite:
         self._cluster = cluster = read_description(self._admin)
         self._texts = Texts(directory, cluster, cluster)
         self._merge_notes = self._texts.write(keep)
+        self._mistakes = [*mistaken_settings(directory, cluster, lambda path: updated.get(path) or read_file(path))]
         self._files = {each: files_of(each) for each in (*cluster.members, *cluster.removed)}
         self._history = History(directory)
         self._history.add_folder(cluster, read_record(directory))
@@ -96,7 +97,7 @@ class SshSite:
             found,
             {**self._unreachable},
             unrevoked=self._unrevoked(),
-            notes=tuple(notes),
+            notes=(*notes, *self._mistakes),
             wants_backup=self._options.wants_backup,
         )
         self._latest = with_members(now, self._admin)

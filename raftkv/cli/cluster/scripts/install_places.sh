@@ -14,9 +14,12 @@ read_folder() {
 }
 
 check_is_same_member() {
-    [ ! -e "$target/node.env" ] || is_same_member "$target" ||
-        fail "$target belongs to another member or cluster; check that this is the machine for $name. To replace" \
-            "that member, run raftkv-machine uninstall, and then move $target and its data away"
+    if [ ! -e "$target/node.env" ] || is_same_member "$target"; then return 0; fi
+    first='' data=$root/var/lib/raftkv
+    [ "$form" = systemd ] || data="the volume raftkv-$(echo "$name" | tr . -)_data"
+    if installed_members | grep -qxF "$target"; then first="run raftkv-machine uninstall, and then "; fi
+    fail "$target belongs to another member or cluster; check that this is the machine for $name. To replace" \
+        "that member, ${first}move $target and its data (by default $data) away"
 }
 
 # place_of FILE

@@ -60,6 +60,8 @@ class Texts:
         for name, text in self._new.items():
             path, key, is_script = directory / name, _key(name, self._cluster), text.startswith("#!")
             base = written.get(key, "")
+            if not base and path.exists() and (found := read_text(path)) in written.values():
+                base = found  # the unedited text of a removed machine with this name
             former = self._former.get(key, base)
             if machines.COMMON_SETTINGS in text and base and path.exists():
                 own = _edited_keys(path, base + former + text)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
 from raftkv.cli.cluster.folder import Description, Machine, read_file
 from raftkv.cli.program import Failed
+from raftkv.config.sources import mistake_in
 
 COMMON: Final = "common.env"
 EMPTY_COMMON: Final = """\
@@ -50,6 +51,28 @@ def common_lines(directory: Path) -> Iterator[str]:
         if found[1] in ("RAFTKV_ID", "RAFTKV_NAME", *PEER_LISTS):
             raise Failed(f"{path}: {found[1]} differs between the machines; delete line {number}")
         yield f"{found[1]}={found[2]}"
+
+
+def mistaken_settings(
+    directory: Path, cluster: Description, read: Callable[[Path], bytes] = read_file
+) -> Iterator[str]:
+    """These are only warnings, since a machine may have another version. `read` returns an up-to-date node.env."""
+
+    def mistakes(text: str) -> Iterator[str]:
+        for key, value in dict(_ASSIGNMENT.findall(text)).items():
+            if cluster.form == "compose":  # unlike systemd, it has comments after values, and expands variables
+                value = value.partition(" #")[0].rstrip()
+                if "$" in value:
+                    continue
+            if mistake := mistake_in(key, value.strip("\"'")):
+                yield mistake
+
+    if cluster.form == "kubernetes":
+        return
+    common = [*mistakes("\n".join(common_lines(directory)))]
+    yield from (f"{directory / COMMON}: {each}" for each in common)
+    for path in (directory / machine.name / "node.env" for machine in cluster.members):
+        yield from (f"{path}: {each}" for each in mistakes(decoded(read(path))) if each not in common)
 
 
 def missing_settings(directory: Path, cluster: Description, machine: Machine) -> Iterator[str]:
