@@ -29,11 +29,11 @@ _GROUPED: Final = frozenset(
     for code in (
         *(Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT, Code.INCREMENT_EXISTING),
         *(Code.SET_WITH_TTL, Code.SET_IF_ABSENT_WITH_TTL, Code.INCREMENT_WITH_TTL, Code.COUNT_IN_WINDOW, Code.PUT_JOB),
-        Code.PUT_JOB_WITH_OPTIONS,
+        *(Code.PUT_JOB_WITH_OPTIONS, Code.LOCK, Code.UNLOCK),
     )
 )
 """The frequent operations whose results are only a status and a number. Others may depend on their place in the log, as
-a session's id does, or the leader looks at the state that they leave, as for locks."""
+a session's id does, or share a limit with the rest of their entry, as takes of jobs do."""
 
 Writes = tuple[int, int, int, bytes, list[Fields]]
 """The auth revision, followed by the result of `decode_fields`."""

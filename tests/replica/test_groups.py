@@ -3,16 +3,19 @@
 import pytest
 
 from raftkv.cli.dump import describe
-from raftkv.protocol.operations import Code, Operation, Result, Status, encode_operations
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.operations import Code, Operation, Result, Status, encode_arguments, encode_operations
 from raftkv.protocol.versions import GROUPS_VERSION
 from raftkv.raft.types import Entry, EntryKind, LogPosition, Proposal
 from raftkv.replica.groups import MAX_GROUP_WRITES
 from raftkv.replica.inputs import Applied, NotLeader, Unknown, Write
+from raftkv.server.waits import Waiter, Waits
 from raftkv.state.entries import UNCHECKED, group_of, proposal_of
 from raftkv.state.machine import StateMachine
 from raftkv.state.term_settings import TermSettings, encode_settings
 from tests.support.lone_replica import DONE, leading
 from tests.support.raft_member import Response
+from tests.support.request_machine import SETTINGS
 
 
 def write(code, key=b"", value=b"", session=0, sequence=0):
@@ -42,6 +45,21 @@ def test_each_write_of_a_group_gets_its_own_result(lone):
     [entry] = commit(lone, *writes)
     assert describe(entry) == ["SET k 1", "SETNX k 2", "DEL k"]
     assert [each.caller.outcome for each in writes] == [Applied([r]) for r in (DONE, Result(Status.NOT_DONE), DONE)]
+
+
+def test_lock_passes_to_a_waiter_of_the_same_group(lone):
+    def write_of(arguments):
+        batch = encode_operations([Operation(*encode_arguments(arguments))], 0, 0)
+        return Write(proposal_of(batch, UNCHECKED), Response())
+
+    machine = lone.replica.machine
+    holder, *waiters = (write_of(ops.Lock(b"lock/", b"", lease, ttl=60, waits=1)) for lease in (1, 2, 3))
+    commit(lone, Write(Proposal(EntryKind.SETTINGS, encode_settings(SETTINGS)), Response()), holder)
+    release = write_of(ops.Unlock(b"lock/", 1, holder.caller.outcome.results[0].value))
+    assert len(commit(lone, *waiters, release)) == 1
+    results = [each.caller.outcome.results[0] for each in (*waiters, release)]
+    assert [each.status for each in results] == [Status.NOT_DONE, Status.NOT_DONE, Status.DONE]
+    assert [Waits(None).ask(machine, Waiter(b"lock/", lease, False, None)) for lease in (2, 3)] == [results[0].value, 0]
 
 
 def test_no_group_is_proposed_until_all_members_can_apply_one(lone):
