@@ -35,7 +35,7 @@ def installed(monkeypatch):
     """The files that the machines report, by their paths in the folder."""
 
     def report(remote, sent, verb, *_):
-        if verb == "install":
+        if verb == "install_outdated":
             files.update({f"{remote._machine.name}/{name}": content for name, content in sent.items()})
             return ""
         assert verb == "check" or (verb == "report" and remote.is_locked)

@@ -159,16 +159,19 @@ class SshSite:
             self._revoke(machine)
         else:
             files, words, package = self._public_files(machine), [], self._options.package
+            verb, now = action.name.lower(), self._latest
             if action in INSTALLING:
                 files, words = self._files[machine], ["--force"] * self._options.overwrites
                 if action is Action.INSTALL_PARTLY:
-                    action, files = Action.INSTALL, {**files, **self._installed_settings[machine]}
-            elif action is Action.BACK_UP and self._latest and self._latest.has_upgraded_member:
+                    verb, files = "install_outdated", {**files, **self._installed_settings[machine]}
+                elif action is Action.INSTALL and now and now.machines[machine.id].is_outdated:
+                    verb = "install_outdated"
+            elif action is Action.BACK_UP and now and now.has_upgraded_member:
                 words = ["--resumed"]
             elif action is Action.PREPARE and package:
                 files = {**files, **{f"wheels/{name}": content for name, content in package.wheels.items()}}
                 words = ["--no-index"] * package.is_complete
-            for line in dict.fromkeys(self._run(machine, action.name.lower(), files, *words).splitlines()):
+            for line in dict.fromkeys(self._run(machine, verb, files, *words).splitlines()):
                 if action not in INSTALLING or "warning" in line:
                     self._say(f"    {line}")
 

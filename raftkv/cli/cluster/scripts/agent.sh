@@ -96,6 +96,11 @@ do_install() {
     RAFTKV_MACHINE_TIMEOUT=$timeout sh "$here/install.sh" "$@"
 }
 
+# This does not wait for the old process. It may be unable to serve, and the restart may be its repair.
+do_install_outdated() {
+    RAFTKV_MACHINE_RESTARTS=true do_install "$@"
+}
+
 machine_command() {
     sh "$script" --member "$name" "$@"
 }
@@ -110,8 +115,7 @@ do_start() {
 do_restart() {
     remember_former
     switch_program
-    # The old process may be unable to serve, and the restart may be its repair.
-    RAFTKV_MACHINE_RESTARTS=true do_install "$@" || go_back
+    do_install_outdated "$@" || go_back
     machine_command restart --timeout "$timeout" || go_back
     drop_old_programs
 }

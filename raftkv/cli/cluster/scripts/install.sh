@@ -143,7 +143,7 @@ keep_former_settings
 if $needs_restart && ! is_copy_only; then save_running_settings; fi
 put_files
 [ -e "$here/dropped-cas.pem" ] || rm -f "$target/dropped-cas.pem"
-# `raftkv apply` sets this if it restarts the node next.
+# `raftkv apply` sets this if it is going to restart the node.
 if [ -n "${RAFTKV_MACHINE_RESTARTS-}" ]; then
     enable_services
     exit
