@@ -18,6 +18,8 @@ from raftkv.protocol.errors import ERRORS
 from raftkv.protocol.operations import (
     ASK_AGAIN,
     REFUSED,
+    Code,
+    Fields,
     Malformed,
     Operation,
     Status,
@@ -121,7 +123,7 @@ class StreamMeter:
             if name in subjects.ADMINISTRATIVE and outcome == OK:  # the client repeats one that is in doubt
                 for end, item in zip(ends, items, strict=False):
                     if end == (name, OK):
-                        traffic.note_change(client, name, Operation(*item), OK)
+                        traffic.note_change(client, name, _operation_of(item), OK)
         if seconds >= traffic.slow_s:
             traffic.note_slow(client, kinds[0], _key_of(items[0]), seconds, len(items))
         if random() < share:
@@ -145,10 +147,15 @@ class StreamMeter:
             self._traffic.clients.sample(self.client, [*map(_key_of, some)], len(items) / len(some) / share)
 
 
+def _operation_of(fields: Fields) -> Operation:
+    """Compiled code checks types, and refuses an int for a `Code`."""
+    return Operation(Code(fields[0]), *fields[1:])
+
+
 def _key_of(item: Any, denied: Caller | None = None) -> bytes:
     if isinstance(item, bytes):
         return item
-    operation = Operation(*item)
+    operation = _operation_of(item)
     key = subjects.denied_key(denied, permissions_of_operation(operation)) if denied else b""
     return key or subjects.key_of_operation(operation)
 
