@@ -39,10 +39,10 @@ def all_attempts(name: bytes, id: bytes, takes: int) -> int:
     return int(moved[1]) + takes - takes // TAKES_PER_MOVE if moved else takes
 
 
-def piece_keys(prefix: bytes, value: bytes | None) -> list[bytes]:
-    """The keys of a pointer's pieces; none for any other value."""
+def piece_keys(prefix: bytes, value: bytes | None, start: int = 0) -> list[bytes]:
+    """The keys of a pointer's pieces, from this index on; none for any other value."""
     match = POINTER.fullmatch(value or b"")
-    return [b"%s%s/%d" % (prefix, match[1], number) for number in range(int(match[2]))] if match else []
+    return [b"%s%s/%d" % (prefix, match[1], number) for number in range(int(match[2]))[start:]] if match else []
 
 
 def eta_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> float:
@@ -50,8 +50,8 @@ def eta_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> f
     prefix, is_found, queue = name.partition(_QUEUES)
     if not is_found:
         return 0
-    if pieces := piece_keys(b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()), value):
-        value = b"".join([get(key) or b"" for key in pieces[-2:]])
+    if pieces := piece_keys(b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()), value, -2):
+        value = b"".join([get(key) or b"" for key in pieces])
     end = value[-_HEADER_BYTES:]
     if b'"delivery_info"' not in end or not (found := _ETA.search(end)):
         return 0

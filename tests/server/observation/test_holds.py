@@ -2,10 +2,12 @@
 
 import json
 import time
+import tracemalloc
 from datetime import datetime, timezone
 
 import pytest
 
+from raftkv.protocol.celery_jobs import eta_of
 from raftkv.protocol.operations import Code
 from raftkv.server.access.callers import Callers
 from raftkv.server.observation.clients import ClientRecord
@@ -195,3 +197,15 @@ def test_replies_of_celery_displace_no_emptied_queue(machine):
     for name in NAME, *[b"celery/queues/%d.reply.celery.pidbox" % number for number in range(2000)]:
         machine.jobs.recent.note_emptied(name, 0)
     assert machine.jobs.recent.emptied_lately(0) == [NAME]
+
+
+def test_pointer_to_many_pieces_in_a_queue_with_a_long_name_takes_little_memory():
+    asked = []
+    tracemalloc.start()
+    try:
+        eta_of(CELERY + bytes(4000), b"\0raftkv pieces %s 9999" % (b"a" * 32), asked.append)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert [key[-5:] for key in asked] == [b"/9997", b"/9998"]
+    assert peak < 10 << 20
