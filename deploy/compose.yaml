@@ -25,8 +25,7 @@ services:
       dockerfile: deploy/Dockerfile
     hostname: kv1
     volumes: ["kv1:/data"]
-    # For etcd's clients on this machine. The Python client follows the leader to its own address, which only the
-    # containers can resolve. The members' port is not published.
+    # For clients on this machine: kv1 relays their calls to the leader. The members' port is not published.
     ports: ["127.0.0.1:50051:2379"]
   kv2:
     <<: *node
