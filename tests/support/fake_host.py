@@ -349,7 +349,8 @@ def fake_node(
     server.start()
     server.client_loop.run(host.run_queued)  # so that its first requests are queued too
     native.context.start()
-    channel = grpc.insecure_channel(address, options=[("grpc.use_local_subchannel_pool", 1)])
+    # On a busy machine the probe widens the window to over 20 MB, and a client that does not read gets all responses.
+    channel = grpc.insecure_channel(address, [("grpc.use_local_subchannel_pool", 1), ("grpc.http2.bdp_probe", 0)])
     node = FakeNode(
         host, native, native.context, peers, peer_calls, server, channel, bugs, address, receiver, storage, notes
     )

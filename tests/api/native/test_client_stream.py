@@ -411,7 +411,7 @@ def test_client_that_does_not_read_delays_only_its_own_stream() -> None:
         (stream,) = wait_until(lambda: list(node.native.streams), "the stream")
         wait_until(lambda: stream._unsent >= MAX_PENDING_REQUESTS, "the limit of pending requests")
         assert node.serve(get=b"k").success, "other clients are served"
-        wait_until(lambda: stream._unsent == MAX_PENDING_REQUESTS, "it stays there, also if grpcio widens its window")
+        wait_until(lambda: stream._unsent == MAX_PENDING_REQUESTS, "it stays there")
         client.read()
         assert sorted(client.next().id for _ in range(200)) == list(range(200))
         client.end()
