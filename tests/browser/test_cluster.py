@@ -7,7 +7,7 @@ import pytest
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import long_test
 
-pytestmark = long_test
+pytestmark = [long_test, pytest.mark.alone]
 
 HEADLINE = "document.getElementById('headline').textContent"
 SETTINGS = {"ELECTION_TIMEOUT": 2, "HEARTBEAT_INTERVAL": 0.1, "LEASE_DURATION": 0.4}
