@@ -16,6 +16,7 @@ from tests.support.processes import ROOT, wait_until
 
 pytestmark = slow_test
 WAITS = "waits until its profile is renewed"
+LOG_REFUSALS = "--include=tests.contrib.programs.refused_settlements"
 
 
 @pytest.fixture(scope="module")
@@ -98,15 +99,20 @@ def prefetch_and_block(shop, app, prefix, tmp_path):
     return gates
 
 
+def end_second_task_after_its_refusal(running, gates):
+    gates[0].open()
+    wait_until(lambda: gates[1].runs and "a settlement is refused" in running.output(), "the worker is refused")
+    assert WAITS in running.output()
+    gates[1].open()
+
+
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_tasks_wait_for_a_refused_acknowledgement_and_run_once(shop, app, worker, prefix, tmp_path, pool):
-    options = "-c", "1", "-P", pool, "--without-mingle", "--without-gossip"
+    options = "-c", "1", "-P", pool, "--without-mingle", "--without-gossip", LOG_REFUSALS
     running = worker(*options, RAFTKV_URL=shop.url, ACKS_EARLY="1")
     gates = prefetch_and_block(shop, app, prefix, tmp_path)
     with shop.without_rights():
-        gates[0].open()
-        wait_until(lambda: gates[1].runs and WAITS in running.output(), "the worker is refused")
-        gates[1].open()
+        end_second_task_after_its_refusal(running, gates)
         wait_until(lambda: running.output().count("stays in its queue") == 3, "the other tasks are held back")
         assert [gate.runs for gate in gates] == [1, 1, 0, 0, 0]
     wait_until(lambda: not jobs(shop.root, prefix).count() and all(gate.runs for gate in gates), "all tasks have run")
@@ -114,12 +120,10 @@ def test_tasks_wait_for_a_refused_acknowledgement_and_run_once(shop, app, worker
 
 
 def test_worker_stops_while_an_acknowledgement_is_refused(shop, app, worker, prefix, tmp_path):
-    running = worker("-c", "1", "--without-mingle", RAFTKV_URL=shop.url, ACKS_EARLY="1", TTL="600")
+    running = worker("-c", "1", "--without-mingle", LOG_REFUSALS, RAFTKV_URL=shop.url, ACKS_EARLY="1", TTL="600")
     gates = prefetch_and_block(shop, app, prefix, tmp_path)
     with shop.without_rights():
-        gates[0].open()
-        wait_until(lambda: gates[1].runs and WAITS in running.output(), "the worker is refused")
-        gates[1].open()
+        end_second_task_after_its_refusal(running, gates)
         running.process.terminate()
         wait_until(lambda: running.process.poll() is not None, "the worker has stopped", 60)
 
