@@ -222,9 +222,11 @@ def run(
         try:
             process.wait(seconds)
         except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
             raise AssertionError(f"{command} does not end within {seconds:g} s") from None
+        finally:
+            if process.returncode is None:  # also at pytest's timeout, or a ResourceWarning would fail a later test
+                process.kill()
+                process.wait()
         for stream in out, err:
             stream.seek(0)
         return Finished(process.returncode, out.read().decode(), err.read().decode())
