@@ -106,6 +106,20 @@ def test_a_seed_gives_the_same_trace_with_any_hash_seed(seed: int) -> None:
 
 
 @slow_test
+def test_a_seed_with_users_gives_the_same_trace_on_a_slow_machine() -> None:
+    """There, ten minutes pass between two readings of a real clock."""
+    program = """if True:
+        import itertools, time
+        time.time = time.monotonic = time.perf_counter = itertools.count(time.time(), 600).__next__
+        from tests.simulation.simulation import simulate
+        simulate(412, print)
+    """
+    assert draw(412).has_users
+    printed = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True)
+    assert printed.splitlines() == traced(412)[1]
+
+
+@slow_test
 def test_writing_the_trace_changes_nothing() -> None:
     lines: list[str] = []
     told, untold = simulate(5, lines.append), simulate(5)
