@@ -59,6 +59,15 @@ def persist(self, *args):
 opening.Storage.persist = persist
 """
 
+FULL_DISK_WITH_THE_LOG = """
+import os
+os.dup2(os.open("/dev/full", os.O_WRONLY), 2)
+def persist(self, *args):
+    print("the disk is full", flush=True)
+    raise node.StorageError("log-1: no space left on device")
+opening.Storage.persist = persist
+"""
+
 BUG_IN_A_TURN = """
 def persist(self, *args):
     raise KeyError("oh")
@@ -125,11 +134,11 @@ def test_signal_during_the_start_stops_the_node_at_once(tmp_path: Path, number: 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full, a file on a disk that is full")
 @slow_test
-def test_node_ends_even_if_its_log_can_not_be_written():
-    """Its log is on the disk that is full."""
-    program = "from raftkv.cli.node import TextLog, _fail; _fail(TextLog(1), RuntimeError('a bug'))"
-    with open("/dev/full", "w") as full:
-        assert subprocess.run([sys.executable, "-c", program], stderr=full, timeout=30, check=False).returncode == 1
+def test_node_ends_even_if_its_log_can_not_be_written(tmp_path: Path):
+    with start(tmp_path, FULL_DISK_WITH_THE_LOG) as process:
+        output, log = process.communicate(timeout=30)
+    assert (process.returncode, log) == (1, "")
+    assert "the disk is full" in output  # any uncaught exception gives status 1 too
 
 
 @slow_test
