@@ -20,6 +20,8 @@ _SECONDS: Final = 300.0
 """For one run of pytest, or of the simulator."""
 _MORE_SEEDS: Final = range(1, 101)
 """Tried if neither the tests nor the mutant's own seeds notice it."""
+_LONG_FORM: Final = " (long form)"
+"""Follows the name of a test that has failed in a long run. It has to pass in the same form without the bug."""
 
 _LAYERS: Final = (
     ("tests/raft/test_paper", "paper"),
@@ -83,7 +85,8 @@ def judge(mutant: Mutant, last_killer: str = "") -> Verdict:
     try:
         with sandbox().mutated(mutant):
             if mutant.tests:
-                outcome = _find_test([last_killer]) if last_killer else Outcome()
+                test = last_killer.removesuffix(_LONG_FORM)
+                outcome = _find_test([test], are_long=test != last_killer) if test else Outcome()
                 if not outcome.failed:
                     outcome = _find_test(mutant.tests)
                 found.append(outcome if outcome != Outcome() else _find_test(mutant.tests, are_long=True))
@@ -101,7 +104,7 @@ def _find_test(tests: Sequence[str], are_long: bool = False) -> Outcome:
     by_chance: list[str] = []
     while (found := sandbox().run_tests(tests, _SECONDS, by_chance, are_long)).failed:
         if sandbox().run_tests([found.failed], _SECONDS, are_long=are_long).failed:
-            break
+            return Outcome(found.failed + _LONG_FORM) if are_long else found
         by_chance.append(found.failed)
     return found
 
@@ -122,7 +125,11 @@ def confirm(killers: Sequence[str]) -> str:
     """Run these tests and seeds without any bug. Returns what is wrong; nothing if all of them pass."""
     seeds = [_number(killer) for killer in killers if layer_of(killer) == "simulation"]
     tests = [killer for killer in killers if layer_of(killer) != "simulation"]
-    outcome = sandbox().run_tests(tests, _SECONDS + 10.0 * len(tests), are_long=True) if tests else Outcome()
+    outcome = Outcome()
+    for are_long in (False, True):
+        names = [test.removesuffix(_LONG_FORM) for test in tests if test.endswith(_LONG_FORM) == are_long]
+        if names and outcome == Outcome():
+            outcome = sandbox().run_tests(names, _SECONDS + 10.0 * len(names), are_long=are_long)
     if seeds and outcome == Outcome():
         outcome = sandbox().run_seeds(seeds, _SECONDS)
     return outcome.trouble or (f"{outcome.failed} fails without any mutant" if outcome.failed else "")

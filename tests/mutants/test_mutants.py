@@ -160,6 +160,16 @@ def test_a_test_that_fails_without_a_mutant_is_no_proof(worker) -> None:
     assert "status" in worker(call_with_test, confirm, ["test_it.py::test_that_is_not_there"], source)
 
 
+@slow_test
+@pytest.mark.parametrize("is_long", [False, True])
+def test_a_killer_is_confirmed_in_the_form_in_which_it_has_failed(is_long: bool, worker) -> None:
+    source = "from tests.support.long_tests import LONG\ndef test_it(): assert LONG {} " + str(is_long)
+    fails_in_this_form, fails_in_the_other = source.format("is not"), source.format("is")
+    killers = worker(call_with_test, judge, replace(HARMLESS, tests=("test_it.py",)), fails_in_this_form).killers
+    assert "fails without any mutant" in worker(call_with_test, confirm, killers, fails_in_this_form)
+    assert worker(call_with_test, confirm, killers, fails_in_the_other) == ""
+
+
 BY_CHANCE = """
 from pathlib import Path
 
