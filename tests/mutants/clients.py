@@ -115,7 +115,7 @@ CLIENTS = [
     Mutant(
         "the state machine applies a write again that its client has counted as completed",
         (Patch(_KV, _SESSION, "if sequence < lowest_pending:", "if False:"),),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
         (85,),
     ),
     Mutant(
@@ -128,7 +128,7 @@ CLIENTS = [
                 "if sequence < max(session.all_results(), default=lowest_pending):",
             ),
         ),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
     ),
     Mutant(
         "a batch is applied again if any of its operations is new",
@@ -141,12 +141,12 @@ CLIENTS = [
                 "result = session.result_of(sequence) if is_known else None",
             ),
         ),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
     ),
     Mutant(
         "a late batch lowers the lowest pending number of a session",
         (Patch("state/sessions.py", "SessionRecord.forget_below", "if grown_by <= 0:", "if grown_by == 0:"),),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
     ),
     Mutant(
         "an unknown session's writes are applied",
@@ -158,18 +158,18 @@ CLIENTS = [
                 "return self.execute(operations)",
             ),
         ),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
         (6,),
     ),
     Mutant(
         "a session is evicted although it was used last",
         (Patch(_KV, _SESSION, "self._sessions.move_to_end(session_id)", "pass"),),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
     ),
     Mutant(
         "a session in use expires",
         (Patch(_KV, _SESSION, "session.last_active_ms = self.time_ms", "pass"),),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
     ),
     Mutant(
         "each member ends sessions by its own clock",
@@ -225,12 +225,12 @@ CLIENTS = [
                 "except UnicodeDecodeError:",
             ),
         ),
-        ("tests/state",),
+        ("tests/state/etcd/test_leases.py",),
     ),
     Mutant(
         "an entry that is not valid UTF-8 kills every member",
         (Patch(_KV, "StateMachine._apply_operations", "except (Malformed, UnicodeDecodeError):", "except Malformed:"),),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
     ),
     Mutant(
         "a write is proposed although its caller has given up",

@@ -329,7 +329,7 @@ DURABILITY = [
                 "self.applied_index = entry.index\nresults = self._apply_operations(entry)",
             ),
         ),
-        ("tests/state",),
+        ("tests/state/test_machine.py",),
     ),
     Mutant(
         "a restart applies entries again",

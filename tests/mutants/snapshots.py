@@ -42,12 +42,12 @@ SNAPSHOTS = [
     _mutant(
         "sessions are not copied when the state is frozen",
         (_KV, "StateMachine.freeze", "session.copy()", "session"),
-        _STATE,
+        ("tests/state/test_machine.py",),
     ),
     _mutant(
         "a key that is deleted during a save reappears after it",
         (_RECORDS, "CopyOnWriteDict._copy_down", "del below[key]", "pass"),
-        _STATE,
+        ("tests/state/test_copy_on_write_dict.py",),
     ),
     _mutant(
         "the merge after a save hides a key for a moment",
@@ -55,37 +55,37 @@ SNAPSHOTS = [
             *(_RECORDS, "CopyOnWriteDict.merge", "self._copy_down(some, on_top, below)"),
             "self.on_top[start:end] = [below] * (end - start)\nself._copy_down(some, on_top, below)",
         ),
-        _STATE,
+        ("tests/state/test_copy_on_write_dict.py",),
     ),
     _mutant(
         "the merge after a save empties a layer that a reader still uses",
         (_RECORDS, "CopyOnWriteDict.merge", "self._merged += 1", "on_top.clear()\nself._merged += 1"),
-        _STATE,
+        ("tests/state/test_copy_on_write_dict.py",),
     ),
     _mutant(
         "a write during the merge after a save is lost",
         (_RECORDS, "CopyOnWriteDict.put", "on_top is self.half_merged", "False"),
-        _STATE,
+        ("tests/state/test_machine.py",),
     ),
     _mutant(
         "a key that is deleted during the merge after a save reappears",
         (_RECORDS, "CopyOnWriteDict.delete", "on_top is self.half_merged", "False"),
-        _STATE,
+        ("tests/state/test_machine.py",),
     ),
     _mutant(
         "new writes are merged into a state that is still being saved",
         (_RECORDS, "CopyOnWriteDict.merge", "not self._is_frozen and", ""),
-        _STATE,
+        ("tests/state/test_copy_on_write_dict.py",),
     ),
     _mutant(
         "a key that was deleted during a save still counts as present",
         (_RECORDS, "CopyOnWriteDict.get", "record or None", "record"),
-        _STATE,
+        ("tests/state/test_copy_on_write_dict.py",),
     ),
     _mutant(
         "the length of a large record in a snapshot is cut to 16 bits",
         (_FORMAT, "_encode_pieces", "*map(len, records)", "*(len(record) & 0xFFFF for record in records)"),
-        _STATE,
+        ("tests/state/test_snapshot_format.py",),
     ),
     _mutant(
         "a disk error during a save is not reported as a failed save",
@@ -264,6 +264,6 @@ SNAPSHOTS = [
     _mutant(
         "a snapshot does not contain the configuration",
         (_FORMAT, "_encode_header", "configuration.hex()", '""'),
-        _STATE,
+        ("tests/state/test_snapshot_format.py",),
     ),
 ]

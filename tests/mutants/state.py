@@ -7,6 +7,7 @@ from tests.mutants.mutant import Mutant, Patch, one_change
 _MACHINE = "state/machine.py"
 _SESSION = "StateMachine._apply_in_session"
 _TESTS = "tests/state"
+_MACHINE_TESTS = "tests/state/test_machine.py"
 _QUOTAS = "tests/state/test_quotas.py"
 
 STATE = [
@@ -28,22 +29,22 @@ STATE = [
         *(_MACHINE, _SESSION),
         "elif sequence >= end",
         "elif sequence > end",
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "the state machine keeps one session more than its limit",
         *(_MACHINE, "StateMachine._drop_sessions", "<= limits.max_sessions", "<= limits.max_sessions + 1"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a session expires a moment too early",
         *(_MACHINE, "StateMachine._drop_sessions", "idle_ms <= limits", "idle_ms < limits"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a later leader changes the cluster's id",
         *(_MACHINE, "StateMachine._adopt_settings", "self.cluster_id or settings", "settings"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     Mutant(
         "a write that was refused for want of space is not remembered",
@@ -61,7 +62,7 @@ STATE = [
                 "if result.status is not Status.NO_SPACE:\n    session.results[sequence] = result.without_response()",
             ),
         ),
-        (_TESTS,),
+        (_MACHINE_TESTS,),
     ),
     one_change(
         "a session forgets the results of a batch that is applied at once",
@@ -71,22 +72,22 @@ STATE = [
     one_change(
         "a session forgets the results of operations that are applied one by one",
         *(_MACHINE, _SESSION, "session.results[sequence] = result.without_response()", "pass"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a batch may exceed the session's highest number by one",
         *(_MACHINE, _SESSION, "row.stop <= end", "row.stop <= end + 1"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a batch may begin one below the lowest pending number",
         *(_MACHINE, _SESSION, "lowest_pending <= row.start", "lowest_pending <= row.start + 1"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a session that a batch closes accepts the rest of the batch",
         *(_MACHINE, _SESSION, "are_new and _CLOSE_SESSION not in codes", "are_new"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a repeated batch counts as new",
@@ -101,27 +102,27 @@ STATE = [
     one_change(
         "numbers with a gap between them count as consecutive",
         *("state/sessions.py", "consecutive_numbers", "numbers == [*row]", "numbers[-1:] == [*row][-1:]"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a batch counts as done if one of its operations is",
         *("state/sessions.py", "SessionRecord.keep", "results != [DONE] * len(results)", "DONE not in results"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "numbers in a gap count as completed",
         *("state/sessions.py", "SessionRecord.keep", "numbers.start == self.done.stop", "self.done"),
-        _TESTS,
+        "tests/state/test_sessions.py",
     ),
     one_change(
         "a session loses the results before a gap in the numbers",
         *("state/sessions.py", "SessionRecord.keep", "self.results.update(dict.fromkeys(self.done, DONE))", "pass"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a session keeps the results of consecutive numbers for ever",
         *("state/sessions.py", "SessionRecord.forget_below", "if self.done.start < lowest_pending:", "if False:"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a snapshot does not contain the results of consecutive numbers",
@@ -136,34 +137,34 @@ STATE = [
             "if _OPEN_SESSION not in codes:",
             "if codes[0] != _OPEN_SESSION:",
         ),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a batch with an unknown operation is accepted",
         *("protocol/operations.py", "_decode_headers", "if unknown:", "if len(unknown) > 1:"),
-        _TESTS,
+        "tests/state/test_operations.py",
     ),
     # Keys, and the limit on the state
     one_change(
         "a compare-and-set writes although the value differs",
         *("state/effects.py", "compare_and_set", "== op.expected", "is not None"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "a write that changes nothing takes a revision",
         *("state/effects.py", "delete", "return NOT_DONE"),
         "store.revision += 1\nreturn NOT_DONE",
-        _TESTS,
+        "tests/state/guards/test_effects.py",
     ),
     one_change(
         "the limit on the state is one byte too high",
         *("state/store.py", "Store.set_all", "growth > limit", "growth > limit + (old is None)"),
-        _TESTS,
+        "tests/state/guards/test_effects.py",
     ),
     one_change(
         "the limit on the state is one byte too high for an existing key",
         *("state/store.py", "Store.set_all", "growth > limit", "growth > limit + (old is not None)"),
-        _TESTS,
+        "tests/state/test_store.py",
     ),
     one_change(
         "a member reports one byte of space too many",
@@ -173,7 +174,7 @@ STATE = [
     one_change(
         "a write that makes a value smaller is refused at the limit on the state",
         *("state/store.py", "Store.set_all", "growth > 0 and ", ""),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "only the last write of a batch counts towards the limit on the state",
@@ -183,7 +184,7 @@ STATE = [
     one_change(
         "a deleted key still counts towards the limit on the state",
         *("state/store.py", "Store.delete", "self.state_bytes -= size_of(key, old)", "pass"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
     one_change(
         "the size of the state is 0 after a snapshot is restored",
@@ -193,6 +194,6 @@ STATE = [
     one_change(
         "a member invents a limit on the state that the leader has not set",
         *("state/store.py", "Store._limit", "self.max_state_bytes or _NO_LIMIT", "2 << 30"),
-        _TESTS,
+        _MACHINE_TESTS,
     ),
 ]
