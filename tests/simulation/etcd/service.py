@@ -30,7 +30,7 @@ from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Receiver
 from raftkv.rpc.errors import RpcError
-from raftkv.server import leader_link
+from raftkv.server import backend, leader_link
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import TICK_S, Server
@@ -83,6 +83,8 @@ def virtual_time(world: World) -> Iterator[None]:
         if name.startswith(("raftkv.server.", "raftkv.api.", "raftkv.state.sorting"))
     ]
     changed: list[tuple[Any, str, Any]] = [(module, "time", time) for module in services if hasattr(module, "time")]
+    if not backend.__file__.endswith(".py"):  # compiled modules keep the module `time` that they have imported
+        changed += [(sys.modules["time"], "monotonic", time.monotonic)]
     changed += [(hub, "read_changes", partial(hub.read_changes, limit=3)), (stream, "_MAX_UNSENT", 2)]
     # Programs can't log in again (programs/users.py), so the clock of their tokens stands still.
     changed += [(Tokens.__init__, "__defaults__", (lambda: 0.0,))]
