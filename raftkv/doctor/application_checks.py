@@ -1,15 +1,14 @@
-"""Checks the applications: their queues, locks and rights. Findings are notices, since a long task is legitimate."""
+"""Checks the applications: their queues and locks. Findings are notices, since a long task is legitimate."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from raftkv.client.errors import Error
-from raftkv.doctor.applications import longest_locks, merge_clients, read_queues, show_age, show_hold, show_process
-from raftkv.doctor.report import NOTICE, Finding
+from raftkv.doctor.applications import longest_locks, read_queues, show_age, show_hold, show_process
+from raftkv.doctor.report import Finding, first_few
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.celery_jobs import is_control_queue
 from raftkv.protocol.key_ranges import quoted
@@ -18,7 +17,6 @@ from raftkv.wire import raft_pb2 as wire
 
 _LONG_MS: Final = 60_000
 _MANY_ATTEMPTS: Final = 5
-_SHOWN: Final = 5
 _IF_HUNG: Final = "If that is unusual, look at this process, and restart it if it hangs"
 
 _Queues = Sequence[wire.QueuesResponse.Queue]
@@ -29,26 +27,14 @@ def check_applications(view: ExaminedCluster) -> Iterator[Finding]:
         with suppress(Error):  # other checks report a cluster that does not serve
             queues = [queue for queue in read_queues(view.client) if not is_control_queue(queue.name)]
             for check in _without_worker, _expired, _returning, _held_jobs:
-                yield from _first(check(queues))
-            yield from _first(_held_locks(longest_locks(view.client)))
-    yield from _first(_denied(view))
-
-
-def _first(findings: Iterable[Finding]) -> list[Finding]:
-    found = [*findings]
-    if len(found) > _SHOWN:
-        last = found[_SHOWN - 1]
-        found[_SHOWN - 1] = replace(
-            last, problem=f"{last.problem}; {len(found) - _SHOWN} more of this kind are left out"
-        )
-    return found[:_SHOWN]
+                yield from first_few(check(queues))
+            yield from first_few(_held_locks(longest_locks(view.client)))
 
 
 def _without_worker(queues: _Queues) -> Iterator[Finding]:
     for queue in sorted(queues, key=lambda each: -each.waiting):
         if queue.waiting and queue.health.unserved_ms >= _LONG_MS:
-            yield Finding(
-                NOTICE,
+            yield Finding.of(
                 "no_worker",
                 f"no worker has taken a job of the queue {quoted(queue.name)} for "
                 f"{show_age(queue.health.unserved_ms / 1000)}, with {queue.waiting} waiting",
@@ -59,8 +45,7 @@ def _without_worker(queues: _Queues) -> Iterator[Finding]:
 def _expired(queues: _Queues) -> Iterator[Finding]:
     for queue in sorted(queues, key=lambda each: -each.health.expired):
         if queue.health.expired:
-            yield Finding(
-                NOTICE,
+            yield Finding.of(
                 "jobs_expired",
                 f"{queue.health.expired} of the jobs in the queue {quoted(queue.name)} expired before a worker came",
                 "Start more workers for this queue, or let its jobs expire later.",
@@ -71,8 +56,7 @@ def _returning(queues: _Queues) -> Iterator[Finding]:
     for queue in sorted(queues, key=lambda each: -each.health.most_attempts):
         if (health := queue.health).most_attempts >= _MANY_ATTEMPTS:
             worker = f"; the last retry was by {show_process(health.retried_by)}" if health.retried_by else ""
-            yield Finding(
-                NOTICE,
+            yield Finding.of(
                 "job_returns",
                 f"the job {quoted(health.most_attempted)} keeps returning to the queue {quoted(queue.name)}, and has "
                 f"had {health.most_attempts} attempts{worker}",
@@ -83,8 +67,7 @@ def _returning(queues: _Queues) -> Iterator[Finding]:
 def _held_jobs(queues: _Queues) -> Iterator[Finding]:
     holds = [(hold, queue) for queue in queues for hold in queue.health.holds if hold.held_ms >= _LONG_MS]
     for hold, queue in sorted(holds, key=lambda each: -each[0].held_ms):
-        yield Finding(
-            NOTICE,
+        yield Finding.of(
             "long_hold",
             f"the job {quoted(hold.name)} of the queue {quoted(queue.name)} {_held(hold, queue.waiting)}",
             f"{_IF_HUNG}: another worker then gets the job. QUEUES with the queue's name lists further holders.",
@@ -95,16 +78,9 @@ def _held_locks(holds: Sequence[wire.Hold]) -> Iterator[Finding]:
     for hold in sorted(holds, key=lambda each: not each.waiting):
         if hold.held_ms >= _LONG_MS:
             problem = f"the lock {quoted(name_of(hold.name))} {_held(hold, hold.waiting)}"
-            yield Finding(NOTICE, "long_hold", problem, f"{_IF_HUNG}: that frees the lock.")
+            yield Finding.of("long_hold", problem, f"{_IF_HUNG}: that frees the lock.")
 
 
 def _held(hold: wire.Hold, waiting: int) -> str:
     held = show_hold(show_process(hold.process, hold.program), hold.held_ms / 1000, hold.is_at_least)
     return f"has been {held}, with {waiting} waiting"
-
-
-def _denied(view: ExaminedCluster) -> Iterator[Finding]:
-    for row in sorted(merge_clients(member.reply.load for member in view.responding), key=lambda row: row.denied_age):
-        if row.denied:
-            mend = "Correct the program's prefix or its login, or give its user the right."
-            yield Finding(NOTICE, "denied", row.denials, mend)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.client.failures import AT_LIMIT
-from raftkv.doctor.report import CRITICAL, WARNING, Finding, sentence
+from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.capacity import SHORTAGES
 
@@ -19,7 +19,7 @@ def check_admission(view: ExaminedCluster) -> Iterator[Finding]:
         if name := AT_LIMIT.get(member.error):
             problem = f"{member.name} runs, but refuses new clients: {member.error}"
             ids = [member.id] if member.id else []
-            yield Finding(CRITICAL, "limit_reached", problem, sentence(SHORTAGES[name].fix), ids)
+            yield Finding.of("limit_reached", problem, sentence(SHORTAGES[name].fix), ids)
 
 
 def check_capacity(view: ExaminedCluster) -> Iterator[Finding]:
@@ -30,10 +30,10 @@ def check_capacity(view: ExaminedCluster) -> Iterator[Finding]:
             if member.metric(f'raftkv_limit_reached{{limit="{name}"}}'):
                 problem = f"{member.name} has refused clients at its limit of {what} in the last minute"
                 problem += f"; {figures}" if used else ""
-                yield Finding(CRITICAL, "limit_reached", problem, sentence(fix), [member.id])
+                yield Finding.of("limit_reached", problem, sentence(fix), [member.id])
             elif 0 < _FULL * limit < used:
                 problem = f"{member.name} uses {100 * used / limit:.0f}% of its limit of {what}: {figures}"
-                yield Finding(WARNING, "limit_near", problem, sentence(fix), [member.id])
+                yield Finding.of("limit_near", problem, sentence(fix), [member.id])
 
 
 def _usage(member: ExaminedMember, name: str) -> tuple[float, float]:

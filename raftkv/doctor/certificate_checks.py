@@ -11,8 +11,9 @@ from typing import Final
 
 from raftkv.client.access.layout import CLIENT_CRL, PEER_CRL, PROFILE_CERT
 from raftkv.client.internal import cluster_of
+from raftkv.doctor.finding_table import CRITICAL, NOTICE, WARNING
 from raftkv.doctor.profiles import admin_folder, other_profiles, why_locked_out
-from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, some
+from raftkv.doctor.report import Finding, some
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.rpc.tls.der import WARNING_DAYS, parse_pem
 from raftkv.rpc.tls.files import PemFile, TlsError
@@ -51,11 +52,11 @@ def _check_member(member: ExaminedMember) -> Iterator[Finding]:
         level = CRITICAL if near[0][0] < 1 else WARNING
         option = "--replace-cas trust" if any(setting.endswith("_CA") for _, setting in near) else "--renew"
         advice = f"Replace the files (raftkv setup DIR {option}); the node reads them again by itself."
-        yield Finding(level, "certificate", f"{member.name}: {listed}", advice, [member.id])
+        yield Finding.of("certificate", f"{member.name}: {listed}", advice, [member.id], level=level)
     report = member.reply.certificates
     for reason in dict.fromkeys([*report.for_clients.refused, *report.for_members.refused]):
         advice = "Correct the files before the node restarts, since it may not start with them."
-        yield Finding(WARNING, "refused_files", f"{member.name} keeps its old TLS files: {reason}", advice, [member.id])
+        yield Finding.of("refused_files", f"{member.name} keeps its old TLS files: {reason}", advice, [member.id])
 
 
 def _check_recent_clients(view: ExaminedCluster) -> Iterator[Finding]:
@@ -70,7 +71,7 @@ def _check_recent_clients(view: ExaminedCluster) -> Iterator[Finding]:
         problem = f"clients' certificates: {some([f'{client} {_expires(left)}' for left, client in near])}"
         advice = f"{_RENEW} A program that is idle, or has another library, shows its new one when it connects again."
     level = CRITICAL if days < 1 else WARNING
-    yield Finding(level, "client_certificate", problem, advice)
+    yield Finding.of("client_certificate", problem, advice, level=level)
 
 
 def _expiring_clients(view: ExaminedCluster) -> list[tuple[float, str]]:
@@ -94,10 +95,10 @@ def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
             if min((each.not_after for each in parse_pem(file.read_bytes())), default=0) < soon:
                 ending.append(str(file))
         except OSError as error:
-            yield Finding(WARNING, "not_checked", f"{file}: {error.strerror}", "Let this program read it.")
+            yield Finding.of("not_checked", f"{file}: {error.strerror}", "Let this program read it.")
     if ending:
         problem = f"clients' certificates will not be valid in {WARNING_DAYS} days: {some(ending)}"
-        yield Finding(WARNING, "client_certificate", problem, _RENEW)
+        yield Finding.of("client_certificate", problem, _RENEW)
 
 
 def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Finding]:
@@ -106,7 +107,7 @@ def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Fin
     try:
         revoked = {f"{serial:x}" for serial in read_revoked(PemFile("the revocation list", file))}
     except TlsError:
-        yield Finding(WARNING, "not_checked", f"{file} can't be read", "Restore it from your copy of the folder.")
+        yield Finding.of("not_checked", f"{file} can't be read", "Restore it from your copy of the folder.")
         return
     level = WARNING if revoked else NOTICE
     for member in view.responding:
@@ -122,7 +123,7 @@ def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Fin
             advice = f"Install its folder. If {setting} = {side.crl_file} is your own, append the list to that file."
         else:
             continue
-        yield Finding(level, "revocation_list", f"{member.name} {problem}", advice, [member.id])
+        yield Finding.of("revocation_list", f"{member.name} {problem}", advice, [member.id], level=level)
 
 
 def check_lockouts(view: ExaminedCluster) -> Iterator[Finding]:
@@ -140,9 +141,9 @@ def check_lockouts(view: ExaminedCluster) -> Iterator[Finding]:
     for (reason, listed), ids in found.items():
         problem = f"{listed} can't connect to member{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}: {reason}"
         advice = "Run `raftkv setup DIR --renew`, install the machines' folders, and copy the profiles."
-        yield Finding(WARNING, "locked_out", problem, advice, ids)
+        yield Finding.of("locked_out", problem, advice, ids)
     refusals = [each for member in view.responding for each in member.reply.certificates.refusals]
     latest = {(each.host, each.reason): each.age_s for each in sorted(refusals, key=lambda each: -each.age_s)}
     if named := [f"{host} ({reason}, {age / 60:.0f} min ago)" for (host, reason), age in latest.items()]:
         advice = "If these are your programs, and still fail, copy their current profiles to them."
-        yield Finding(NOTICE, "refused_clients", f"clients could not connect from {some(named)}", advice)
+        yield Finding.of("refused_clients", f"clients could not connect from {some(named)}", advice)

@@ -8,7 +8,8 @@ from typing import Final
 from raftkv.client.failures import AT_LIMIT, CONNECTION_REFUSED, UNRESOLVED
 from raftkv.client.routes import NO_RELAY
 from raftkv.client.search import OTHER_CLUSTER
-from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, lease_wait_text, sentence
+from raftkv.doctor.finding_table import CRITICAL, NOTICE, WARNING
+from raftkv.doctor.report import Finding, lease_wait_text, sentence
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
@@ -33,10 +34,10 @@ def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
             "For a new cluster, start all members and run `raftkv init`. If it has run before, start the members that "
             'have data, or see "Loss of a majority" in the manual.'
         )
-        yield Finding(CRITICAL, "not_founded", problem + f"; no response from {_names(silent)}" * bool(silent), advice)
+        yield Finding.of("not_founded", problem + f"; no response from {_names(silent)}" * bool(silent), advice)
     elif view.leader is not None and view.leader.reply.examination.awaits_users:
         problem = "authentication is off, so the cluster serves no client but the administrator"
-        yield Finding(CRITICAL, "not_founded", problem, "Run `raftkv init` again, which completes the cluster.")
+        yield Finding.of("not_founded", problem, "Run `raftkv init` again, which completes the cluster.")
 
 
 def _awaits_init(view: ExaminedCluster) -> bool:
@@ -52,14 +53,15 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         return
     if view.only_removed:
         advice = "Run DOCTOR with the address of a present member: the cluster may still serve."
-        yield Finding(CRITICAL, "removed", view.only_removed, advice)
+        yield Finding.of("removed", view.only_removed, advice)
         return
     if not view.responding:
         tried = ", ".join(f"{member.address} ({member.error})" for member in view.silent)
-        name, problem = "no_majority", "no member responds"
+        advice = _advice_on(view.silent, "")
         if any(member.advice for member in view.silent):
-            name, problem = "refused", "the members and this program do not accept each other"
-        yield Finding(CRITICAL, name, f"{problem}: {tried}", _advice_on(view.silent, ""))
+            yield Finding.of("refused", f"the members and this program do not accept each other: {tried}", advice)
+        else:
+            yield Finding.of("no_majority", f"no member responds: {tried}", advice)
         return
     if view.hidden_leader is not None:  # it has a majority, and only it knows which members are down
         return
@@ -82,17 +84,16 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         elif wiped:
             waits = f"The cluster waits for {_names(silent)}, which may have the only copy of a write. " * bool(silent)
             advice = f"{waits}{advice} If that data is lost too: {_last_resort(view)}."
-        yield Finding(CRITICAL, "no_majority", problem, advice, [member.id for member in (*silent, *wiped)])
+        yield Finding.of("no_majority", problem, advice, [member.id for member in (*silent, *wiped)])
         return
     for member in down:
         is_last = member.id in voters and working == needed
         more = "; the cluster stops if one more fails" if is_last else ""
         what = OTHER_CLUSTER if member.error == OTHER_CLUSTER else f"does not respond: {member.error}"
         problem = f"{member.name} {what}{more}"
-        yield Finding(WARNING, "unreachable", problem, _advice_on([member]), [member.id])
+        yield Finding.of("unreachable", problem, _advice_on([member]), [member.id])
     if not silent and len(voters) == needed:
-        yield Finding(
-            WARNING,
+        yield Finding.of(
             "no_spare",
             f"the cluster stops if {'the only member' if needed == 1 else 'one of its two members'} fails",
             "Have at least three members: MEMBER ADD id=address, then start the new one with --join. "
@@ -109,7 +110,7 @@ def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
     if (leader := view.hidden_leader) is not None:
         problem = f"this program can't reach {_names(view.silent)}, but a member reports that member {leader.id} leads"
         advice = f"Run DOCTOR where it reaches the leader, or again if that has only just failed. {sentence(NO_RELAY)}"
-        yield Finding(WARNING, "out_of_reach", problem, fix or advice, [member.id for member in view.silent])
+        yield Finding.of("out_of_reach", problem, fix or advice, [member.id for member in view.silent])
     elif hidden or relayed:
         facts = [f"reaches the leader, {member.name}, only through {member.relayed_by}" for member in relayed]
         facts += [f"can't reach or examine {_names(hidden)}, which the leader reaches"] if hidden else []
@@ -119,7 +120,7 @@ def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
         )
         level = WARNING if fix or view.client is None else NOTICE  # without a client, this program is a member
         ids = sorted(member.id for member in (*relayed, *hidden))
-        yield Finding(level, "out_of_reach", f"this program {', and '.join(facts)}", fix or advice, ids)
+        yield Finding.of("out_of_reach", f"this program {', and '.join(facts)}", fix or advice, ids, level=level)
 
 
 def _last_resort(view: ExaminedCluster) -> str:
@@ -150,8 +151,7 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
     voters = view.voters
     working = [member for member in view.responding if member.id in voters and member not in view.wiped]
     if (waiting := view.newest).reply.lease_wait_ms:
-        yield Finding(
-            CRITICAL,
+        yield Finding.of(
             "lease_wait",
             f"{waiting.name} leads, but {lease_wait_text(waiting.reply.lease_wait_ms)}",
             "Wait: the cluster then serves by itself. A lower LEASE_DURATION shortens such waits.",
@@ -160,8 +160,7 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
     elif view.leader is None and view.hidden_leader is None and 2 * len(working) > len(voters):
         slow = slowness(view, working)
         duration = f"may take half a minute, since {slow}" if slow else "takes a second or two"
-        yield Finding(
-            CRITICAL,
+        yield Finding.of(
             "no_leader",
             "a majority responds, but none of the members leads",
             f"Repeat the command: an election {duration}. If there is still no leader then, the members "
@@ -180,8 +179,7 @@ def check_disks(view: ExaminedCluster) -> Iterator[Finding]:
         progress = ""
         if view.leader is not None:
             progress = f"; it has {member.reply.last_log_index} of {view.leader.reply.last_log_index} entries"
-        yield Finding(
-            WARNING,
+        yield Finding.of(
             "wiped",
             f"{member.name} has come back without its data, so it has no vote{progress}",
             advice if is_repairable else "Waiting does not help: too few members have their data to elect a leader.",
@@ -199,7 +197,7 @@ def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
             advice = f"Run `{move}` before you restart any node."
             if view.leader is None:
                 advice = f"Start all members, and run `{move}`. If none leads then, use `raftkv set-addresses`."
-            yield Finding(CRITICAL, "wrong_address", problem, advice, [member.id])
+            yield Finding.of("wrong_address", problem, advice, [member.id])
 
 
 def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> str:
@@ -227,8 +225,7 @@ def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
                 advice = f"Its responses may only be late, since {slow}. If this lasts, look at both logs."
             elif round_trip(view.leader, member.id):
                 advice = "It has responded before: look at the network between the two, and at both logs."
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "cut_off",
                 f"{member.name} responds to this program, but not to the leader, {view.leader.name}",
                 advice,
@@ -239,8 +236,7 @@ def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
 def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if view.leader and (behind := view.leader.reply.commit_index - member.reply.last_log_index) > _BEHIND:
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "behind",
                 f"{member.name} lacks {behind} entries of the log{link_to(view, member)}",
                 "It catches up by itself if it has only just started. Otherwise look at its disk, its processor and "
@@ -248,8 +244,7 @@ def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
                 [member.id],
             )
         elif (seconds := member.metric("raftkv_apply_backlog_seconds")) > _BACKLOG_S:
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "behind",
                 f"{member.name} needs about {seconds:.0f} s more to apply its log, and its clients wait for that",
                 "It catches up by itself if it has only just started: restart no other member until then. Otherwise "
@@ -263,7 +258,7 @@ def check_refused_versions(view: ExaminedCluster) -> Iterator[Finding]:
     if old := _refused_as_old(view):
         problem = f"the upgraded members form no majority with {_names(old)}"
         level = WARNING if view.leader or view.hidden_leader else CRITICAL
-        yield Finding(level, "versions", problem, f"Each of these {TOO_OLD}.", [member.id for member in old])
+        yield Finding.of("versions", problem, f"Each of these {TOO_OLD}.", [member.id for member in old], level=level)
 
 
 def _refused_as_old(view: ExaminedCluster) -> list[ExaminedMember]:
@@ -275,7 +270,7 @@ def check_versions(view: ExaminedCluster) -> Iterator[Finding]:
     versions = {member.id: member.reply.version for member in view.responding}
     if len(set(versions.values())) > 1 and not _refused_as_old(view):
         listed = ", ".join(f"member {id} has {version}" for id, version in versions.items())
-        yield Finding(WARNING, "versions", f"the versions differ: {listed}", "Finish the upgrade.")
+        yield Finding.of("versions", f"the versions differ: {listed}", "Finish the upgrade.")
 
 
 def check_settings(view: ExaminedCluster) -> Iterator[Finding]:
@@ -285,7 +280,7 @@ def check_settings(view: ExaminedCluster) -> Iterator[Finding]:
         if len(set(values.values())) > 1:
             listed = ", ".join(f"member {id} has {value}" for id, value in values.items())
             advice = "Give all members the same settings, and restart them one after the other."
-            yield Finding(WARNING, "settings", f"{key} differs: {listed}", advice)
+            yield Finding.of("settings", f"{key} differs: {listed}", advice)
 
 
 # ---- clocks ----------------------------------------------------------------------------------------------------------
@@ -298,8 +293,7 @@ def check_clock_speed(view: ExaminedCluster) -> Iterator[Finding]:
     for member, usual, difference in _deviations(view, _speed):
         if abs(difference) > member.setting("CLOCK_DRIFT") + usual.setting("CLOCK_DRIFT"):
             faster = "faster" if difference > 0 else "slower"
-            yield Finding(
-                CRITICAL,
+            yield Finding.of(
                 "clock_speed",
                 f"the clock of {member.name} runs {100 * abs(difference):.3g}% {faster} than that of {usual.name}, so "
                 "reads may return old values",
@@ -312,8 +306,7 @@ def check_clock_times(view: ExaminedCluster) -> Iterator[Finding]:
     for member, usual, difference in _deviations(view, _time):
         if abs(difference) > _CLOCK_DIFFERENCE_S:
             where = "ahead of" if difference > 0 else "behind"
-            yield Finding(
-                NOTICE,
+            yield Finding.of(
                 "clock_time",
                 f"the clock of {member.name} is {abs(difference):.0f} s {where} that of {usual.name}",
                 "Let all machines synchronize their clocks (NTP). Otherwise keys may expire at the wrong time after "

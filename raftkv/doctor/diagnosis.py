@@ -6,8 +6,17 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from raftkv.doctor import application_checks, capacity_checks, cluster_checks, member_checks, space_checks, speed_checks
-from raftkv.doctor.report import LEVELS, WARNING, Finding, Report
+from raftkv.doctor import (
+    application_checks,
+    capacity_checks,
+    client_checks,
+    cluster_checks,
+    member_checks,
+    space_checks,
+    speed_checks,
+)
+from raftkv.doctor.finding_table import LEVELS, WARNING
+from raftkv.doctor.report import Finding, Report
 from raftkv.doctor.view import ExaminedCluster, look
 
 if TYPE_CHECKING:
@@ -62,6 +71,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     cluster_checks.check_settings,
     member_checks.check_bugs,
     application_checks.check_applications,
+    client_checks.check_denials,
     speed_checks.check_lease,
     cluster_checks.check_clock_times,
 )

@@ -11,7 +11,7 @@ from raftkv.client.access.layout import DESCRIPTION, KUBERNETES, member_holder
 from raftkv.client.errors import Error
 from raftkv.client.internal import call_leader
 from raftkv.doctor.profiles import admin_folder
-from raftkv.doctor.report import WARNING, Finding
+from raftkv.doctor.report import Finding
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.addresses import canonical
 from raftkv.wire.raft_pb2 import FoundReply, FoundRequest
@@ -25,11 +25,11 @@ def check_folder(view: ExaminedCluster) -> Iterator[Finding]:
         recorded, running = description["cluster_id"], view.leader.reply.cluster_id.hex()
         if recorded and recorded != running:
             problem = f"the members run cluster {running[:8]}, but the folder records cluster {recorded[:8]}"
-            yield Finding(WARNING, "folder", problem, "After a recovery, run `raftkv init`, which records the new id.")
+            yield Finding.of("folder", problem, "After a recovery, run `raftkv init`, which records the new id.")
         yield from differences(description, peer_addresses(view))
     except (OSError, ValueError, TypeError, KeyError):
         problem = f"{admin / DESCRIPTION} can't be read"
-        yield Finding(WARNING, "not_checked", problem, "Restore it from your copy of the folder.")
+        yield Finding.of("not_checked", problem, "Restore it from your copy of the folder.")
 
 
 def peer_addresses(view: ExaminedCluster) -> dict[int, str]:
@@ -69,4 +69,4 @@ def differences(description: Mapping[str, Any], members: Mapping[int, str]) -> I
             fix = f"Revoke them with `raftkv setup DIR --remove {id}`."
         else:
             continue
-        yield Finding(WARNING, "folder", problem, fix, [id])
+        yield Finding.of("folder", problem, fix, [id])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.doctor.report import CRITICAL, WARNING, Finding, sentence
+from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
@@ -19,7 +19,7 @@ def check_clusters(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that have found another cluster at a peer's address."""
     for member in view.responding:
         if found := member.reply.examination.two_clusters:
-            yield Finding(CRITICAL, "two_clusters", found[0], sentence(TWO_CLUSTERS_ADVICE), [member.id])
+            yield Finding.of("two_clusters", found[0], sentence(TWO_CLUSTERS_ADVICE), [member.id])
             return
 
 
@@ -27,14 +27,13 @@ def check_force_flags(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if not (view.leader or view.hidden_leader) and (warning := member.reply.examination.ignored_force):
             problem = f"{member.name} was started with --force-new-cluster, but has made no new cluster"
-            yield Finding(WARNING, "force_ignored", problem, sentence(f"it {warning}"), [member.id])
+            yield Finding.of("force_ignored", problem, sentence(f"it {warning}"), [member.id])
 
 
 def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
     alarms = {name for member in view.members for name in member.labelled("raftkv_alarm", "alarm")}
     for alarm in sorted(alarms):
-        yield Finding(
-            CRITICAL,
+        yield Finding.of(
             "alarm",
             f"the alarm {alarm} is raised, so puts of etcd's API, new times to live and new jobs are refused",
             "Remove the cause, then run etcdctl alarm disarm.",
@@ -45,8 +44,7 @@ def check_states(view: ExaminedCluster) -> Iterator[Finding]:
     """What the members have found when they compared their states."""
     differing = {int(id) for member in view.members for id in member.labelled("raftkv_peer_state_differs", "peer")}
     for id in sorted(differing):
-        yield Finding(
-            CRITICAL,
+        yield Finding.of(
             "state_differs",
             f"the state of member {id} differs from that of the majority; it may hold the only copy of a write",
             "It stops, and the last line of its log says how to save its data. After that, to have it repaired, move "
@@ -55,8 +53,7 @@ def check_states(view: ExaminedCluster) -> Iterator[Finding]:
         )
     disputing = [member.id for member in view.members if member.metric("raftkv_state_disputed")]
     if disputing:
-        yield Finding(
-            CRITICAL,
+        yield Finding.of(
             "state_disputed",
             "the members' states differ and no majority agrees, so a read depends on the member that serves it",
             "Start the members that are down, so that a majority can decide. If all run, stop them, choose the data to "
@@ -68,16 +65,14 @@ def check_states(view: ExaminedCluster) -> Iterator[Finding]:
 def check_files(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if count := member.metric("raftkv_damaged_files_total"):
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "damaged_file",
                 f"{member.name} has found damage in {count:.0f} of its files since its start",
                 "It replaces them from memory; its log names them. Check the disk, and replace it if this recurs.",
                 [member.id],
             )
         elif count := member.metric("raftkv_damaged_folders"):
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "damaged_file",
                 f"{member.name} keeps damaged files of {count:.0f} of its repairs, and refuses a repair after three",
                 "Check the disk. When the member has its vote, move the folders damaged-* out of its data directory.",
@@ -90,8 +85,7 @@ def check_history(view: ExaminedCluster) -> Iterator[Finding]:
     leader = view.leader
     if leader is not None and leader.metric("raftkv_history_cut_short"):
         seconds, size = leader.metric("raftkv_history_seconds"), leader.metric("raftkv_history_bytes")
-        yield Finding(
-            WARNING,
+        yield Finding.of(
             "history_short",
             f"the history has reached its limit at {size / (1 << 20):.0f} MiB and goes back only {seconds:.0f} s, so "
             "paged lists and interrupted watches may fail",
@@ -107,8 +101,7 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
         free, needed = member.metrics.get("raftkv_disk_free_bytes"), _GIB + 3 * size
         if free is not None and free < needed:
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "disk_full",
                 f"{member.name} has {free / _GIB:.1f} GiB of free disk space, and should have {needed / _GIB:.1f} GiB",
                 "Free some space, or move the data directory to a larger disk. Without space, the node stops. "
@@ -126,8 +119,7 @@ def check_leader_changes(view: ExaminedCluster) -> Iterator[Finding]:
         changes = member.metric("etcd_server_leader_changes_seen_total") - 1  # its first leader is no change
         changes -= max(each.metric("raftkv_operator_transfers_total") for each in started)  # it may not have voted
         if changes >= _LEADER_CHANGES * max(hours, 1):
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "leader_changes",
                 f"the leader has changed {changes:.0f} times within {period}",
                 "Usually a disk, a machine or the network stalls now and then: look at the other findings, and at the "
@@ -140,14 +132,14 @@ def check_bugs(view: ExaminedCluster) -> Iterator[Finding]:
         if count := member.metric("raftkv_internal_errors_total"):
             advice = 'Report the bug with the log lines of this member that contain "a call has failed".'
             problem = f"{member.name}: {count:.0f} calls have failed because of a bug"
-            yield Finding(WARNING, "bug", problem, advice, [member.id])
+            yield Finding.of("bug", problem, advice, [member.id])
 
 
 def check_protobuf(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if member.metric("raftkv_pure_python_protobuf"):
             problem = f"{member.name}: {PURE_PYTHON}"
-            yield Finding(WARNING, "pure_python", problem, sentence(PURE_PYTHON_ADVICE), [member.id])
+            yield Finding.of("pure_python", problem, sentence(PURE_PYTHON_ADVICE), [member.id])
 
 
 def check_packages(view: ExaminedCluster) -> Iterator[Finding]:
@@ -155,7 +147,7 @@ def check_packages(view: ExaminedCluster) -> Iterator[Finding]:
         effects, _, fix = member.reply.examination.missing_packages.partition("; ")
         if effects:
             advice = sentence(f"{fix} and restart the node")
-            yield Finding(WARNING, "missing_packages", f"{member.name}: {effects}", advice, [member.id])
+            yield Finding.of("missing_packages", f"{member.name}: {effects}", advice, [member.id])
 
 
 def check_exposure(view: ExaminedCluster) -> Iterator[Finding]:
@@ -163,8 +155,7 @@ def check_exposure(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         found = member.reply.examination
         if found.is_open and not found.has_client_tls:
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "plain",
                 f"{member.name} can be reached from other machines without TLS, so others may read and change data",
                 "Give the members certificates (TLS_CERT, TLS_KEY), or let only a private network reach them.",
@@ -174,8 +165,7 @@ def check_exposure(view: ExaminedCluster) -> Iterator[Finding]:
             advice = "Give the members certificates of their own (PEER_TLS_CERT, PEER_TLS_KEY, PEER_TLS_CA)."
             if found.settings.get("PLAIN") == "on":
                 advice = "Remove PLAIN = on as soon as all members and clients use TLS."
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "open_members",
                 f"{member.name} has users, but anyone who reaches its port can act as a member without a password",
                 advice,

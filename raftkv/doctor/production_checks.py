@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from raftkv.client.access.layout import BACKUP_USER
@@ -16,7 +17,8 @@ from raftkv.client.errors import Error
 from raftkv.client.internal import parts_of
 from raftkv.client.users import applies_under
 from raftkv.doctor.certificate_checks import check_lockouts
-from raftkv.doctor.report import NOTICE, WARNING, Finding, some
+from raftkv.doctor.finding_table import NOTICE, WARNING
+from raftkv.doctor.report import Finding, some
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.addresses import canonical, is_loopback
 from raftkv.protocol.key_ranges import describe_keys
@@ -47,33 +49,32 @@ def check_production(view: ExaminedCluster) -> Iterator[Finding]:
     if view.client is not None and view.leader is not None:
         yield from _check_contents(view, view.client)
     for subject, advice in _FOR_THE_OPERATOR.items():
-        yield Finding(NOTICE, "check_yourself", f"DOCTOR can't check {subject}", advice)
+        yield Finding.of("check_yourself", f"DOCTOR can't check {subject}", advice)
 
 
 def _deployments(view: ExaminedCluster) -> list[tuple[ExaminedMember, Deployment]]:
     return [(m, m.reply.examination.deployment) for m in view.responding if m.reply.examination.HasField("deployment")]
 
 
-def _about(members: Sequence[ExaminedMember], level: str, name: str, problem: str, advice: str) -> Iterator[Finding]:
+def _about(members: Sequence[ExaminedMember], finding: Finding) -> Iterator[Finding]:
+    """Yield the finding once for all of these members, if there are any."""
     if ids := [member.id for member in members if member.id]:
         subject = f"member{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}"
-        yield Finding(level, name, f"{subject}: {problem}", advice, ids)
+        yield replace(finding, problem=f"{subject}: {finding.problem}", members=ids)
 
 
 def _check_tls(view: ExaminedCluster) -> Iterator[Finding]:
     yield from _about(
         [m for m in view.responding if not m.reply.examination.has_client_tls],
-        WARNING,
-        "no_tls",
-        "clients can connect without TLS",
-        "Set TLS_CERT and TLS_KEY, and leave PLAIN off.",
+        Finding.of("no_tls", "clients can connect without TLS", "Set TLS_CERT and TLS_KEY, and leave PLAIN off."),
     )
     yield from _about(
         [m for m in view.responding if not m.reply.examination.has_member_tls],
-        WARNING,
-        "no_member_tls",
-        "other members need no certificate",
-        "Set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA, with a CA that signs no client's certificate.",
+        Finding.of(
+            "no_member_tls",
+            "other members need no certificate",
+            "Set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA, with a CA that signs no client's certificate.",
+        ),
     )
     yield from _about(
         [
@@ -81,10 +82,11 @@ def _check_tls(view: ExaminedCluster) -> Iterator[Finding]:
             for m, found in _deployments(view)
             if m.reply.examination.has_client_tls and not found.requires_certificates
         ],
-        NOTICE,
-        "optional_certificates",
-        "clients need no certificate, so anyone who reaches the port can try passwords",
-        "Once all clients have a certificate, set TLS_CA and CLIENT_CERTS = required.",
+        Finding.of(
+            "optional_certificates",
+            "clients need no certificate, so anyone who reaches the port can try passwords",
+            "Once all clients have a certificate, set TLS_CA and CLIENT_CERTS = required.",
+        ),
     )
 
 
@@ -92,38 +94,44 @@ def _check_nodes(view: ExaminedCluster) -> Iterator[Finding]:
     nodes, hidden = _deployments(view), view.out_of_reach
     yield from _about(
         [m for m in view.members if not m.reply.examination.HasField("deployment") and m not in hidden],
-        WARNING,
-        "not_checked",
-        "founding, ports, memory and backups are not checked, since the node is too old or does not respond",
-        "Start or upgrade it, and repeat the command.",
+        Finding.of(
+            "not_checked",
+            "founding, ports, memory and backups are not checked, since the node is too old or does not respond",
+            "Start or upgrade it, and repeat the command.",
+        ),
     )
     yield from _about(
         hidden,
-        NOTICE if view.leader else WARNING,
-        "not_checked",
-        "the settings are not checked, since this program can't reach the node",
-        "Repeat the command where it reaches all members.",
+        Finding.of(
+            "not_checked",
+            "the settings are not checked, since this program can't reach the node",
+            "Repeat the command where it reaches all members.",
+            level=NOTICE if view.leader else WARNING,
+        ),
     )
     yield from _about(
         [m for m, found in nodes if found.may_found],
-        WARNING,
-        "may_found",
-        "after the loss of its disk, the node may found a new, empty cluster",
-        "Start the nodes with --join, or set FOUNDING = init.",
+        Finding.of(
+            "may_found",
+            "after the loss of its disk, the node may found a new, empty cluster",
+            "Start the nodes with --join, or set FOUNDING = init.",
+        ),
     )
     yield from _about(
         [m for m, found in nodes if not found.has_member_port],
-        WARNING,
-        "shared_port",
-        "clients and members share a port, so no firewall can tell them apart",
-        "Give the clients a port of their own with CLIENT_LISTEN.",
+        Finding.of(
+            "shared_port",
+            "clients and members share a port, so no firewall can tell them apart",
+            "Give the clients a port of their own with CLIENT_LISTEN.",
+        ),
     )
     yield from _about(
         [m for m, found in nodes if _is_ephemeral(m.address) or _is_ephemeral(found.member_address)],
-        NOTICE,
-        "ephemeral_port",
-        "an outgoing connection may take the node's port while it restarts",
-        f"Choose ports below {_EPHEMERAL_PORTS}, unless yours are reserved (net.ipv4.ip_local_reserved_ports).",
+        Finding.of(
+            "ephemeral_port",
+            "an outgoing connection may take the node's port while it restarts",
+            f"Choose ports below {_EPHEMERAL_PORTS}, unless yours are reserved (net.ipv4.ip_local_reserved_ports).",
+        ),
     )
 
 
@@ -138,38 +146,40 @@ def _check_machines(view: ExaminedCluster) -> Iterator[Finding]:
     counts, is_trial = Counter(hosts.values()), all(map(is_loopback, addresses.values()))
     yield from _about(
         [m for m in view.members if m.id in hosts and counts[hosts[m.id]] > 1],
-        NOTICE if is_trial else WARNING,
-        "shared_machine",
-        "they share a machine, so they fail together",
-        "That is enough for a trial. For production, give each member a machine of its own.",
+        Finding.of(
+            "shared_machine",
+            "they share a machine, so they fail together",
+            "That is enough for a trial. For production, give each member a machine of its own.",
+            level=NOTICE if is_trial else WARNING,
+        ),
     )
     if (count := len(view.voters)) > 2 and count % 2 == 0:
         problem = f"{count} voters tolerate no more failures than {count - 1}"
-        yield Finding(NOTICE, "even_voters", problem, "Run three or five members.")
+        yield Finding.of("even_voters", problem, "Run three or five members.")
 
 
 def _check_sizes(view: ExaminedCluster) -> Iterator[Finding]:
     """The sums are those of docs/operating/sizing.md."""
     if view.leader is not None and not view.leader.reply.quota_bytes:
         problem = "the store has no limit, so it can grow until the nodes run out of memory"
-        yield Finding(WARNING, "no_state_limit", problem, "Set MAX_STATE_BYTES on all members.")
+        yield Finding.of("no_state_limit", problem, "Set MAX_STATE_BYTES on all members.")
     for member, found in _deployments(view):
         state, history = member.reply.quota_bytes, member.setting("MAX_HISTORY_BYTES")
         memory, disk = 2.2 * (state + 1.125 * history) + 400e6, 3 * (state + history)
         advice = "Give it more, or lower MAX_STATE_BYTES and MAX_HISTORY_BYTES (raftkv setup DIR --memory SIZE)."
         if 0 < (has := found.memory_bytes) < _USABLE_MEMORY * memory:
             problem = f"{member.name} has {show_bytes(has)} of memory, but a full store needs {show_bytes(memory)}"
-            yield Finding(WARNING, "small_memory", problem, advice, [member.id])
+            yield Finding.of("small_memory", problem, advice, [member.id])
         if 0 < (size := member.metric("raftkv_disk_size_bytes")) < disk:
             problem = f"{member.name} has a disk of {show_bytes(size)}, but a full store needs over {show_bytes(disk)}"
-            yield Finding(WARNING, "small_disk", problem, advice, [member.id])
+            yield Finding.of("small_disk", problem, advice, [member.id])
 
 
 def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     has_users = view.newest.reply.examination.has_users
     if not has_users:
         advice = 'Run `raftkv init`; or, without `raftkv setup`, see "Users and roles" in the manual.'
-        yield Finding(WARNING, "no_users", "users are off, so every client may read and write all keys", advice)
+        yield Finding.of("no_users", "users are off, so every client may read and write all keys", advice)
     elif view.newest.reply.certificates.is_denied:  # if it tried, the next DOCTOR would report it as a denied client
         yield _contents_not_checked("permission denied")
         return
@@ -183,7 +193,7 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
 
 def _contents_not_checked(reason: str) -> Finding:
     problem = f"rights, quotas and backups are not checked: {reason}"
-    return Finding(WARNING, "not_checked", problem, "Repeat the command as root, as with --profile DIR/admin.")
+    return Finding.of("not_checked", problem, "Repeat the command as root, as with --profile DIR/admin.")
 
 
 def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding]:
@@ -194,11 +204,11 @@ def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding
         return
     is_young = any(member.metric("process_start_time_seconds") > since for member, _, since in nodes)
     is_unsure = is_young or len(nodes) < len(view.members)
-    yield Finding(
-        NOTICE if has_schedule and is_unsure else WARNING,
+    yield Finding.of(
         "no_backup",
         f"no member {'remembers' if is_unsure else 'knows of'} a backup in the last {_BACKUP_HOURS} hours",
         'Run your job for backups now, and repeat this command. See "Make backups regularly" in the manual.',
+        level=NOTICE if has_schedule and is_unsure else WARNING,
     )
 
 
@@ -209,14 +219,16 @@ def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int)
     broad |= {user for user, own in rights.items() if any(r.key <= b"\0" and r.end == NO_END for r in own)}
     if names := [*map(repr, sorted(broad - {"root", BACKUP_USER}))]:
         advice = "Unless they are administrators, give each the rights to its own prefix only."
-        yield Finding(NOTICE, "broad_rights", f"these users may use all keys: {some(names)}", advice)
+        yield Finding.of("broad_rights", f"these users may use all keys: {some(names)}", advice)
     written = {r for user in users.keys() - broad for r in rights[user] if r.end and r.rights != "read"}
     if free := {describe_keys(r.key, r.end) for r in written if not any(applies_under(r, q.prefix) for q in quotas)}:
         problem = f"one application can fill the store, since no quota limits {some(sorted(free))}"
-        yield Finding(WARNING, "no_quota", problem, "Give each such prefix a QUOTA.")
+        yield Finding.of("no_quota", problem, "Give each such prefix a QUOTA.")
     elif not quotas and (names or not users):
-        yield Finding(NOTICE, "no_quota", "no prefix has a quota", "Give a QUOTA to each that can grow without bounds.")
+        yield Finding.of(
+            "no_quota", "no prefix has a quota", "Give a QUOTA to each that can grow without bounds.", level=NOTICE
+        )
     if 0 < store_bytes < (total := sum(quota.max_bytes for quota in quotas)):
         problem = f"the quotas add up to {show_bytes(total)}, but the store is full at {show_bytes(store_bytes)}"
         advice = "Lower them, or raise MAX_STATE_BYTES on all members if they have the memory."
-        yield Finding(NOTICE, "quotas_exceed_store", problem, advice)
+        yield Finding.of("quotas_exceed_store", problem, advice)

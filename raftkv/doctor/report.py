@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-CRITICAL: Final = "critical"
-"""Clients fail now, or data are at risk."""
-WARNING: Final = "warning"
-"""Nothing fails yet."""
-NOTICE: Final = "notice"
-"""Worth knowing."""
-LEVELS: Final = (CRITICAL, WARNING, NOTICE)
-_OF_APPLICATIONS: Final = ("no_worker", "jobs_expired", "job_returns", "long_hold", "denied")
-"""These leave the exit status 0: a long task must not stop a script that restarts the members."""
+from raftkv.doctor.finding_table import FINDINGS, NOTICE, Exit
+
+_SHOWN: Final = 5
 
 
 def lease_wait_text(milliseconds: int) -> str:
@@ -37,12 +31,28 @@ class Finding:
 
     level: str
     name: str
-    """The kind of problem, such as `no_majority`. Later versions keep these names, since programs may use them."""
+    """The kind of problem, such as `no_majority`: a key of `FINDINGS`."""
     problem: str
     mend: str
     """What to do."""
     members: Sequence[int] = ()
     """The ids of the members that have the problem; empty if the whole cluster has it."""
+
+    @classmethod
+    def of(cls, name: str, problem: str, mend: str, members: Sequence[int] = (), *, level: str = "") -> Finding:
+        """Make a finding of the kind `name`, at the level that its row declares unless `level` is given."""
+        return cls(level or FINDINGS[name].level, name, problem, mend, members)
+
+
+def first_few(findings: Iterable[Finding]) -> list[Finding]:
+    """Keep the first few findings of one kind. The last of them says how many are left out."""
+    found = [*findings]
+    if len(found) > _SHOWN:
+        last = found[_SHOWN - 1]
+        found[_SHOWN - 1] = replace(
+            last, problem=f"{last.problem}; {len(found) - _SHOWN} more of this kind are left out"
+        )
+    return found[:_SHOWN]
 
 
 class Report(NamedTuple):
@@ -56,9 +66,9 @@ class Report(NamedTuple):
 
     @property
     def has_failed(self) -> bool:
-        return any(
-            each.level != NOTICE or not (self.allows_notices or each.name in _OF_APPLICATIONS) for each in self.findings
-        )
+        """Whether DOCTOR exits with 1."""
+        counted = (each for each in self.findings if not (self.allows_notices and each.level == NOTICE))
+        return any(FINDINGS[each.name].exit is Exit.FAILS for each in counted)
 
     def text(self) -> str:
         if not self.findings:

@@ -8,7 +8,8 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.client.errors import Error
-from raftkv.doctor.report import CRITICAL, WARNING, Finding
+from raftkv.doctor.finding_table import CRITICAL, WARNING
+from raftkv.doctor.report import Finding
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.spared_keys import CELERY_PREFIX, DJANGO_TASKS_PREFIX, overlaps
@@ -26,12 +27,12 @@ def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
     newest = view.newest.reply
     if newest.quota_bytes and newest.state_bytes > _FULL * newest.quota_bytes:
         part = newest.state_bytes / newest.quota_bytes
-        yield Finding(
-            WARNING if round(part, 2) < 1 else CRITICAL,
+        yield Finding.of(
             "state_full",
             f"keys and values take {100 * part:.0f}% of their limit, and at 100% writes are refused{_largest(view)}",
             "USAGE shows what takes the space. Delete keys, give a prefix a QUOTA, or raise MAX_STATE_BYTES on all "
             "members if they have the memory.",
+            level=WARNING if round(part, 2) < 1 else CRITICAL,
         )
 
 
@@ -41,12 +42,12 @@ def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
         if found := re.fullmatch(r'raftkv_quota_kept_bytes(\{prefix="(.*)"\})', name):
             limit = view.newest.metric(f"raftkv_quota_limit_bytes{found[1]}")
             if kept > _FULL * limit:
-                yield Finding(
-                    WARNING if round(kept / limit, 2) < 1 else CRITICAL,
+                yield Finding.of(
                     "quota_full",
                     f"{_name_of(view, found[2])} takes {100 * kept / limit:.0f}% of its quota of "
                     f"{show_bytes(limit)}, and at 100% writes to it are refused",
                     "USAGE shows what takes the space. Delete keys, or raise the limit with QUOTA prefix size.",
+                    level=WARNING if round(kept / limit, 2) < 1 else CRITICAL,
                 )
 
 
@@ -62,8 +63,7 @@ def check_task_data(view: ExaminedCluster) -> Iterator[Finding]:
         for quota in evicting:
             covered = (max(quota, place, key=len) for place in places if overlaps(quota, place))
             if used := next((place for place in covered if view.client.range(prefix=place, limit=1)), None):
-                yield Finding(
-                    WARNING,
+                yield Finding.of(
                     "task_data_evictable",
                     f"the evicting quota of {quoted(quota)} covers data of tasks in {quoted(used)}, so tasks or their "
                     "results may be lost when it is full",

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.doctor.report import NOTICE, WARNING, Finding
+from raftkv.doctor.report import Finding
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 
 _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds"
@@ -92,8 +92,7 @@ def _is_starved(view: ExaminedCluster, member: ExaminedMember) -> bool:
 def check_processors(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if _is_starved(view, member):
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "starved",
                 f"{member.name} is short of processor time: its threads wait up to {_ms(_stall_of(member))} to run",
                 "Raise its CPU limit, move other programs away from its machine, or send it fewer requests. Its syncs "
@@ -105,8 +104,7 @@ def check_processors(view: ExaminedCluster) -> Iterator[Finding]:
 def check_disk_speed(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if slow := _Histogram(member, _SYNCS).slow_part(_stall_of(member)):
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "slow_disk",
                 f"{member.name} has a slow disk: {slow} of its syncs",
                 "Each write waits for the syncs of a majority. Move the data directory to a faster disk, or other "
@@ -119,8 +117,7 @@ def check_response_times(view: ExaminedCluster) -> Iterator[Finding]:
     """How long members take to respond to the leader's heartbeats."""
     for member in view.responding:
         if slow := _heartbeats(view, member)[1]:
-            yield Finding(
-                WARNING,
+            yield Finding.of(
                 "slow_member",
                 f"{member.name} responds to the leader slowly: {slow} of the heartbeats{link_to(view, member)}",
                 "Look at the network between the two: a link that is full or loses packets delays heartbeats.",
@@ -137,8 +134,7 @@ def check_lease(view: ExaminedCluster) -> Iterator[Finding]:
     trip, lease = trips[len(trips) // 2] if trips else 0.0, leader.setting("LEASE_DURATION")
     needed = trip + leader.setting("HEARTBEAT_INTERVAL")
     if _DISTANT_S <= trip < math.inf and lease < needed:
-        yield Finding(
-            NOTICE,
+        yield Finding.of(
             "short_lease",
             f"the leader's lease of {lease:g} s is too short for a round trip of {_ms(trip)} to a majority, so reads "
             "have to wait for that majority",

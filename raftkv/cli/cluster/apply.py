@@ -27,7 +27,7 @@ from raftkv.client.access.layout import ADMIN, DESCRIPTION, KUBERNETES
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
 from raftkv.doctor.diagnosis import diagnose
-from raftkv.doctor.report import CRITICAL
+from raftkv.doctor.finding_table import CRITICAL
 
 _PROGRAM: Final = "raftkv apply"
 _ABOUT: Final = """\

@@ -2,7 +2,6 @@
 
 import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -493,15 +492,6 @@ def test_most_important_finding_comes_first():
     change_reply(version="1.1")(seen)
     change_metric('raftkv_alarm{alarm="NOSPACE"}', 1)(seen)
     assert [level for level, _, _ in findings(seen)] == ["critical", "warning", "notice"]
-
-
-def test_manual_has_the_names_of_all_findings():
-    root = Path(__file__).resolve().parents[3]
-    sources = [path.read_text() for path in (root / "raftkv/doctor").glob("*_checks.py")]
-    names = set(re.findall(r'(?:CRITICAL|WARNING|NOTICE|level|1 else CRITICAL),\s+"([a-z_]+)"', "".join(sources)))
-    assert len(names) > 20
-    manual = (root / "docs/operating/monitoring.md").read_text()
-    assert {name for name in names if f"`{name}`" not in manual} == set()
 
 
 @pytest.mark.parametrize(

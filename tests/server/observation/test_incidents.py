@@ -19,7 +19,7 @@ from raftkv.cli.commands.clients import clients
 from raftkv.cli.commands.locks import _scan_for_locks, locks
 from raftkv.cli.commands.queues import queues
 from raftkv.client.internal import run_on_store
-from raftkv.doctor import application_checks, view
+from raftkv.doctor import application_checks, client_checks, view
 from raftkv.doctor.applications import longest_locks
 from raftkv.doctor.report import Report
 from raftkv.protocol.operations import Code, Operation, encode_operations
@@ -205,7 +205,8 @@ def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatc
         election.campaign("me")
         assert ["as an election" in line for line in say("-c", "LOCKS a/").splitlines()] == [True, False]
         wait_until(lambda: " expired 1" in say("-c", "QUEUES"), "the job has expired")
-        findings = [*application_checks.check_applications(view.look(root))]
+        seen = view.look(root)
+        findings = [*application_checks.check_applications(seen), *client_checks.check_denials(seen)]
         assert f" s by {me()} (" in say("-c", "QUEUES a/hung").partition("\n  job attempt 1 held for ")[2]
     expected = [
         ("no_worker", "'a/unserved'"),

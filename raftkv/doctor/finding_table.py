@@ -1,0 +1,227 @@
+"""Declares every finding of DOCTOR: its name, its level, its effect on the exit status, and its meaning.
+
+Programs use the names, so a released name never changes. scripts/generate_monitoring.py copies the rows to the manual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+CRITICAL: Final = "critical"
+"""Clients fail now, or data are at risk."""
+WARNING: Final = "warning"
+"""Nothing fails yet."""
+NOTICE: Final = "notice"
+"""Worth knowing."""
+LEVELS: Final = (CRITICAL, WARNING, NOTICE)
+
+
+class Exit(IntEnum):
+    """The exit status that a finding causes. With `--production`, every notice passes."""
+
+    PASSES = 0
+    """Use it for findings about applications: a long task must not stop a script that restarts the members."""
+    FAILS = 1
+
+
+class Row(NamedTuple):
+    """One kind of finding."""
+
+    level: str
+    exit: Exit
+    meaning: str
+    """In Markdown, with links relative to docs/operating/."""
+    other_level: str = ""
+    """If a check may choose another level: which one and when, as in "critical at the limit"."""
+
+
+GENERAL: Final[Mapping[str, Row]] = {
+    "two_clusters": Row(
+        CRITICAL, Exit.FAILS, "[Another cluster](lost-majority.md#two-clusters) runs at a member's address"
+    ),
+    "refused": Row(
+        CRITICAL, Exit.FAILS, "The members and `DOCTOR` do not accept each other, for example because of TLS"
+    ),
+    "removed": Row(CRITICAL, Exit.FAILS, "Only removed members respond"),
+    "wrong_address": Row(CRITICAL, Exit.FAILS, "A member was moved to its port for clients"),
+    "no_majority": Row(CRITICAL, Exit.FAILS, "[Too few members](lost-majority.md) respond and have their data"),
+    "not_founded": Row(
+        CRITICAL, Exit.FAILS, "The members [wait for `raftkv init`](founding.md), or it has not switched users on yet"
+    ),
+    "no_leader": Row(CRITICAL, Exit.FAILS, "A majority responds, but no member leads"),
+    "lease_wait": Row(CRITICAL, Exit.FAILS, "A new leader is waiting for the previous leader's lease to end"),
+    "state_differs": Row(
+        CRITICAL,
+        Exit.FAILS,
+        "A member's data [differs from that of the majority](disk-faults.md#a-member-differs-from-the-majority)",
+    ),
+    "state_disputed": Row(CRITICAL, Exit.FAILS, "The members' data differs, and no majority agrees"),
+    "alarm": Row(CRITICAL, Exit.FAILS, "The alarm NOSPACE or CORRUPT is raised"),
+    "clock_speed": Row(CRITICAL, Exit.FAILS, "A clock runs too fast or too slowly, so reads may return old values"),
+    "state_full": Row(
+        WARNING,
+        Exit.FAILS,
+        "The data is close to [its limit](sizing.md#the-limit-of-the-state)",
+        other_level="critical at the limit",
+    ),
+    "quota_full": Row(
+        WARNING,
+        Exit.FAILS,
+        "A prefix is close to [its quota](quotas.md), with keys that it can't evict",
+        other_level="critical at the limit",
+    ),
+    "limit_near": Row(
+        WARNING,
+        Exit.FAILS,
+        "A member uses over 80% of [its limit](sizing.md#all-limits) of leases, watches, streams, connections or open"
+        " files",
+    ),
+    "limit_reached": Row(
+        CRITICAL, Exit.FAILS, "A member has refused clients at one of these limits in the last minute"
+    ),
+    "task_data_evictable": Row(
+        WARNING,
+        Exit.FAILS,
+        "An evicting quota covers [data of Celery or of Django's tasks](quotas.md#what-eviction-spares)",
+    ),
+    "certificate": Row(
+        WARNING,
+        Exit.FAILS,
+        "A certificate or CA that a member uses expires within 30 days",
+        other_level="critical on the last day",
+    ),
+    "client_certificate": Row(
+        WARNING,
+        Exit.FAILS,
+        "The certificate of a recent client, or of a profile beside `DIR/admin`, expires within 30 days. Only an "
+        "administrator sees the client's name and host",
+        other_level="critical on a recent client's last day",
+    ),
+    "refused_files": Row(WARNING, Exit.FAILS, "A member keeps its old TLS files, since it can't use the new ones"),
+    "revocation_list": Row(
+        WARNING,
+        Exit.FAILS,
+        "A member lacks a revocation list of `DIR/admin`",
+        other_level="notice while nothing is revoked",
+    ),
+    "folder": Row(
+        WARNING,
+        Exit.FAILS,
+        "`DIR/admin` describes other members than the cluster has, or a former member is not revoked",
+    ),
+    "force_ignored": Row(
+        WARNING,
+        Exit.FAILS,
+        "There is no leader, and a member has [ignored `--force-new-cluster`](lost-majority.md#with-raftkv-etcd)",
+    ),
+    "unreachable": Row(WARNING, Exit.FAILS, "A member responds neither to `DOCTOR` nor to the leader"),
+    "out_of_reach": Row(
+        WARNING,
+        Exit.FAILS,
+        "A member runs, but `DOCTOR` [can't reach its address](deployment.md#through-a-single-address). It is always "
+        "a warning if the member refuses `DOCTOR`, and on a node's page",
+        other_level="notice if `DOCTOR` still reaches the leader",
+    ),
+    "cut_off": Row(WARNING, Exit.FAILS, "A member responds to `DOCTOR`, but not to the leader"),
+    "no_spare": Row(WARNING, Exit.FAILS, "The cluster has fewer than three voters, so it tolerates no failure"),
+    "wiped": Row(WARNING, Exit.FAILS, "A member has lost its data, and has not been [repaired](disk-faults.md) yet"),
+    "behind": Row(
+        WARNING,
+        Exit.FAILS,
+        "A member lacks more than 1,000 log entries, or needs over 2 seconds to apply those that it has",
+    ),
+    "damaged_file": Row(
+        WARNING, Exit.FAILS, "A member has found [damaged files](disk-faults.md#checks-of-state-and-files)"
+    ),
+    "disk_full": Row(WARNING, Exit.FAILS, "A member's disk is nearly full"),
+    "slow_disk": Row(WARNING, Exit.FAILS, "A member's disk syncs slowly"),
+    "history_short": Row(WARNING, Exit.FAILS, "[The history](sizing.md#the-history) is cut short by its size limit"),
+    "missing_packages": Row(WARNING, Exit.FAILS, "A node runs without some dependencies"),
+    "pure_python": Row(WARNING, Exit.FAILS, "The package protobuf runs without its C extension, which is slow"),
+    "starved": Row(WARNING, Exit.FAILS, "A member is short of CPU time"),
+    "slow_member": Row(WARNING, Exit.FAILS, "Heartbeats take longer than distance, processor and disks explain"),
+    "leader_changes": Row(WARNING, Exit.FAILS, "The leader changes often, apart from your transfers"),
+    "plain": Row(WARNING, Exit.FAILS, "Other machines can connect without [TLS](tls.md)"),
+    "open_members": Row(WARNING, Exit.FAILS, "Users have to log in, but members need no certificate"),
+    "versions": Row(
+        WARNING, Exit.FAILS, "The members run different versions", other_level="critical if that prevents an election"
+    ),
+    "settings": Row(WARNING, Exit.FAILS, "The members differ in a setting that should match"),
+    "bug": Row(WARNING, Exit.FAILS, "A node has logged an unexpected exception"),
+    "no_worker": Row(NOTICE, Exit.PASSES, "No worker has served a queue's waiting jobs for a minute"),
+    "jobs_expired": Row(NOTICE, Exit.PASSES, "Jobs have expired in the last 15 minutes before a worker took them"),
+    "job_returns": Row(NOTICE, Exit.PASSES, "A job has had five attempts or more"),
+    "long_hold": Row(NOTICE, Exit.PASSES, "A job or a lock has been held for over a minute"),
+    "denied": Row(NOTICE, Exit.PASSES, "A client has lacked a right within 15 minutes"),
+    "short_lease": Row(
+        NOTICE,
+        Exit.FAILS,
+        "The leader's lease is [too short for the distance](operations.md#several-regions) between the members",
+    ),
+    "clock_time": Row(
+        NOTICE,
+        Exit.FAILS,
+        "The members' clocks differ by more than a second",
+        other_level="warning with `--production`",
+    ),
+    "not_checked": Row(
+        WARNING,
+        Exit.FAILS,
+        "A check could not be made, for example without the role `root`",
+        other_level="notice for a follower that is out of reach",
+    ),
+}
+"""The findings of every run."""
+
+FOR_PRODUCTION: Final[Mapping[str, Row]] = {
+    "no_tls": Row(WARNING, Exit.FAILS, "Clients can connect without [TLS](tls.md)"),
+    "no_member_tls": Row(WARNING, Exit.FAILS, "Members can connect without a certificate"),
+    "no_users": Row(WARNING, Exit.FAILS, "[Users](users.md) are off"),
+    "may_found": Row(
+        WARNING,
+        Exit.FAILS,
+        "A node has neither `FOUNDING = init` nor `--join`, so lost disks can become an empty cluster",
+    ),
+    "shared_port": Row(WARNING, Exit.FAILS, "The members have no port of their own"),
+    "locked_out": Row(
+        WARNING,
+        Exit.FAILS,
+        "A member would refuse a profile in the folder of `raftkv setup`, or the profile would refuse the member",
+    ),
+    "refused_clients": Row(NOTICE, Exit.PASSES, "A certificate has kept a client from connecting within about an hour"),
+    "no_state_limit": Row(WARNING, Exit.FAILS, "`MAX_STATE_BYTES` is 0"),
+    "small_memory": Row(
+        WARNING,
+        Exit.FAILS,
+        "A full store would not [fit](sizing.md) into the memory of a member's machine or container",
+    ),
+    "small_disk": Row(WARNING, Exit.FAILS, "A full store would not fit on a member's disk"),
+    "no_backup": Row(
+        WARNING,
+        Exit.FAILS,
+        "No member knows of a backup in the last 25 hours",
+        other_level="notice if a member may have forgotten a scheduled backup",
+    ),
+    "no_quota": Row(
+        WARNING,
+        Exit.FAILS,
+        "A user may write a range of keys that has no [quota](quotas.md)",
+        other_level="notice if clients may write all keys and there is no quota at all",
+    ),
+    "shared_machine": Row(
+        WARNING, Exit.FAILS, "Several voters have the same host", other_level="notice on loopback addresses"
+    ),
+    "optional_certificates": Row(NOTICE, Exit.PASSES, "Clients need no certificate"),
+    "broad_rights": Row(NOTICE, Exit.PASSES, "Users other than `root` and that of the backups may use all keys"),
+    "quotas_exceed_store": Row(NOTICE, Exit.PASSES, "The store can be full before the quotas are"),
+    "ephemeral_port": Row(
+        NOTICE, Exit.PASSES, "A port is 32768 or higher, so [it may get taken](troubleshooting.md#a-port-is-taken)"
+    ),
+    "even_voters": Row(NOTICE, Exit.PASSES, "One voter fewer would tolerate as many failures"),
+    "check_yourself": Row(NOTICE, Exit.PASSES, "A part of the checklist that no program can check"),
+}
+"""The findings that `--production` adds."""
+
+FINDINGS: Final[Mapping[str, Row]] = {**GENERAL, **FOR_PRODUCTION}
