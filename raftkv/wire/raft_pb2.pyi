@@ -308,12 +308,36 @@ class Wakeup(_message.Message):
     def __init__(self, token: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class RenewLeasesRequest(_message.Message):
-    __slots__ = ("ids", "elections")
+    __slots__ = ("ids", "elections", "reports")
     IDS_FIELD_NUMBER: _ClassVar[int]
     ELECTIONS_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_FIELD_NUMBER: _ClassVar[int]
     ids: _containers.RepeatedScalarFieldContainer[int]
     elections: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, ids: _Optional[_Iterable[int]] = ..., elections: _Optional[_Iterable[int]] = ...) -> None: ...
+    reports: _containers.RepeatedCompositeFieldContainer[HoldReport]
+    def __init__(self, ids: _Optional[_Iterable[int]] = ..., elections: _Optional[_Iterable[int]] = ..., reports: _Optional[_Iterable[_Union[HoldReport, _Mapping]]] = ...) -> None: ...
+
+class HoldReport(_message.Message):
+    __slots__ = ("lease", "token", "state", "age_ms")
+    class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        UNREPORTED: _ClassVar[HoldReport.State]
+        RUNNING: _ClassVar[HoldReport.State]
+        RESERVED: _ClassVar[HoldReport.State]
+        PREFETCHED: _ClassVar[HoldReport.State]
+    UNREPORTED: HoldReport.State
+    RUNNING: HoldReport.State
+    RESERVED: HoldReport.State
+    PREFETCHED: HoldReport.State
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    lease: int
+    token: int
+    state: HoldReport.State
+    age_ms: int
+    def __init__(self, lease: _Optional[int] = ..., token: _Optional[int] = ..., state: _Optional[_Union[HoldReport.State, str]] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class RenewLeasesResponse(_message.Message):
     __slots__ = ("ttls", "cluster_id")
@@ -355,7 +379,7 @@ class QueuesResponse(_message.Message):
     def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
 
 class QueueHealth(_message.Message):
-    __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired")
+    __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired", "reserved", "most_attempted_task")
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_MS_FIELD_NUMBER: _ClassVar[int]
     UNSERVED_MS_FIELD_NUMBER: _ClassVar[int]
@@ -364,6 +388,8 @@ class QueueHealth(_message.Message):
     MOST_ATTEMPTED_FIELD_NUMBER: _ClassVar[int]
     RETRIED_BY_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    RESERVED_FIELD_NUMBER: _ClassVar[int]
+    MOST_ATTEMPTED_TASK_FIELD_NUMBER: _ClassVar[int]
     holds: _containers.RepeatedCompositeFieldContainer[Hold]
     overdue_ms: int
     unserved_ms: int
@@ -372,10 +398,20 @@ class QueueHealth(_message.Message):
     most_attempted: bytes
     retried_by: bytes
     expired: int
-    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., overdue_ms: _Optional[int] = ..., unserved_ms: _Optional[int] = ..., retried: _Optional[int] = ..., most_attempts: _Optional[int] = ..., most_attempted: _Optional[bytes] = ..., retried_by: _Optional[bytes] = ..., expired: _Optional[int] = ...) -> None: ...
+    reserved: int
+    most_attempted_task: CeleryTask
+    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., overdue_ms: _Optional[int] = ..., unserved_ms: _Optional[int] = ..., retried: _Optional[int] = ..., most_attempts: _Optional[int] = ..., most_attempted: _Optional[bytes] = ..., retried_by: _Optional[bytes] = ..., expired: _Optional[int] = ..., reserved: _Optional[int] = ..., most_attempted_task: _Optional[_Union[CeleryTask, _Mapping]] = ...) -> None: ...
+
+class CeleryTask(_message.Message):
+    __slots__ = ("name", "id")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    id: str
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
 
 class Hold(_message.Message):
-    __slots__ = ("name", "process", "program", "held_ms", "is_at_least", "attempts", "waiting")
+    __slots__ = ("name", "process", "program", "held_ms", "is_at_least", "attempts", "waiting", "lease", "token", "state", "task")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     PROGRAM_FIELD_NUMBER: _ClassVar[int]
@@ -383,6 +419,10 @@ class Hold(_message.Message):
     IS_AT_LEAST_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     WAITING_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
     name: bytes
     process: bytes
     program: str
@@ -390,7 +430,11 @@ class Hold(_message.Message):
     is_at_least: bool
     attempts: int
     waiting: int
-    def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: bool = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ...) -> None: ...
+    lease: int
+    token: int
+    state: HoldReport.State
+    task: CeleryTask
+    def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: bool = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., state: _Optional[_Union[HoldReport.State, str]] = ..., task: _Optional[_Union[CeleryTask, _Mapping]] = ...) -> None: ...
 
 class LocksRequest(_message.Message):
     __slots__ = ("longest", "prefix", "start")
