@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, overload
 
 from raftkv.client.arguments import Seconds, checked_name
 from raftkv.client.coordination.leases import OnLost
@@ -34,6 +34,21 @@ class AsyncQueueGroup(Generic[V]):
     def __repr__(self) -> str:
         return f"<AsyncQueueGroup {self._jobs.names!r}>"
 
+    @overload
+    async def take(
+        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
+    ) -> AsyncJob[V]: ...
+
+    @overload
+    async def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> AsyncJob[V] | None: ...
+
     async def take(
         self,
         timeout: Seconds | None = None,
@@ -49,6 +64,21 @@ class AsyncQueueGroup(Generic[V]):
 
 class QueueGroup(Blocking[AsyncQueueGroup[V]]):
     """Several queues that one worker serves."""
+
+    @overload
+    def take(
+        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
+    ) -> Job[V]: ...
+
+    @overload
+    def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> Job[V] | None: ...
 
     def take(
         self,

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast, overload
 
 from raftkv.client.arguments import Seconds, as_bytes, as_seconds, check_type, checked_ttl
 from raftkv.client.coordination.holding import AsyncHolding, Holding, closing
@@ -442,6 +442,21 @@ class AsyncQueue(Generic[V]):
             raise WrongValue(f"the job would expire before its delay ends: expires counts from the put; {NOT_DONE}")
         return self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl
 
+    @overload
+    async def take(
+        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
+    ) -> AsyncJob[V]: ...
+
+    @overload
+    async def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> AsyncJob[V] | None: ...
+
     async def take(
         self,
         timeout: Seconds | None = None,
@@ -558,6 +573,21 @@ class Queue(Blocking[AsyncQueue[V]]):
         """The jobs that were set aside after `max_attempts`: id -> value, or its bytes if they can't be decoded.
         Deleting an item discards the job."""
         return _FailedJobs(self)
+
+    @overload
+    def take(
+        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
+    ) -> Job[V]: ...
+
+    @overload
+    def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> Job[V] | None: ...
 
     def take(
         self,
