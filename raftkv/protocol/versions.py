@@ -75,6 +75,6 @@ def version_of_operations(recorded: int) -> int:
     return max((version for version in versions if version <= recorded), default=0)
 
 
-ETCD_VERSION: Final = "3.5.27"
+ETCD_VERSION: Final = "3.6.8"
 """The version of etcd that a member reports by default: the highest whose rules it keeps. Installers demand recent
-ones. From 3.5.28 on, MemberList would have to need a login, and Patroni before 4.1 could not connect."""
+ones. From 3.6.9 on, MemberList would have to need a login, and Patroni before 4.1 could not connect."""

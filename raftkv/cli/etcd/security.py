@@ -76,6 +76,10 @@ def for_tokens(flags: Flags) -> dict[str, str]:
         if kind == "simple":
             return {}
         if kind == "jwt":  # --auth-token-ttl is only for simple tokens
+            flags.warnings.append(
+                f"{flags.spelling('auth-token')} asks for JWTs, but externally signed JWTs are not supported: the "
+                "cluster accepts only its own tokens, so clients must log in with a password or a certificate"
+            )
             return {"TOKEN_TTL": duration(dict(option.split("=", 1) for option in options).get("ttl", "0"))}
     raise WrongUsage(f"{flags.spelling('auth-token')} must be simple, or jwt with options such as jwt,ttl=10m")
 

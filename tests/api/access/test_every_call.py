@@ -226,8 +226,8 @@ def test_request_in_a_batch_needs_rights(ask, kind):
 
 
 def test_members_are_listed_without_a_login_as_in_the_reported_version_of_etcd(members):
-    """Patroni before 4.1 asks for them before it logs in."""
-    assert tuple(map(int, ETCD_VERSION.split("."))) < (3, 5, 28)
+    """Patroni before 4.1 asks for them before it logs in. etcd's Go client 3.7 may refuse a version below 3.6."""
+    assert (3, 6, 0) <= tuple(map(int, ETCD_VERSION.split("."))) < (3, 6, 9)
     channel = members.channel_to(members.leader())
     for token in ("", "expired"):
         _, details, response = outcome_of(channel, "/etcdserverpb.Cluster/MemberList", b"", token)

@@ -137,6 +137,12 @@ def test_limit_above_the_largest_is_lowered_with_a_warning(etcd, flag, setting, 
     assert warning.startswith(f"{flag.partition('=')[0]} is lowered to its largest value, {largest} ")
 
 
+def test_jwt_gets_a_warning_about_tokens_of_other_issuers(etcd):
+    assert etcd("--auth-token=simple").warnings == []
+    [warning] = etcd(ETCD_AUTH_TOKEN="jwt,pub-key=issuer.pem,sign-method=RS256").warnings
+    assert warning.startswith("ETCD_AUTH_TOKEN asks for JWTs, but externally signed JWTs are not supported")
+
+
 def test_v2_api_and_wal_directory_get_a_warning_of_their_own(etcd):
     assert etcd("--enable-v2=false").warnings == []
     v2, wal = etcd("--wal-dir=wal", ETCD_ENABLE_V2="true").warnings
@@ -391,7 +397,7 @@ def test_restore_takes_either_ids_or_names(words):
 
 
 def test_version_begins_as_etcds(etcd):
-    assert re.match(r"etcd Version: 3\.5\.\d+\nraftkv Version: ", etcd("--version", status=0, ETCD_DEBUG="wrong"))
+    assert re.match(r"etcd Version: 3\.6\.\d+\nraftkv Version: ", etcd("--version", status=0, ETCD_DEBUG="wrong"))
 
 
 def test_help_lists_each_flag_once(etcd):
@@ -447,7 +453,7 @@ def test_variables_may_have_helms_numbers(etcd):
 
 def test_reported_version_suits_kubeadm_and_patroni_and_can_be_set(etcd):
     version = etcd("--version", status=0).split()[2]
-    assert (3, 5, 24) <= tuple(map(int, version.split("."))) < (3, 5, 28)
+    assert (3, 6, 0) <= tuple(map(int, version.split("."))) < (3, 6, 9)
     assert etcd("--version", status=0, RAFTKV_ETCD_VERSION="3.6.6").startswith("etcd Version: 3.6.6\n")
     assert "must be a version such as" in etcd(RAFTKV_ETCD_VERSION="v3.6")
 

@@ -235,7 +235,7 @@ def apisix(host):
     """Its compose file runs Bitnami's image. APISIX checks the version, and then uses the JSON gateway."""
     variables = bitnami_image(host) | {"enable_v2": "true"}
     host.start(variables=variables)
-    wait_until(lambda: json.loads(host.ask("/version"))["etcdcluster"].startswith("3.5"), "the version is decided")
+    wait_until(lambda: json.loads(host.ask("/version"))["etcdcluster"] in ("3.5.0", "3.6.0"), "the version is decided")
     key = {"key": b64encode(b"/apisix/routes/").decode()}
     assert "header" in json.loads(host.ask("/v3/kv/put", key | {"value": b64encode(b"init_dir").decode()}))
     assert json.loads(host.ask("/v3/kv/range", key))["count"] == "1"
