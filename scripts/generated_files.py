@@ -1,12 +1,20 @@
 """Writes or checks the files that a script generates from declarations in the source."""
 
 import argparse
+import html
+import re
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 _MARK = "<!-- The rest of this page is written by "
+
+
+def as_markdown(text: str) -> str:
+    """Escape a plain text, and format the settings, metrics, options and URLs in it as code."""
+    code = r"`[^`]*`|\b[A-Z]+_[A-Z_0-9]+|\b[a-z]+_[a-z_]+|--[a-z][a-z=-]+|[\w-]*\*|\w+://(?:[\w.:]*\w)?"
+    return re.sub(code, lambda found: f"`{found[0].strip('`')}`", html.escape(text, quote=False)).strip()
 
 
 def with_generated_end(page: Path, end: str) -> str:

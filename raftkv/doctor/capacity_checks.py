@@ -27,7 +27,7 @@ def check_capacity(view: ExaminedCluster) -> Iterator[Finding]:
         for member in [view.newest] if name == "leases" else view.responding:  # all members have the same leases
             used, limit = _usage(member, name)
             figures = f"it has {used:.0f} of {limit:.0f}"
-            if member.metric(f'raftkv_limit_reached{{limit="{name}"}}'):
+            if member.metric("raftkv_limit_reached", limit=name):
                 problem = f"{member.name} has refused clients at its limit of {what} in the last minute"
                 problem += f"; {figures}" if used else ""
                 yield Finding.of("limit_reached", problem, sentence(fix), [member.id])
@@ -39,4 +39,4 @@ def check_capacity(view: ExaminedCluster) -> Iterator[Finding]:
 def _usage(member: ExaminedMember, name: str) -> tuple[float, float]:
     if name == "open_files":
         return member.metric("process_open_fds"), member.metric("process_max_fds")
-    return member.metric(f'raftkv_limit_used{{limit="{name}"}}'), member.metric(f'raftkv_limit_max{{limit="{name}"}}')
+    return member.metric("raftkv_limit_used", limit=name), member.metric("raftkv_limit_max", limit=name)

@@ -217,7 +217,7 @@ def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> str:
 def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that respond to this program, but do not respond to the leader."""
     for member in view.responding:
-        if view.leader is not None and view.leader.metric(f'raftkv_peer_reachable{{peer="{member.id}"}}', 1) == 0:
+        if view.leader is not None and view.leader.metric("raftkv_peer_reachable", 1, peer=member.id) == 0:
             advice = "Look at the firewall between the two, at their certificates, and at both logs."
             if (member in (old := _refused_as_old(view))) != (view.leader in old):
                 advice = "Their releases do not work together: finish the upgrade."

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -99,8 +100,8 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
     may be as large as the state with its history."""
     for member in view.responding:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
-        free, needed = member.metrics.get("raftkv_disk_free_bytes"), _GIB + 3 * size
-        if free is not None and free < needed:
+        free, needed = member.metric("raftkv_disk_free_bytes", math.inf), _GIB + 3 * size
+        if free < needed:
             yield Finding.of(
                 "disk_full",
                 f"{member.name} has {free / _GIB:.1f} GiB of free disk space, and should have {needed / _GIB:.1f} GiB",

@@ -38,17 +38,16 @@ def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
     """An evicting prefix is meant to be full. So only the keys that it can't evict count."""
-    for name, kept in sorted(view.newest.metrics.items()):
-        if found := re.fullmatch(r'raftkv_quota_kept_bytes(\{prefix="(.*)"\})', name):
-            limit = view.newest.metric(f"raftkv_quota_limit_bytes{found[1]}")
-            if kept > _FULL * limit:
-                yield Finding.of(
-                    "quota_full",
-                    f"{_name_of(view, found[2])} takes {100 * kept / limit:.0f}% of its quota of "
-                    f"{show_bytes(limit)}, and at 100% writes to it are refused",
-                    "USAGE shows what takes the space. Delete keys, or raise the limit with QUOTA prefix size.",
-                    level=WARNING if round(kept / limit, 2) < 1 else CRITICAL,
-                )
+    for prefix, kept in sorted(view.newest.labelled("raftkv_quota_kept_bytes", "prefix").items()):
+        limit = view.newest.metric("raftkv_quota_limit_bytes", prefix=prefix)
+        if kept > _FULL * limit:
+            yield Finding.of(
+                "quota_full",
+                f"{_name_of(view, prefix)} takes {100 * kept / limit:.0f}% of its quota of "
+                f"{show_bytes(limit)}, and at 100% writes to it are refused",
+                "USAGE shows what takes the space. Delete keys, or raise the limit with QUOTA prefix size.",
+                level=WARNING if round(kept / limit, 2) < 1 else CRITICAL,
+            )
 
 
 def check_task_data(view: ExaminedCluster) -> Iterator[Finding]:

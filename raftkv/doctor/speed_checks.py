@@ -14,6 +14,7 @@ from typing import Final
 
 from raftkv.doctor.report import Finding
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
+from raftkv.protocol.metric_table import check_declared
 
 _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds"
 _HEARTBEATS: Final = "etcd_network_peer_round_trip_time_seconds"
@@ -28,10 +29,15 @@ _DISTANT_S: Final = 0.05
 
 
 class _Histogram:
-    def __init__(self, member: ExaminedMember, name: str, label: str = "") -> None:
+    def __init__(self, member: ExaminedMember, name: str, **labels: str) -> None:
+        check_declared(name, labels)
+        label = ",".join(f'{key}="{value}"' for key, value in sorted(labels.items()))
         pattern = re.compile(rf'{name}_bucket{{{label + "," if label else ""}le="([0-9.]+)"}}')
         self._buckets = {float(le[1]): n for key, n in member.metrics.items() if (le := pattern.fullmatch(key))}
-        self.count = member.metric(f"{name}_count{{{label}}}" if label else f"{name}_count")
+        end = f"{{{label}}}" if label else ""
+        self.is_reported = f"{name}_count{end}" in member.metrics
+        self.count = member.metrics.get(f"{name}_count{end}", 0.0)
+        self.mean = member.metrics.get(f"{name}_sum{end}", 0.0) / max(self.count, 1)
         self.usual_limit = max((le for le in self._buckets if le <= member.setting("ELECTION_TIMEOUT") / 5), default=0)
 
     def quantile(self, share: float) -> float:
@@ -57,7 +63,7 @@ def _stall_of(member: ExaminedMember) -> float:
 
 def round_trip(member: ExaminedMember, peer: int) -> float:
     """In seconds; 0: not measured."""
-    return member.metric(f'raftkv_peer_round_trip_seconds{{peer="{peer}"}}')
+    return member.metric("raftkv_peer_round_trip_seconds", peer=peer)
 
 
 def _has_long_syncs(member: ExaminedMember) -> bool:
@@ -69,10 +75,10 @@ def _heartbeats(view: ExaminedCluster, member: ExaminedMember) -> tuple[str, str
     """The slow part of the member's responses to the leader: beyond the distance, and beyond the stalls of both too."""
     if (leader := view.leader) is None or _has_long_syncs(leader) or _has_long_syncs(member):
         return "", ""
-    label = f'To="{member.id}"'
-    if f"{_HEARTBEATS}_count{{{label}}}" not in leader.metrics:
-        label = f'To="{member.id:x}"'  # the leader is `raftkv-etcd`
-    responses, distance = _Histogram(leader, _HEARTBEATS, label), round_trip(leader, member.id)
+    responses = _Histogram(leader, _HEARTBEATS, To=str(member.id))
+    if not responses.is_reported:
+        responses = _Histogram(leader, _HEARTBEATS, To=f"{member.id:x}")  # the leader is `raftkv-etcd`
+    distance = round_trip(leader, member.id)
     distance = distance if distance >= _DISTANT_S else 0.0
     return responses.slow_part(distance), responses.slow_part(distance + _stall_of(member) + _stall_of(leader))
 
@@ -160,7 +166,7 @@ def link_to(view: ExaminedCluster, member: ExaminedMember) -> str:
 
 def _link(member: ExaminedMember, peer: int) -> str:
     trip = round_trip(member, peer)
-    rate = member.metric(f'raftkv_peer_send_rate_bytes_per_second{{peer="{peer}"}}')
+    rate = member.metric("raftkv_peer_send_rate_bytes_per_second", peer=peer)
     return ", ".join([f"round trip {_ms(trip)}"] * bool(trip) + [f"{_number(8e-6 * rate)} Mbit/s"] * bool(rate))
 
 
@@ -168,8 +174,7 @@ def figures(view: ExaminedCluster) -> Iterator[str]:
     """A line for each member that measures its links. The figures of a link to a silent member are out of date."""
     for member in view.responding:
         if links := [f"to {peer.id}: {link}" for peer in view.responding if (link := _link(member, peer.id))]:
-            syncs = member.metric(f"{_SYNCS}_sum") / max(member.metric(f"{_SYNCS}_count"), 1)
-            yield "; ".join([f"member {member.id}: sync {_ms(syncs)}", *links])
+            yield "; ".join([f"member {member.id}: sync {_ms(_Histogram(member, _SYNCS).mean)}", *links])
 
 
 def _ms(seconds: float) -> str:

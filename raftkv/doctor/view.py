@@ -16,6 +16,7 @@ from raftkv.client.internal import cluster_of
 from raftkv.client.known_member import KnownMember
 from raftkv.client.routes import ATTEMPTS_PER_MEMBER
 from raftkv.client.threads import start
+from raftkv.protocol.metric_table import check_declared
 from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -67,12 +68,16 @@ class ExaminedMember:
     def name(self) -> str:
         return f"member {self.id} ({self.address})" if self.id else self.address
 
-    def metric(self, name: str, default: float = 0.0) -> float:
-        """The value of a metric. `name` includes its labels."""
-        return self.metrics.get(name, default)
+    def metric(self, name: str, default: float = 0.0, /, **labels: object) -> float:
+        """The value of a metric, or `default` if the member does not report it. Raises LookupError if the metric is not
+        declared with these labels: otherwise a misspelled name would look like a healthy member."""
+        check_declared(name, labels)
+        listed = ",".join(f'{label}="{value}"' for label, value in sorted(labels.items()))
+        return self.metrics.get(f"{name}{{{listed}}}" if labels else name, default)
 
     def labelled(self, name: str, label: str) -> dict[str, float]:
-        """Value of `label` -> that of the metric `name`, unless it is 0."""
+        """Value of `label` -> that of the metric `name`, unless it is 0. Raises LookupError like `metric`."""
+        check_declared(name, [label])
         pattern = re.compile(rf'{name}{{{label}="(.*)"}}')
         return {found[1]: value for key, value in self.metrics.items() if value and (found := pattern.fullmatch(key))}
 
@@ -127,7 +132,7 @@ class ExaminedCluster:
         """The members that do not respond to this program, although another member is in contact with them."""
         seen, leader = set(witnesses([member.reply for member in self.responding])), self.leader
         if leader is not None and not leader.reply.HasField("reachability"):
-            seen |= {m.id for m in self.silent if leader.metric(f'raftkv_peer_reachable{{peer="{m.id}"}}')}
+            seen |= {m.id for m in self.silent if leader.metric("raftkv_peer_reachable", peer=m.id)}
         return [member for member in self.silent if member.id in seen]
 
     @property

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.api.http.exposition import Metric, counter, gauge, labels
+from raftkv.api.http.exposition import Metric, labels, metric
 from raftkv.api.listener import Listener
 from raftkv.protocol.capacity import SHORTAGES
 from raftkv.server.access.tokens import MAX_TOKENS
@@ -46,13 +46,13 @@ class Capacity:
 
     def collect(self) -> Iterator[Metric]:
         usage = {labels(limit=name): each for name, each in self._usage().items()}
-        yield gauge("raftkv_limit_used", {key: each[0] for key, each in usage.items()}, "The use of this limit.")
-        yield gauge("raftkv_limit_max", {key: each[1] for key, each in usage.items()}, "The limit; 0: none.")
+        yield metric("raftkv_limit_used", {key: each[0] for key, each in usage.items()})
+        yield metric("raftkv_limit_max", {key: each[1] for key, each in usage.items()})
         refused = {labels(limit=name): count for name, count in self._refused.items()}
-        yield counter("raftkv_limit_refusals_total", refused, "How often this limit has refused a client.")
+        yield metric("raftkv_limit_refusals_total", refused)
         since = time.monotonic() - _RECENT_S
         reached = {labels(limit=name): int(at > since) for name, at in self._refused_at.items()}
-        yield gauge("raftkv_limit_reached", reached, "1 if this limit has refused a client in the last minute, else 0.")
+        yield metric("raftkv_limit_reached", reached)
 
     def _usage(self) -> dict[str, tuple[int, int]]:
         server, watches = self._server, self._server.watches.limit

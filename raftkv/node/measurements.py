@@ -7,7 +7,7 @@ import dataclasses
 import time
 from collections.abc import Iterable, Iterator, Mapping
 
-from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, values
+from raftkv.api.http.exposition import Metric, histogram, labels, metric, values
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.config import NodeConfig
@@ -35,97 +35,51 @@ class RoundDelays:
 
 
 def of_rounds(delays: RoundDelays, commits: CommitTimes) -> Iterator[Metric]:
-    yield counter(
-        "etcd_server_heartbeat_send_failures_total",
-        delays.late_heartbeats,
-        "How often this member, as the leader, was more than a heartbeat interval late with its heartbeats.",
-    )
-    yield counter(
-        "etcd_server_slow_apply_total",
-        delays.slow_applies,
-        "How often it took more than 100 ms, without syncs, to process inputs and apply the committed entries.",
-    )
-    yield histogram(
-        "raftkv_commit_duration_seconds",
-        commits.durations,
-        "On the leader: how long it took to append an entry to the log and commit it. At most 20 entries a second "
-        "are measured.",
-    )
+    yield metric("etcd_server_heartbeat_send_failures_total", delays.late_heartbeats)
+    yield metric("etcd_server_slow_apply_total", delays.slow_applies)
+    yield histogram("raftkv_commit_duration_seconds", commits.durations)
 
 
 def of_space(storage: LogStorage) -> Iterator[Metric]:
     """Blocks while the file system hangs. Raises OSError."""
     free, size = storage.space()
-    yield gauge("raftkv_disk_free_bytes", free, "Free space in the file system of the data directory.")
-    yield gauge("raftkv_disk_size_bytes", size, "The size of the file system of the data directory.")
+    yield metric("raftkv_disk_free_bytes", free)
+    yield metric("raftkv_disk_size_bytes", size)
 
 
 def of_disk(storage: LogStorage, snapshots: Snapshots) -> Iterator[Metric]:
-    yield histogram(
-        "etcd_disk_wal_fsync_duration_seconds",
-        storage.sync_times,
-        "How long the disk took to make log entries durable. Each sync is measured.",
-    )
-    yield counter("raftkv_snapshots_saved_total", snapshots.saved_count, "Snapshots that this member has saved.")
-    yield counter(
-        "raftkv_snapshot_failures_total", snapshots.failed_count, "Snapshots that this member could not save."
-    )
-    yield gauge("raftkv_snapshot_size_bytes", storage.snapshot_bytes, "The size of the latest snapshot; 0: none.")
-    yield gauge(
-        "raftkv_log_growth_bytes", snapshots.unsaved_bytes, "How much the log has grown since the latest snapshot."
-    )
+    yield histogram("etcd_disk_wal_fsync_duration_seconds", storage.sync_times)
+    yield metric("raftkv_snapshots_saved_total", snapshots.saved_count)
+    yield metric("raftkv_snapshot_failures_total", snapshots.failed_count)
+    yield metric("raftkv_snapshot_size_bytes", storage.snapshot_bytes)
+    yield metric("raftkv_log_growth_bytes", snapshots.unsaved_bytes)
 
 
 def of_rivals(cluster: ClusterIdentity) -> Metric:
-    text = "The number of peers' addresses at which a member of another cluster responds."
-    return gauge("raftkv_peers_in_other_cluster", len(cluster.errors), text)
+    return metric("raftkv_peers_in_other_cluster", len(cluster.errors))
 
 
 def of_checks(checks: ChecksThread, storage: LogStorage) -> Iterator[Metric]:
     compared, damage = checks.comparison, storage.damage
-    yield gauge(
-        "raftkv_peer_state_differs",
-        {labels(peer=peer): 1 for peer in sorted(compared.differing)},
-        "1 for each other member whose state differs from that of the majority, until it is repaired or removed.",
-    )
-    yield gauge(
-        "raftkv_state_disputed",
-        int(compared.disputed_since is not None),
-        "1 if members' states differ and no majority agrees, else 0.",
-    )
-    yield gauge(
-        "raftkv_state_agreed_index",
-        compared.agreed_index,
-        "The last log entry at which a majority had the same state as this member; 0: none since its start.",
-    )
-    yield counter("raftkv_damaged_files_total", damage.count, "Files that this member has found damaged while it ran.")
-    yield gauge("raftkv_damaged_folders", damage.count_folders(), "Folders damaged-* in the data directory.")
-    yield histogram(
-        "raftkv_scheduling_delay_seconds",
-        checks.scheduling_delays,
-        "How long a thread that was ready had to wait until it ran, four times a second. Long delays mean a CPU "
-        "limit, a busy machine or an overloaded node, and lengthen all other durations.",
-    )
+    yield metric("raftkv_peer_state_differs", {labels(peer=peer): 1 for peer in sorted(compared.differing)})
+    yield metric("raftkv_state_disputed", int(compared.disputed_since is not None))
+    yield metric("raftkv_state_agreed_index", compared.agreed_index)
+    yield metric("raftkv_damaged_files_total", damage.count)
+    yield metric("raftkv_damaged_folders", damage.count_folders())
+    yield histogram("raftkv_scheduling_delay_seconds", checks.scheduling_delays)
 
 
 def of_backlog(raft: Raft) -> Metric:
-    text = "How long this member expects to need to apply the log entries that it has; 0: it keeps up."
-    return gauge("raftkv_apply_backlog_seconds", raft.backlog.ms / 1000, text)
+    return metric("raftkv_apply_backlog_seconds", raft.backlog.ms / 1000)
 
 
 def of_transfers(raft: Raft) -> Metric:
-    text = "How often this member has voted in a transfer of the leadership that an operator has asked for."
-    return counter("raftkv_operator_transfers_total", raft.operator_transfers, text)
+    return metric("raftkv_operator_transfers_total", raft.operator_transfers)
 
 
 def of_failover(raft: Raft, now: float) -> Metric:
     """Not a counter: a killed leader may restart and win the election before the first scrape."""
-    return gauge(
-        "raftkv_failover_timestamp_seconds",
-        round(max(time.time() - (now - raft.failover_at), 0)),
-        "When this member last replaced a leader that had not handed over, in seconds since 1970; 0: not since its "
-        "start.",
-    )
+    return metric("raftkv_failover_timestamp_seconds", round(max(time.time() - (now - raft.failover_at), 0)))
 
 
 def of_followers(raft: Raft, senders: Mapping[int, PeerSender]) -> Iterator[Metric]:
@@ -133,15 +87,12 @@ def of_followers(raft: Raft, senders: Mapping[int, PeerSender]) -> Iterator[Metr
     role, members, last_index = raft.role, raft.configuration.members, raft.log.last_index
     known = sorted([*role.progress.items()]) if isinstance(role, Leader) else []
     matched = {peer: progress.match_index for peer, progress in known if peer in members}
-    yield gauge(
+    yield metric(
         "raftkv_peer_reachable",
         {labels(peer=peer): int(peer in senders and senders[peer].is_reachable) for peer in matched},
-        "On the leader: 1 if the other member responds, else 0.",
     )
-    yield gauge(
-        "raftkv_peer_behind_entries",
-        {labels(peer=peer): max(last_index - index, 0) for peer, index in matched.items()},
-        "On the leader: log entries that are not known to be on the other member's disk.",
+    yield metric(
+        "raftkv_peer_behind_entries", {labels(peer=peer): max(last_index - index, 0) for peer, index in matched.items()}
     )
 
 
@@ -151,71 +102,44 @@ def of_links(
     """`id_format` is for two metrics in which `raftkv-node` has always had decimal ids. etcd's are hexadecimal."""
     peers = sorted(senders.items())
     sent = {id: peer.sent_bytes + snapshots.sent_bytes[id] + calls.sent_bytes.get(id, 0) for id, peer in peers}
-    yield gauge(
+    yield metric(
         "etcd_network_active_peers",
         {labels(Local=f"{own_id:x}", Remote=f"{id:x}"): int(peer.is_connected) for id, peer in peers},
-        "1 if this member is connected to the other one, else 0.",
     )
-    yield counter(
-        "etcd_network_peer_sent_bytes_total",
-        {labels(To=f"{id:x}"): size for id, size in sent.items()},
-        "Bytes of entries, heartbeats, their replies and snapshots that this member has sent to the other one.",
-    )
-    yield counter(
+    yield metric("etcd_network_peer_sent_bytes_total", {labels(To=f"{id:x}"): size for id, size in sent.items()})
+    yield metric(
         "etcd_network_peer_received_bytes_total",
         {labels(From=f"{id:x}"): peer.received_bytes + calls.received_bytes.get(id, 0) for id, peer in peers},
-        "The same for those that it has received.",
     )
     yield histogram(
         "etcd_network_peer_round_trip_time_seconds",
         {labels(To=format(id, id_format)): peer.round_trips for id, peer in peers},
-        "How long other members took to respond to the heartbeats of this one while it led.",
     )
-    yield counter(
-        "etcd_network_peer_sent_failures_total",
-        {labels(To=format(id, id_format)): peer.failures for id, peer in peers},
-        "How often requests to another member have failed. If a connection is lost, all its requests count as one.",
+    yield metric(
+        "etcd_network_peer_sent_failures_total", {labels(To=format(id, id_format)): peer.failures for id, peer in peers}
     )
-    yield gauge(
+    yield metric(
         "raftkv_peer_round_trip_seconds",
         {labels(peer=id): seconds for id, peer in peers if (seconds := peer.link.round_trip) is not None},
-        "How long the other member takes to respond to a ping, which waits for no disk: the median of the last few.",
     )
-    yield gauge(
+    yield metric(
         "raftkv_peer_send_rate_bytes_per_second",
         {labels(peer=id): round(rate) for id, peer in peers if (rate := peer.link.rate) is not None},
-        "How fast the other member has acknowledged large entries while this one led, its syncs included.",
     )
 
 
 def of_clients(listener: Listener, refused: Mapping[StatusCode, int]) -> Iterator[Metric]:
     """`refused` counts the requests in streams that were refused."""
     received, sent, connections = listener.traffic()
-    yield counter(
-        "etcd_network_client_grpc_received_bytes_total",
-        received,
-        "Bytes received from clients, and from members that forward requests.",
-    )
-    yield counter(
-        "etcd_network_client_grpc_sent_bytes_total",
-        sent,
-        "Bytes sent to clients, and to members that forward requests.",
-    )
-    yield gauge("raftkv_connections", connections, "Open connections, those of other members included.")
-    yield gauge(
-        "raftkv_client_streams",
-        listener.streams.count,
-        "Connected clients of the Python library, and members that forward requests.",
-    )
-    yield counter(
+    yield metric("etcd_network_client_grpc_received_bytes_total", received)
+    yield metric("etcd_network_client_grpc_sent_bytes_total", sent)
+    yield metric("raftkv_connections", connections)
+    yield metric("raftkv_client_streams", listener.streams.count)
+    yield metric(
         "raftkv_stream_requests_refused_total",
         {labels(grpc_code=go_name(code)): count for code, count in [*refused.items()]},
-        "Refused requests of the Python library, and of members that forward requests. For other calls see "
-        "grpc_server_handled_total.",
     )
-    yield counter(
-        "raftkv_internal_errors_total", listener.bugs, "Calls that have failed because of a bug. See the node's log."
-    )
+    yield metric("raftkv_internal_errors_total", listener.bugs)
 
 
 def examine(

@@ -1,16 +1,12 @@
-"""Writes metrics in Prometheus' text format.
-
-Names and types follow its conventions: base units, `_total` for counters and for nothing else. A few of etcd's names
-break this rule. Their type is "untyped", which `promtool check metrics` accepts.
-"""
+"""Writes metrics in Prometheus' text format. protocol/metric_table.py declares them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import NamedTuple
 
+from raftkv.protocol.metric_table import METRICS, UNTYPED
 from raftkv.storage.durations import Durations
 
 Series = float | Mapping[str, float]
@@ -26,17 +22,14 @@ class Metric(NamedTuple):
     """What follows the name in a line, such as labels -> the value."""
 
 
-def _metric(kind: str, name: str, series: Series, help: str) -> Metric:
-    return Metric(name, kind, help, series if isinstance(series, Mapping) else {"": series})
+def metric(name: str, series: Series) -> Metric:
+    """Give a declared metric its present values. Raises KeyError if the name is unknown."""
+    row = METRICS[name]
+    return Metric(name, row.kind, row.help, series if isinstance(series, Mapping) else {"": series})
 
 
-gauge = partial(_metric, "gauge")
-counter = partial(_metric, "counter")
-untyped = partial(_metric, "untyped")
-
-
-def histogram(name: str, series: Durations | Mapping[str, Durations], help: str) -> Metric:
-    """The keys of its samples begin with `_bucket`, `_sum` or `_count`."""
+def histogram(name: str, series: Durations | Mapping[str, Durations]) -> Metric:
+    """Like `metric`, for a histogram. The keys of its samples begin with `_bucket`, `_sum` or `_count`."""
     samples: dict[str, float] = {}
     for own_labels, durations in series.items() if isinstance(series, Mapping) else [("", series)]:
         totals = [*accumulate(durations.counts)]
@@ -44,7 +37,14 @@ def histogram(name: str, series: Durations | Mapping[str, Durations], help: str)
         for limit, total in zip([*durations.limits_s, "+Inf"], totals, strict=True):
             samples[f'_bucket{{{others}le="{limit}"}}'] = total
         samples |= {f"_sum{own_labels}": durations.total_s, f"_count{own_labels}": totals[-1]}
-    return Metric(name, "histogram", help, samples)
+    return metric(name, samples)
+
+
+def untyped_parts(whole: Metric) -> Iterator[Metric]:
+    """Split a histogram into three metrics with the same samples. promtool refuses a histogram named `*_total`."""
+    for suffix in "_bucket", "_sum", "_count":
+        samples = {key.removeprefix(suffix): n for key, n in whole.samples.items() if key.startswith(suffix)}
+        yield Metric(whole.name + suffix, UNTYPED, whole.help, samples)
 
 
 def labels(**values: object) -> str:
@@ -59,12 +59,12 @@ def _quoted(text: str) -> str:
 
 def page(metrics: Iterable[Metric]) -> str:
     lines: list[str] = []
-    for metric in metrics:
-        lines += (f"# HELP {metric.name} {metric.help}", f"# TYPE {metric.name} {metric.kind}")
-        lines += [f"{name} {value}" for name, value in values([metric]).items()]
+    for each in metrics:
+        lines += (f"# HELP {each.name} {each.help}", f"# TYPE {each.name} {each.kind}")
+        lines += [f"{name} {value}" for name, value in values([each]).items()]
     return "\n".join([*lines, ""])
 
 
 def values(metrics: Iterable[Metric]) -> dict[str, float]:
     """Name with labels -> value."""
-    return {metric.name + key: value for metric in metrics for key, value in metric.samples.items()}
+    return {each.name + key: value for each in metrics for key, value in each.samples.items()}

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from raftkv.api.http.exposition import Metric, gauge, labels
+from raftkv.api.http.exposition import Metric, labels, metric
 from raftkv.server.observation.holders import count_waiting, describe_lock, held_locks
 from raftkv.server.queues import count_jobs
 from raftkv.server.server import Server
@@ -47,26 +47,13 @@ def of_queues(queues: Sequence[wire.QueuesResponse.Queue], named: int) -> list[M
         return {labels(queue=name): max(map(figure, group)) for name, group in groups.items()}
 
     return [
-        gauge(
-            "raftkv_queue_jobs",
-            {labels(queue=name, state=state): count for (name, state), count in jobs.items()},
-            "On the leader, the jobs of each queue that has had any in the last hour.",
-        ),
-        gauge(
-            "raftkv_queue_oldest_age_seconds",
-            highest(lambda health: health.overdue_ms / 1000),
-            "On the leader, the longest wait of a job: since its put, the end of its delay, or its last attempt.",
-        ),
-        gauge(
+        metric("raftkv_queue_jobs", {labels(queue=name, state=state): count for (name, state), count in jobs.items()}),
+        metric("raftkv_queue_oldest_age_seconds", highest(lambda health: health.overdue_ms / 1000)),
+        metric(
             "raftkv_queue_longest_hold_seconds",
             highest(lambda health: health.holds[0].held_ms / 1000 if health.holds else 0),
-            "On the leader, the longest time for which a running job has been held, without a countdown of Celery.",
         ),
-        gauge(
-            "raftkv_queue_most_attempts",
-            highest(lambda health: health.most_attempts),
-            "On the leader, the most attempts of a job that is still in the queue; 0 if none has had several.",
-        ),
+        metric("raftkv_queue_most_attempts", highest(lambda health: health.most_attempts)),
     ]
 
 
@@ -81,8 +68,4 @@ def read_locks(server: Server) -> float | None:
 
 
 def of_locks(longest_s: float | None) -> Metric:
-    return gauge(
-        "raftkv_lock_longest_hold_seconds",
-        {} if longest_s is None else longest_s,
-        "On the leader, the longest hold of a lock for which another client waits. Elections do not count.",
-    )
+    return metric("raftkv_lock_longest_hold_seconds", {} if longest_s is None else longest_s)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.api.http.exposition import Metric, counter, gauge, labels
+from raftkv.api.http.exposition import Metric, labels, metric
 from raftkv.state.store import Store
 
 MAX_LABELS: Final = 50
@@ -23,12 +23,12 @@ def of_quotas(store: Store, shows_names: bool) -> Iterator[Metric]:
     def series(attribute: str) -> dict[str, int]:
         return {label: getattr(quota, attribute) for label, quota in shown.items()}
 
-    yield gauge("raftkv_quotas", len(quotas), f"The number of quotas. At most {MAX_LABELS} have metrics of their own.")
-    yield gauge("raftkv_quota_limit_bytes", series("max_bytes"), "The quota of a prefix.")
-    yield gauge("raftkv_quota_keys", series("keys"), "The number of keys with this prefix.")
-    yield gauge("raftkv_quota_used_bytes", series("size"), "The size of the keys with this prefix.")
-    yield gauge("raftkv_quota_kept_bytes", series("kept_bytes"), "The part of that size that can't be evicted.")
-    yield counter("raftkv_quota_evicted_keys_total", series("evicted"), "Keys that this quota has evicted.")
-    yield counter("raftkv_quota_refused_writes_total", series("refused"), "Writes that this quota has refused.")
+    yield metric("raftkv_quotas", len(quotas))
+    yield metric("raftkv_quota_limit_bytes", series("max_bytes"))
+    yield metric("raftkv_quota_keys", series("keys"))
+    yield metric("raftkv_quota_used_bytes", series("size"))
+    yield metric("raftkv_quota_kept_bytes", series("kept_bytes"))
+    yield metric("raftkv_quota_evicted_keys_total", series("evicted"))
+    yield metric("raftkv_quota_refused_writes_total", series("refused"))
     refused = store.activity.refused_for_space
-    yield counter("raftkv_state_refused_writes_total", refused, "Writes that did not fit into MAX_STATE_BYTES.")
+    yield metric("raftkv_state_refused_writes_total", refused)

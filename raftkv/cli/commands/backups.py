@@ -22,6 +22,7 @@ from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied, OutcomeUnknown
 from raftkv.client.internal import cluster_of
 from raftkv.client.threads import start
+from raftkv.protocol.metric_table import METRICS
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
@@ -154,7 +155,7 @@ def metrics_file(text: str) -> Path:
 
 def _write_metrics(path: Path) -> None:
     part = path.with_suffix(".prom.part")  # the exporter must not see half a file
-    head = f"# HELP {METRIC} When the last backup was completed, in seconds since 1970.\n# TYPE {METRIC} gauge"
+    head = f"# HELP {METRIC} {METRICS[METRIC].help}\n# TYPE {METRIC} {METRICS[METRIC].kind}"
     part.write_bytes(f"{head}\n{METRIC} {time.time():.0f}\n".encode())
     part.replace(path)
 

@@ -9,7 +9,8 @@ import pytest
 from grpc import StatusCode
 
 from raftkv import RaftNode
-from raftkv.api.http.exposition import counter, gauge, histogram, labels, page
+from raftkv.api.http.exposition import histogram, labels, metric, page
+from raftkv.protocol.metric_table import COUNTER, GAUGE, HISTOGRAM, METRICS, Row
 from raftkv.rpc.counting.tally import Tally
 from raftkv.rpc.tls.der import parse_pem
 from raftkv.rpc.tls.files import Reloading
@@ -19,8 +20,10 @@ from tests.support.fake_host import FakeCall
 from tests.support.processes import free_addresses, wait_until
 
 
-def test_page_has_help_and_type_before_the_samples() -> None:
-    lines = page([gauge("a", 1, "What it is."), counter("b", {labels(z=1, name='a"b\\'): 2}, "More.")])
+def test_page_has_help_and_type_before_the_samples(monkeypatch) -> None:
+    monkeypatch.setitem(METRICS, "a", Row(GAUGE, "What it is."))
+    monkeypatch.setitem(METRICS, "b", Row(COUNTER, "More.", labels="name z"))
+    lines = page([metric("a", 1), metric("b", {labels(z=1, name='a"b\\'): 2})])
     assert (
         lines
         == """\
@@ -34,11 +37,12 @@ b{name="a\\"b\\\\",z="1"} 2
     )
 
 
-def test_buckets_of_a_histogram_are_cumulative() -> None:
+def test_buckets_of_a_histogram_are_cumulative(monkeypatch) -> None:
+    monkeypatch.setitem(METRICS, "t", Row(HISTOGRAM, "Time.", labels="a"))
     times = Durations((0.5, 1.0))
     for seconds in (0.25, 0.75, 0.75, 4.0):
         times.add(seconds)
-    assert page([histogram("t", {labels(a=1): times}, "Time.")]).splitlines()[2:] == [
+    assert page([histogram("t", {labels(a=1): times})]).splitlines()[2:] == [
         't_bucket{a="1",le="0.5"} 1',
         't_bucket{a="1",le="1.0"} 3',
         't_bucket{a="1",le="+Inf"} 4',

@@ -2,34 +2,16 @@
 
 import json
 import re
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from raftkv.api.http.queue_metrics import of_locks, of_queues
-from raftkv.cli.commands.backups import METRIC as BACKUP_METRIC
+from tests.api.http.test_metric_table import SERIES
 from tests.support.long_tests import slow_test
-from tests.support.nodes import STEADY, Members
 from tests.support.promtool import needs_promtool, promtool
 
 FOLDER = Path(__file__).resolve().parents[3] / "deploy/monitoring"
 ALERTS, DASHBOARD = FOLDER / "alerts.yml", FOLDER / "grafana.json"
-
-
-def existing_names(directory):
-    """The names of all metrics, with those of the samples of histograms."""
-    with closing(Members(directory, 1, STEADY)) as members:
-        members.start()
-        kinds = dict(re.findall(r"^# TYPE (\S+) (\S+)$", members.nodes[1].apis.metrics.text(), re.MULTILINE))
-    histograms = {name for name, kind in kinds.items() if kind == "histogram"}
-    return {
-        BACKUP_METRIC,
-        of_locks(None).name,
-        *(metric.name for metric in of_queues([], 0)),
-        *kinds,
-        *(f"{name}_{part}" for name in histograms for part in ("bucket", "sum", "count")),
-    }
 
 
 def expressions():
@@ -43,10 +25,10 @@ def expressions():
 
 
 @pytest.mark.parametrize("path", [ALERTS, DASHBOARD], ids=lambda path: path.name)
-def test_named_metrics_exist(path, tmp_path):
+def test_named_metrics_exist(path):
     named = set(re.findall(r"\b(?:etcd|raftkv|grpc|process)_[a-z_]+_[a-z_]+\b", path.read_text()))
     assert len(named) > 15
-    assert named - existing_names(tmp_path) == set()
+    assert named - SERIES == set()
 
 
 def test_panels_of_the_dashboard_do_not_overlap():
