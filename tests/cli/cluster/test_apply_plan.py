@@ -322,6 +322,12 @@ def test_upgrade_counts_as_resumed_only_once_a_member_runs_the_new_version():
     assert resumed == ["restart" in step for step in model.taken]
 
 
+@pytest.mark.parametrize("is_outdated", [False, True])
+def test_installation_waits_only_for_a_node_that_needs_no_restart(is_outdated):
+    now = Model(running={1, 2}, no_ssh={3}).look().with_machine(1, has_files=False, is_outdated=is_outdated)
+    assert [(step.action, step.leaves_outdated_node) for step in plan(now).steps] == [(Action.INSTALL, is_outdated)]
+
+
 def test_voter_that_only_seems_down_is_not_removed_while_the_leader_needs_it():
     now = Model(removed=[2], running={1, 2}, no_ssh={3}).look().with_member(2, is_up=False)
     assert plan(now).steps == []

@@ -86,7 +86,9 @@ def _possible_steps(now: Situation) -> Iterator[Step]:
     if _lacks_backup(now) and now.leader:
         upgraded = [(machine, state) for machine, state in usable if state.changes_program and state.cluster_id]
         if any(not state.is_running or not _why_no_restart(now, machine) for machine, state in upgraded):
-            yield from (Step(Action.BACK_UP, machine) for machine, _ in usable if machine.id in now.voting)
+            for machine, _ in usable:
+                if machine.id in now.voting:
+                    yield Step(Action.BACK_UP, machine, resumes_upgrade=now.has_upgraded_member)
     usable = [(machine, state) for machine, state in usable if not _awaits_backup(now, state)]
     if any(not state.is_running and (state.cluster_id or machine.id in now.voters) for machine, state in usable):
         # That node may be unable to start, which must not keep a renewal or a revocation from the others.
@@ -110,9 +112,9 @@ def _installations(now: Situation) -> Iterator[Step]:
     for machine, state in now.reached:
         if state.is_running and not state.has_files:
             if not state.changes_settings:
-                yield Step(Action.INSTALL, machine, state.changes)
+                yield Step(Action.INSTALL, machine, state.changes, leaves_outdated_node=state.is_outdated)
             elif not state.lacks_only_settings:
-                yield Step(Action.INSTALL_PARTLY, machine, state.other_changes)
+                yield Step(Action.INSTALL_PARTLY, machine, state.other_changes, leaves_outdated_node=True)
 
 
 def _changes_of_members(now: Situation) -> Iterator[Step]:

@@ -31,6 +31,11 @@ class Step:
     action: Action
     machine: Machine
     changes: tuple[str, ...] = field(default=(), compare=False)
+    leaves_outdated_node: bool = field(default=False, compare=False)
+    """The node still needs a restart after this installation. That may be its repair, so the step does not wait until
+    it serves."""
+    resumes_upgrade: bool = field(default=False, compare=False)
+    """A member runs the new version already, so this backup is not the one from before the upgrade."""
 
     def __str__(self) -> str:
         return f"{self.machine.name}: {self.action.value.format(id=self.machine.id)}"

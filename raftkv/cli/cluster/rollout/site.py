@@ -141,12 +141,13 @@ class SshSite:
     def take(self, step: Step) -> None:
         self._has_taken_step = True
         try:
-            self._take(step.action, step.machine)
+            self._take(step)
         except (Failed, Error) as error:
             self._say("\n".join(f"    {line}" for line in str(error).splitlines()))
             raise Failed(f"the step on {step.machine.name} has failed; correct that, and repeat the command") from None
 
-    def _take(self, action: Action, machine: Machine) -> None:
+    def _take(self, step: Step) -> None:
+        action, machine = step.action, step.machine
         if action in (Action.ADD, Action.AWAIT_VOTE, Action.REMOVE):
             with Client(profile=self._admin, timeout=self._options.timeout_s) as client:
                 if action is Action.ADD:
@@ -159,14 +160,12 @@ class SshSite:
             self._revoke(machine)
         else:
             files, words, package = self._public_files(machine), [], self._options.package
-            verb, now = action.name.lower(), self._latest
+            verb = "install_outdated" if step.leaves_outdated_node else action.name.lower()
             if action in INSTALLING:
                 files, words = self._files[machine], ["--force"] * self._options.overwrites
                 if action is Action.INSTALL_PARTLY:
-                    verb, files = "install_outdated", {**files, **self._installed_settings[machine]}
-                elif action is Action.INSTALL and now and now.machines[machine.id].is_outdated:
-                    verb = "install_outdated"
-            elif action is Action.BACK_UP and now and now.has_upgraded_member:
+                    files = {**files, **self._installed_settings[machine]}
+            elif step.resumes_upgrade:
                 words = ["--resumed"]
             elif action is Action.PREPARE and package:
                 files = {**files, **{f"wheels/{name}": content for name, content in package.wheels.items()}}
