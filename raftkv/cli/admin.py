@@ -343,7 +343,8 @@ def _set_addresses(arguments: argparse.Namespace) -> list[str]:
         if cluster_id and identity.cluster_id and cluster_id != identity.cluster_id:
             raise Failed(f"{directory}: belongs to another cluster, {identity.cluster_id.hex()}; nothing was changed")
         founding = Configuration(frozenset(identity.members), addresses=identity.members)
-        missing = sorted({me, *configurations_of(storage, founding).latest.members} - {*members})
+        current = {me, *configurations_of(storage, founding).latest.members}
+        missing = sorted(current - {*members})
         if missing:
             raise Failed(
                 f"{directory}: knows member {missing[0]} too; give the addresses of all members, also of one that is "
@@ -361,6 +362,8 @@ def _set_addresses(arguments: argparse.Namespace) -> list[str]:
     lines = [
         f"{directory}: member {me} of cluster {identity.cluster_id.hex() or '(not known yet)'} is at {members[me]} now"
     ]
+    if unknown := sorted({*members} - current - {*identity.members}):  # no error: this member's log may be behind
+        lines += [f"it knows no member {unknown[0]}, and this command adds none: MEMBER ADD in the client does"]
     if cluster_id is None and len(members) > 1:
         lines += ["now the same for the other members, each on its machine, with its own data directory:"]
         words = [f"{m}={address}" for m, address in members.items()]

@@ -258,9 +258,16 @@ def _as_known(members: dict[int, str], known: Identity | None, directory: Path) 
     if are_same(members, known.members):
         return dict(known.members)
     then, now = (" ".join(f"{m}={address}" for m, address in sorted(some.items())) for some in (known.members, members))
+    if members.keys() != known.members.keys():  # set-addresses would not help: it keeps the founding members' ids
+        raise StorageError(
+            f"{directory}: belongs to a cluster with other addresses and members ({then}): to start a new, empty "
+            "cluster, give each node another --data-dir and the same list of all nodes, itself included; to keep the "
+            "data, start this node with the former list, and change the members with MEMBER ADD or MEMBER REMOVE in "
+            "the client (the list stays the same after that, and added nodes start with --join)"
+        )
     raise StorageError(
         f"{directory}: belongs to a cluster with other addresses ({then}): start this node with those, also after "
-        "MEMBER ADD or MEMBER REMOVE, or name another directory for a new cluster; only if the members have moved "
+        "MEMBER ADD or MEMBER REMOVE, or name another --data-dir for a new cluster; only if the members have moved "
         "from there to the addresses given now, stop them all, and run this for each, with its own directory: "
         f"{SET_ADDRESSES} {shlex.quote(str(directory))} {now}"
     )

@@ -352,3 +352,13 @@ def test_wrong_argument_in_the_environment_is_refused_by_its_name(variable, valu
         monkeypatch.setenv(name, sound)
     assert node_program.main([]) == 2
     assert says in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("before", "after"), [("bc", "abc"), ("abc", "abcde"), ("abcde", "abc")])
+def test_other_number_of_members_names_the_ways_to_start_afresh_and_to_grow(tmp_path, before, after):
+    stored, given = ({id: f"{host}:1" for id, host in enumerate(hosts, 1)} for hosts in (before, after))
+    Storage(tmp_path, member_id=1, members=stored).close()
+    with pytest.raises(StorageError, match=r"another --data-dir.*MEMBER ADD") as refusal:
+        node_program._as_known(given, read_identity(tmp_path), tmp_path)
+    assert "set-addresses" not in str(refusal.value)
+    assert "delete" not in str(refusal.value)

@@ -131,3 +131,8 @@ def test_running_node_and_strange_directory_are_refused(directory, tmp_path, cap
     assert main(["set-addresses", str(tmp_path), *MOVED]) == 1
     assert "holds no identity of a node" in capsys.readouterr().err
     assert [path.name for path in tmp_path.iterdir()] == ["node-2"]
+
+
+def test_address_of_an_unknown_member_points_to_member_add(directory, capsys):
+    assert main(["set-addresses", directory, *MOVED, "10.9.0.4:1"]) == 0
+    assert "knows no member 4, and this command adds none: MEMBER ADD" in capsys.readouterr().out
