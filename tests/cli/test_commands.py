@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.cli.shell.command_table import COMMANDS, UsageError, note, parse, pasted
+from raftkv.cli.shell.command_table import COMMANDS, UsageError, help_on, note, parse, pasted
 from tests.support.long_tests import quick_test
 
 pytestmark = quick_test
@@ -73,6 +73,7 @@ def test_blank_line_is_no_command(line):
         # Habits from redis-cli, etcdctl and others, and slips:
         ("store k v", "unknown command 'store': do you mean SET key value"),
         ("ping", r"do you mean STATUS\?"),
+        ("leader", r"do you mean STATUS\?"),
         ("nodes", r"do you mean MEMBER LIST\?"),
         ("member", "expected MEMBER LIST, or MEMBER ADD id=address, or"),
         ("member promote 2", "expected MEMBER LIST, or"),
@@ -148,3 +149,12 @@ def test_response_that_may_surprise_the_user_is_explained(line, value, said):
 )
 def test_pasted_value_goes_on_to_its_closing_bracket(text, commands):
     assert list(pasted(text)) == commands
+
+
+def test_help_starts_with_the_commands_of_a_beginner():
+    _, *first = help_on().split("\n\n")[0].splitlines()
+    assert [line.split()[0] for line in first] == ["SET", "GET", "DEL", "KEYS", "STATUS", "HELP", "EXIT"]
+
+
+def test_get_leader_points_to_status():
+    assert "STATUS shows" in note("GET LEADER", parse("GET LEADER"), None)

@@ -309,7 +309,7 @@ COMMANDS: Final = {
             changes=True,
             options={"all": None},
         ),
-        Command("STATUS", "what each member says of itself", Client.status, (0, 0)),
+        Command("STATUS", "which member leads, and the state of each", Client.status, (0, 0)),
         Command(
             "TOP [--once]",
             "watch the members, their logs and elections; q quits",
@@ -417,6 +417,7 @@ COMMANDS: Final = {
     )
 }
 
+_FIRST_COMMANDS: Final = ("SET", "GET", "DEL", "KEYS", "STATUS", "HELP", "EXIT")
 _ABOUT_WORDS: Final = """\
 Quotes may enclose a word that has blanks in it: SET "my key" 'my value'. In SET and SETNX a value that does not begin
 with a quote is the rest of the line as it stands. Ctrl-C clears the line, or gives up the command that is under way."""
@@ -425,9 +426,10 @@ with a quote is the rest of the line as it stands. Ctrl-C clears the line, or gi
 def help_on(name: str = "", action: str = "") -> str:
     """Describe a command, or list all (""). Raises UsageError."""
     if not name:
-        lines = [line for command in COMMANDS.values() for line in _summary(command)]
+        first = [line for each in _FIRST_COMMANDS for line in _summary(COMMANDS[each])]
+        others = [line for each in COMMANDS if each not in _FIRST_COMMANDS for line in _summary(COMMANDS[each])]
         former = [_help_line(word, f"the former name of {command.name}") for word, command in _FORMER_NAMES.items()]
-        return "\n".join([*lines, "", *former, "", _ABOUT_WORDS])
+        return "\n".join(["To begin:", *first, "", "More commands:", *others, "", *former, "", _ABOUT_WORDS])
     if name.lower() in TOOLS:
         return _about_tool(name.lower())
     if (command := find(name)) is None:
@@ -480,7 +482,7 @@ _ELSEWHERE: Final = {
     **dict.fromkeys(("READ", "FETCH"), "GET"),
     **dict.fromkeys(("DELETE", "UNLINK", "RM", "UNSET"), "DEL"),
     **dict.fromkeys(("SCAN", "LIST", "LS"), "KEYS"),
-    **dict.fromkeys(("PING", "INFO", "ENDPOINT", "HEALTH", "CLUSTER", "DBSIZE"), "STATUS"),
+    **dict.fromkeys(("PING", "INFO", "ENDPOINT", "HEALTH", "CLUSTER", "DBSIZE", "LEADER"), "STATUS"),
     "NODES": "MEMBERS",
     **dict.fromkeys(("CLIENT", "HOTKEYS"), "CLIENTS"),
     **dict.fromkeys(("SUBSCRIBE", "PSUBSCRIBE"), "WATCH"),
@@ -655,6 +657,8 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"the value is {shown(to_text(request.words[1]))}: {_NO_OPTIONS}"
     if request.command.last_is_raw and re.search(r"""[^'"\s][ \t]+\r?$""", line) and request.words[1][-1:].isspace():
         return f"the value of {shown(first)} ends in a blank, since it is the rest of the line as it stands"
+    if name == "GET" and value is None and first == "LEADER":
+        return "there is no key LEADER; STATUS shows which member leads"
     if name == "GET" and value is None and first.endswith(";"):
         return f"the key that was looked for is {shown(first)}, with the semicolon"
     if name == "MGET" and first.startswith("--") and isinstance(value, list) and value[0] is None:
