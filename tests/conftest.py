@@ -7,6 +7,9 @@ import os
 import signal
 from collections.abc import Iterator
 
+import tests.support.required_packages  # noqa: F401
+
+# isort: split
 import hypothesis
 import pytest
 

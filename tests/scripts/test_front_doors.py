@@ -156,3 +156,12 @@ def test_old_python_is_told_which_one_is_needed(door, tmp_path):
 @pytest.mark.parametrize("name", [*DOORS, "raftkv/__init__.py", "raftkv/version.py", "raftkv/front_door.py"])
 def test_files_before_that_check_have_the_syntax_of_old_pythons(name):
     assert "__future__" not in ast.dump(ast.parse((ROOT / name).read_text("utf-8"), feature_version=(3, 7)))
+
+
+@slow_test
+def test_pytest_names_the_command_that_installs_the_missing_packages(bare):
+    done = python(bare, "-m", "pytest", "--collect-only", "tests/raft")
+    [line] = (done.stdout + done.stderr).splitlines()
+    assert done.status == 1
+    assert "fastcrc" in line
+    assert line.endswith("[test]'")
