@@ -46,6 +46,7 @@ from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus
+from raftkv.protocol.lab import LAB_VERSION
 from raftkv.protocol.packages import describe_fallbacks, falls_back
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
@@ -212,7 +213,7 @@ def _lines_of(source: TextIO, program: str) -> Iterator[str]:
 
 
 def _run_prompt(shell: Shell, timeout: float) -> None:
-    rows = shell.call(Client.status)
+    rows = shell.member_statuses()
     print(_greeting(rows, timeout), flush=True)
     if fallbacks := describe_fallbacks("prompt_toolkit", "rich"):
         print(fallbacks, flush=True)
@@ -277,4 +278,6 @@ def _greeting(rows: list[NodeStatus], timeout: float) -> str:
         return f"raftkv {__version__}: no member responds at {asked}; each command will go on trying for {timeout:g} s."
     newest = max(leaders or [row for row in rows if row.seen_by], key=lambda row: row.term, default=None)
     leader = f"member {newest.id} ({newest.address}) leads" if newest else "none leads yet"
-    return f"raftkv {__version__}: {len(responding)} of {len(rows)} members respond, {leader}. HELP lists the commands."
+    is_lab = responding[0].version == LAB_VERSION
+    commands = "These lab nodes serve GET, SET and STATUS." if is_lab else "HELP lists the commands."
+    return f"raftkv {__version__}: {len(responding)} of {len(rows)} members respond, {leader}. {commands}"

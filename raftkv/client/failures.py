@@ -30,6 +30,7 @@ _NO_FILES: Final = "out of open files (ulimit -Hn)"
 _ADDRESS_FULL: Final = "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)"
 AT_LIMIT: Final = {_NO_CONNECTIONS: "connections", _NO_FILES: "open_files", _ADDRESS_FULL: "connections_per_address"}
 """The error of a member that runs, but accepts no further client -> its limit (protocol/capacity.py)."""
+NOT_A_NODE: Final = "not a raftkv node"
 NOT_ASKED: Final = "not asked yet"
 UNRESOLVED: Final = "cannot resolve {host}"
 _HANDSHAKE_ENDED: Final = "during the TLS handshake"
@@ -106,7 +107,7 @@ _KNOWN_FAILURES: Final = {
     "cannot resolve": UNRESOLVED,
     "connection refused": CONNECTION_REFUSED,
     AWAITS_USERS: AWAITS_USERS,
-    "not a grpc server": "not a raftkv node",
+    "not a grpc server": NOT_A_NODE,
     "can't start new thread": "can't start new thread",
     "max_connections_per_address": _ADDRESS_FULL,
     "too many clients are connected": _NO_CONNECTIONS,
@@ -153,7 +154,7 @@ def member_failure(address: str, code: StatusCode, details: str) -> MemberFailur
     if "it responds with 'HTTP/1.1 400" in details:  # as nginx does to plain text at a port with TLS
         return MemberFailure(f"{PROXY_ERROR} 400", "check the port, and whether it expects TLS (ca, --cacert)")
     if code in (StatusCode.OK, StatusCode.INTERNAL, StatusCode.UNIMPLEMENTED):
-        return MemberFailure("not a raftkv node")
+        return MemberFailure(NOT_A_NODE)
     if advised := _with_advice(details):
         return advised
     host, text = address.rpartition(":")[0], details.lower()

@@ -9,13 +9,15 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TextIO, TypeVar
 
 from raftkv.cli.arguments import program_name
 from raftkv.cli.commands.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
 from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, TransientLine, Value, has_reader
-from raftkv.cli.shell.command_table import ParsedCommand, note, parse
+from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, note, parse
+from raftkv.cli.shell.lab_cluster import LabCluster, find_lab
 from raftkv.cli.startup import INTERRUPTED
 from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError
@@ -51,6 +53,8 @@ class Shell:
         self.status = 0
         self._noted: set[str] = set()
         self._has_responded = False
+        self._lab: LabCluster | None = None
+        """Set once the addresses have turned out to be those of lab nodes."""
 
     def run(
         self,
@@ -77,11 +81,10 @@ class Shell:
                 if request.options.get("stdout") and not self._out.isatty():
                     self._reserve_output()
                 self._has_responded = True
-                if confirm is not None:
+                if confirm is not None and self._lab is None:
                     self._ask(request, confirm)
                 with closing(_WaitNotice(asked, name == "BACKUP", request.command.waits_for, told)) as waiting:
-                    run = partial(request.command.run, **request.options)
-                    value = self.call(run, *words, meanwhile=waiting.update, signals=signals)
+                    value = self._execute(replace(request, words=words), waiting.update, signals)
                 if isinstance(value, Iterator):
                     self.call(self._print_each, value, meanwhile=self._check_output, signals=signals)
                 elif isinstance(value, Held):
@@ -103,6 +106,36 @@ class Shell:
         if learn and request is not None and not isinstance(value, Iterator | Held | ObservedCluster):
             learn(request, value)
         return request
+
+    def member_statuses(self) -> list[NodeStatus]:
+        """Return the response of STATUS without printing it."""
+        return list(self._execute(ParsedCommand(COMMANDS["STATUS"]), lambda: None, (signal.SIGINT,)))
+
+    def _execute(self, request: ParsedCommand, meanwhile: Callable[[], None], signals: Sequence[int]) -> Any:
+        """Return the command's response. If the client finds lab nodes instead of real ones, run it on those."""
+
+        def look_for_lab() -> None:
+            if self._lab is None:
+                meanwhile()
+                self._lab = find_lab(self._client)
+                if self._lab is not None:
+                    self._replace_client()  # ends its call, which would search for a real leader until the timeout
+
+        run = partial(request.command.run, **request.options)
+        if request.command.name == "HELP":
+            return self.call(run, *request.words)
+        if self._lab is None:
+            try:
+                value = self.call(run, *request.words, meanwhile=look_for_lab, signals=signals)
+                if request.command.name not in _NOT_WAITING:
+                    return value
+                self._lab = self._lab or find_lab(self._client)
+                if self._lab is None:
+                    return value
+            except NotApplied:
+                if self._lab is None:
+                    raise
+        return self.call(self._lab.run, request, signals=signals)
 
     def _reserve_output(self) -> None:
         """Any response before or after a backup would damage it."""
@@ -140,9 +173,7 @@ class Shell:
                 wait([outcome], 0.1)
                 meanwhile()
             if received:  # within `caught`: a second Ctrl-C must not interrupt this
-                given_up = self._client
-                self._give_up_client()
-                self._client = reopened(given_up)
+                self._replace_client()
                 wait([outcome], _INTERRUPTED_S)
                 error = outcome.exception() if outcome.done() else None
                 raise interrupted_by(received, 128 + received[0]) from error
@@ -179,6 +210,10 @@ class Shell:
         """Close the client, and wait until it is closed."""
         self._give_up_client()
         wait(self._closing)
+
+    def _replace_client(self) -> None:
+        self._give_up_client()
+        self._client = reopened(self._client)
 
     def _give_up_client(self) -> None:
         try:

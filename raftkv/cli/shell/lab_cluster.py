@@ -1,0 +1,122 @@
+"""Runs GET, SET and STATUS on the nodes of `raftkv lab run`, which the client library does not accept.
+
+Lab nodes have no sessions, so a write that is sent twice would be applied twice. A write is therefore sent again only
+after a node has responded that it is not the leader. Each request goes to a node that has just identified itself as a
+lab node, so a real cluster gets no write without a session.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from google.protobuf.message import DecodeError
+
+from raftkv.cli.responses import Value
+from raftkv.cli.shell.command_table import ParsedCommand
+from raftkv.cli.words import UsageError
+from raftkv.client.client import Client, NodeStatus, NotApplied, OutcomeUnknown
+from raftkv.client.errors import NOT_DONE, NOT_READ
+from raftkv.client.failures import NO_EFFECT, NOT_A_NODE, NOT_ASKED, member_failure, received_error
+from raftkv.client.internal import cluster_of
+from raftkv.client.known_member import KnownMember
+from raftkv.client.search import Backoff, gave_up
+from raftkv.client.threads import start
+from raftkv.protocol.addresses import are_same
+from raftkv.protocol.lab import LAB_STATUS, LAB_VERSION
+from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
+from raftkv.rpc.errors import RpcError
+from raftkv.wire import raft_pb2 as wire
+
+_STATUS_TIMEOUT_S = 1.0
+_STATUS_FIELDS = ("role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "keys", "version")
+
+
+def find_lab(client: Client) -> LabCluster | None:
+    """Return the lab cluster at the client's addresses, if there is one. This sends nothing unless the client has
+    tried all its addresses, and has found no real node but some other server."""
+    members = cluster_of(client).search.members
+    if any(member.status is not None or member.error == NOT_ASKED for member in members):
+        return None
+    for member in members:
+        if member.error == NOT_A_NODE and not isinstance(status := _status_of(client, member.address), str):
+            return LabCluster(status.members)
+    return None
+
+
+class LabCluster:
+    """The methods make their calls through the given client, so closing that client interrupts them."""
+
+    def __init__(self, members: Iterable[wire.Member]) -> None:
+        self._addresses = {member.id: member.address for member in members}
+
+    def run(self, client: Client, request: ParsedCommand) -> Value:
+        """Run a command, and return its response. Raises Error."""
+        name = request.command.name
+        if name not in ("GET", "SET", "STATUS") or request.options:
+            raise NotApplied(f"lab nodes serve only GET key, SET key value and STATUS; {NOT_DONE}", "UNIMPLEMENTED")
+        if name == "STATUS":
+            return self._status(client)
+        if not request.words[0] or b" " in request.words[0]:
+            raise UsageError("a key on a lab node is one word")
+        try:
+            text = " ".join([name, *(word.decode() for word in request.words)])
+        except UnicodeDecodeError:
+            raise UsageError("a lab node stores only text in UTF-8") from None
+        return self._ask_leader(client, text, is_write=name == "SET")
+
+    def _status(self, client: Client) -> list[NodeStatus]:
+        calls = {id: start(_status_of, client, address) for id, address in sorted(self._addresses.items())}
+        return [self._row(id, call.result()) for id, call in calls.items()]
+
+    def _row(self, id: int, status: wire.StatusReply | str) -> NodeStatus:
+        if isinstance(status, str):
+            return NodeStatus(id, self._addresses[id], "unreachable", error=status)
+        if not are_same({member.id: member.address for member in status.members}, self._addresses):
+            return self._row(id, "was started with another list of members")
+        return NodeStatus(id, self._addresses[id], **{name: getattr(status, name) for name in _STATUS_FIELDS})
+
+    def _ask_leader(self, client: Client, text: str, is_write: bool) -> Value:
+        cluster, backoff = cluster_of(client), Backoff()
+        deadline = monotonic() + cluster.timeout
+        no_effect = NOT_DONE if is_write else NOT_READ
+        while True:
+            rows = self._status(client)
+            problem = f"{sum(not row.error for row in rows)} of {len(rows)} lab nodes respond, and none leads"
+            if leader := max((row for row in rows if row.role == "leader"), key=lambda row: row.term, default=None):
+                try:
+                    reply = _call(client, leader.address, text, deadline)
+                    if reply.success:
+                        return "OK" if is_write else reply.data.encode()
+                except RpcError as error:
+                    code, problem = error.code.name, f"node {leader.id}: {error.details}"
+                    if error.code is StatusCode.NOT_FOUND:
+                        return None
+                    if code in (*NO_EFFECT, "RESOURCE_EXHAUSTED"):
+                        raise received_error(NotApplied, code, problem, no_effect) from None
+                    if is_write:
+                        raise received_error(OutcomeUnknown, code, problem, "the write may have been applied") from None
+            if not cluster.pause(backoff, deadline):
+                raise received_error(NotApplied, "UNAVAILABLE", gave_up(problem, cluster.timeout), no_effect)
+
+
+def _status_of(client: Client, address: str) -> wire.StatusReply | str:
+    """Return the status of the lab node at this address, or the reason why there is none."""
+    timeout = min(_STATUS_TIMEOUT_S, cluster_of(client).timeout / 2)
+    try:
+        reply = _call(client, address, LAB_STATUS, monotonic() + timeout)
+        status = wire.StatusReply.FromString(b"".join(reply.values))
+        if status.version == LAB_VERSION:
+            return status
+    except RpcError as error:
+        if error.code is not StatusCode.INVALID_ARGUMENT:
+            return str(member_failure(address, error.code, error.details))
+    except DecodeError:
+        pass
+    return "not a lab node"
+
+
+def _call(client: Client, address: str, text: str, deadline: float) -> wire.ServeClientReply:
+    request = wire.ServeClientRequest(request=text)
+    response = cluster_of(client).call(KnownMember(address), "ServeClient", request, deadline)
+    return wire.ServeClientReply.FromString(response)
