@@ -640,7 +640,7 @@ class ViewRequest(_message.Message):
     def __init__(self, run: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class Examination(_message.Message):
-    __slots__ = ("metrics", "time_us", "steady_us", "settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment", "missing_packages")
+    __slots__ = ("metrics", "time_us", "steady_us", "settings", "other_settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment", "missing_packages")
     class MetricsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -655,10 +655,18 @@ class Examination(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class OtherSettingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     METRICS_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     STEADY_US_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    OTHER_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     IS_OPEN_FIELD_NUMBER: _ClassVar[int]
     HAS_CLIENT_TLS_FIELD_NUMBER: _ClassVar[int]
     HAS_MEMBER_TLS_FIELD_NUMBER: _ClassVar[int]
@@ -672,6 +680,7 @@ class Examination(_message.Message):
     time_us: int
     steady_us: int
     settings: _containers.ScalarMap[str, str]
+    other_settings: _containers.ScalarMap[str, str]
     is_open: bool
     has_client_tls: bool
     has_member_tls: bool
@@ -681,7 +690,7 @@ class Examination(_message.Message):
     awaits_users: bool
     deployment: Deployment
     missing_packages: str
-    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ...) -> None: ...
+    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ...) -> None: ...
 
 class Deployment(_message.Message):
     __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "correct_port", "memory_bytes", "backup_time")
@@ -806,7 +815,7 @@ class StatusReply(_message.Message):
 class Load(_message.Message):
     __slots__ = ("clients", "more_clients", "keys")
     class Client(_message.Message):
-        __slots__ = ("user", "address", "host", "pid", "program", "library", "reads", "writes", "errors", "denied", "last_denied", "denied_age_s")
+        __slots__ = ("user", "address", "host", "pid", "program", "library", "reads", "writes", "errors", "denied", "last_denied", "denied_age_s", "request_bytes", "response_bytes")
         USER_FIELD_NUMBER: _ClassVar[int]
         ADDRESS_FIELD_NUMBER: _ClassVar[int]
         HOST_FIELD_NUMBER: _ClassVar[int]
@@ -819,6 +828,8 @@ class Load(_message.Message):
         DENIED_FIELD_NUMBER: _ClassVar[int]
         LAST_DENIED_FIELD_NUMBER: _ClassVar[int]
         DENIED_AGE_S_FIELD_NUMBER: _ClassVar[int]
+        REQUEST_BYTES_FIELD_NUMBER: _ClassVar[int]
+        RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
         user: str
         address: str
         host: str
@@ -831,7 +842,9 @@ class Load(_message.Message):
         denied: int
         last_denied: str
         denied_age_s: float
-        def __init__(self, user: _Optional[str] = ..., address: _Optional[str] = ..., host: _Optional[str] = ..., pid: _Optional[int] = ..., program: _Optional[str] = ..., library: _Optional[str] = ..., reads: _Optional[float] = ..., writes: _Optional[float] = ..., errors: _Optional[float] = ..., denied: _Optional[int] = ..., last_denied: _Optional[str] = ..., denied_age_s: _Optional[float] = ...) -> None: ...
+        request_bytes: float
+        response_bytes: float
+        def __init__(self, user: _Optional[str] = ..., address: _Optional[str] = ..., host: _Optional[str] = ..., pid: _Optional[int] = ..., program: _Optional[str] = ..., library: _Optional[str] = ..., reads: _Optional[float] = ..., writes: _Optional[float] = ..., errors: _Optional[float] = ..., denied: _Optional[int] = ..., last_denied: _Optional[str] = ..., denied_age_s: _Optional[float] = ..., request_bytes: _Optional[float] = ..., response_bytes: _Optional[float] = ...) -> None: ...
     class Key(_message.Message):
         __slots__ = ("key", "rate", "client")
         KEY_FIELD_NUMBER: _ClassVar[int]
