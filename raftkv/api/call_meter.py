@@ -53,7 +53,7 @@ class CallMeter:
             operations = decode_batch(batch).operations
             for kind, operation, result in zip(subjects.kinds_of(operations), operations, results, strict=False):
                 if kind in ADMINISTRATIVE and result.status in (Status.DONE, Status.NOT_DONE):
-                    self._traffic.note_change(client, kind, operation, OK)
+                    self._traffic.note_change(client, kind, operation, subjects.outcome_of_change(kind, result.status))
 
     def end_with_call(self) -> None:
         if self._call.account.is_limited:

@@ -3,18 +3,24 @@ result of the state machine depends on it."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from datetime import datetime, timezone
 from typing import Final
 from urllib.parse import quote
 
+from raftkv.protocol.client_identity import as_text
+
 TAKES_PER_MOVE: Final = 3
 """Every third take moves the job instead of running it, and so does not count as an attempt."""
 POINTER: Final = re.compile(rb"\0raftkv pieces ([0-9a-f]{32}) (\d{1,4})")
 """Takes the place of a large value: the name and the number of its pieces."""
 _QUEUES: Final = b"queues/"
-_MOVED: Final = re.compile(rb"[0-9a-f]{32}\+(\d{1,9})")
+_JOB_ID: Final = re.compile(rb"([0-9a-f]{32}(?:~\d+)*)(?:\+(\d{1,9}))?")
+"""The original id, and the earlier attempts if a worker has moved the job. For `~` see `queue_keys.with_revision`."""
+_HEADERS: Final = re.compile(rb'"headers": ?(?=\{)')
+_MAX_NAME_BYTES: Final = 255
 _ETA: Final = re.compile(rb'"eta": ?"([^"]{19,40})"')
 _HEADER_BYTES: Final = 32 << 10
 """The headers of a message follow its body, within so many bytes of its end."""
@@ -35,8 +41,19 @@ def is_control_queue(name: bytes) -> bool:
 
 def all_attempts(name: bytes, id: bytes, takes: int) -> int:
     """The attempts of a job that was taken so often, including those before a worker moved it to a new id."""
-    moved = _MOVED.fullmatch(id) if _QUEUES in name else None
-    return int(moved[1]) + takes - takes // TAKES_PER_MOVE if moved else takes
+    moved = _JOB_ID.fullmatch(id) if _QUEUES in name else None
+    return int(moved[2]) + takes - takes // TAKES_PER_MOVE if moved and moved[2] else takes
+
+
+def original_id(name: bytes, id: bytes) -> bytes | None:
+    """Return the id that a job had before any worker moved it; None unless the queue and the id look like Celery's."""
+    match = _JOB_ID.fullmatch(id) if _QUEUES in name else None
+    return match[1] if match else None
+
+
+def is_message(value: bytes) -> bool:
+    """Whether a job's value is a message of Celery, or the pointer to a large one."""
+    return b'"delivery_info"' in value[-_HEADER_BYTES:] or POINTER.fullmatch(value) is not None
 
 
 def piece_keys(prefix: bytes, value: bytes | None, start: int = 0) -> list[bytes]:
@@ -47,16 +64,32 @@ def piece_keys(prefix: bytes, value: bytes | None, start: int = 0) -> list[bytes
 
 def eta_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> float:
     """When the countdown of a task ends, in seconds since 1970; 0 if it has none. `get` returns a key's value."""
-    prefix, is_found, queue = name.partition(_QUEUES)
-    if not is_found:
-        return 0
-    if pieces := piece_keys(b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()), value, -2):
-        value = b"".join([get(key) or b"" for key in pieces])
-    end = value[-_HEADER_BYTES:]
-    if b'"delivery_info"' not in end or not (found := _ETA.search(end)):
+    if not (found := _ETA.search(_end_of_message(name, value, get))):
         return 0
     try:
         eta = datetime.fromisoformat(found[1].decode())
     except ValueError:
         return 0
     return eta.replace(tzinfo=eta.tzinfo or timezone.utc).timestamp()
+
+
+def task_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> tuple[str, str] | None:
+    """Return a task's name and id as printable text; None if the job is no task. `get` returns a key's value."""
+    end = _end_of_message(name, value, get)
+    if not (found := _HEADERS.search(end)):
+        return None
+    try:
+        headers, _ = json.JSONDecoder().raw_decode(end[found.end() :].decode())
+        return as_text(headers["task"].encode(), _MAX_NAME_BYTES), as_text(headers["id"].encode(), _MAX_NAME_BYTES)
+    except (ValueError, KeyError, AttributeError, RecursionError):
+        return None
+
+
+def _end_of_message(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> bytes:
+    """Return the part of a message that has its headers; empty if the job is not one of Celery."""
+    prefix, is_found, queue = name.partition(_QUEUES)
+    if not is_found:
+        return b""
+    if pieces := piece_keys(b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()), value, -2):
+        value = b"".join([get(key) or b"" for key in pieces])
+    return value[-_HEADER_BYTES:] if is_message(value) else b""

@@ -63,6 +63,8 @@ AUTH_CHANGES: Final = frozenset(kind for kind in RequestKind if kind.name.starts
 LEASE_ID: Final = struct.Struct("<q")
 MAX_RENEWALS: Final = 500
 """The most leases that one call of RenewLeases, and one entry of the log, renews."""
+REPORT_INTERVAL_S: Final = 10.0
+"""A lease whose renewals carry a `HoldReport` is renewed at least this often, whatever its time to live."""
 NOT_RENEWED: Final = -1
 """In place of a time to live: the lease may exist, but its renewal was refused."""
 ENDS_WITH_KEYS: Final = b"ends with its keys"
@@ -71,6 +73,9 @@ SIGN_OF_LIFE: Final = b"sign of life"
 """Beside a grant of client/keys/signs_of_life.py. It selects a reserve at the leader; the state machine ignores it."""
 OF_USERS_RESERVE: Final = b"user's reserve"
 """Beside a grant that a follower has admitted, since the leader does not learn its user. Likewise ignored."""
+CANCELLED_BY_OPERATOR: Final = b"cancelled by an operator"
+RELEASED_BY_OPERATOR: Final = b"released by an operator"
+"""Beside the transactions of CANCEL --force and RELEASE, so that the leader logs them. Likewise ignored."""
 
 
 def put_operation(request: rpc.PutRequest) -> Operation:
@@ -83,7 +88,7 @@ def put_operation(request: rpc.PutRequest) -> Operation:
 def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") -> Operation:
     """`secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash
     of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys, and for
-    a grant it may be one of the marks above."""
+    a grant or a transaction it may be one of the marks above."""
     return Operation(Code.REQUEST, bytes([kind]), request.SerializeToString(), secret)
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -14,16 +15,19 @@ from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.backend import Backend
 from raftkv.server.methods import Respond
 from raftkv.server.observation.clients import ClientTable
-from raftkv.server.observation.queue_health import health_of
+from raftkv.server.observation.queue_health import add_task_names, health_of
+from raftkv.server.steps import Steps, run_steps
 from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.queues import TAKEN_BYTES_PER_ENTRY
 from raftkv.state.machine import StateMachine
-from raftkv.state.pauses import in_pieces
 from raftkv.state.record import create_revision_of
 from raftkv.state.revision_times import age_ms
 from raftkv.wire import raft_pb2 as wire
 
 _TAKES: Final = bytes([Code.TAKE_JOB, Code.TAKE_ANY_JOB])
+_QUEUES_PER_STEP: Final = 200
+_HOLDS_PER_STEP: Final = 1000
+"""A step ends after so many queues, or once its queues have so many held jobs, which it has had to examine."""
 
 
 def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
@@ -39,41 +43,72 @@ def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
 
 
 class Queues:
+    """Serves the call "Queues", and the queues on a node's page."""
+
     def __init__(self, backend: Backend, clients: ClientTable) -> None:
         self._clients = clients
         self._backend = backend
 
     def count(self, request: wire.QueuesRequest, caller: Caller, respond: Respond) -> None:
-        """A `Method`, for the leader."""
-        self._backend.read(partial(self._read, request.name, request.holds, caller, 0), caller, respond)
+        """Count the jobs of one queue, or of all that the caller may read. Only the leader serves this."""
+        run_steps(self._count(request, caller, 0, serializable=False), respond)
 
     def count_own_copy(self, caller: Caller, leader_time_ms: int, respond: Respond) -> None:
         """Count the jobs of all queues, also without a leader. A follower knows the log time only as of its last entry,
         so in an idle cluster the ages would stand still without `leader_time_ms`."""
-        self._backend.read(partial(self._read, b"", 1, caller, leader_time_ms), caller, respond, serializable=True)
+        run_steps(self._count(wire.QueuesRequest(holds=1), caller, leader_time_ms, serializable=True), respond)
 
-    def _read(
-        self, only: bytes, holds: int, caller: Caller, time_ms: int, machine: StateMachine
-    ) -> wire.QueuesResponse:
-        response, queues = wire.QueuesResponse(), machine.jobs.queues
-        time_ms = max(time_ms, machine.time_ms, self._backend.host.status().log_time_ms)
-        user = caller.renewed()
-        known = queues.keys() | machine.jobs.recent.expired if holds and not only else queues
-        for names in in_pieces([only] if only else sorted(known), machine.pause):
-            for name in names:
-                if (holds or name in queues) and not user.denial(permissions_of(wire.QueuesRequest(name=name))):
-                    queue = count_jobs(machine, name, time_ms, holds)
-                    if queue.failed and user.denial([ReadKeys(*bounds(name + FAILED[:-1]))]):
-                        queue.failed = 0
-                    if queue.failed or queue.waiting or queue.running or queue.delayed or queue.health.expired:
-                        response.queues.append(queue)
-        if holds:
-            self._clients.add_programs([hold for queue in response.queues for hold in queue.health.holds])
+    def _count(self, request: wire.QueuesRequest, caller: Caller, time_ms: int, serializable: bool) -> Steps[object]:
+        """Read the queues in steps, between which the replica serves other requests. Only the first step has to be
+        linearizable, since the later ones see a newer state."""
+        response = wire.QueuesResponse()
+        names: deque[bytes] = deque()
+
+        def first_step(machine: StateMachine) -> None:
+            expired = machine.jobs.recent.expired if request.holds else ()
+            names.extend([request.name] if request.name else sorted({*machine.jobs.queues, *expired}))
+            step(machine)
+
+        def step(machine: StateMachine) -> None:
+            now_ms = max(time_ms, machine.time_ms, self._backend.host.status().log_time_ms)
+            response.queues.extend(_count_next_queues(machine, names, caller.renewed(), now_ms, request.holds))
+
+        yield partial(self._backend.read, first_step, caller, serializable=serializable)
+        while names:
+            yield partial(self._backend.read, step, caller, serializable=True)
+        if request.holds:
+            self._clients.add_programs([hold for each in response.queues if each.running for hold in each.health.holds])
         return response
 
 
+def _count_next_queues(
+    machine: StateMachine, names: deque[bytes], user: Caller, time_ms: int, holds: int
+) -> Iterator[wire.QueuesResponse.Queue]:
+    """Remove the names for one step, and yield those of their queues that have jobs and that the user may read."""
+
+    def get_if_allowed(key: bytes) -> bytes | None:
+        return None if user.denial([ReadKeys(key)]) else machine.get(key)
+
+    held = 0
+    for _ in range(min(len(names), _QUEUES_PER_STEP)):
+        name = names.popleft()
+        if user.denial(permissions_of(wire.QueuesRequest(name=name))):
+            continue
+        queue = count_jobs(machine, name, time_ms, holds)
+        if queue.failed and user.denial([ReadKeys(*bounds(name + FAILED[:-1]))]):
+            queue.failed = 0
+        if holds and (queue.running or queue.health.retried):
+            add_task_names(queue.health, name, get_if_allowed)
+        if queue.failed or queue.waiting or queue.running or queue.delayed or queue.health.expired:
+            yield queue
+        if (held := held + queue.running) >= _HOLDS_PER_STEP:
+            break
+    if names:
+        machine.pause()
+
+
 def count_jobs(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> wire.QueuesResponse.Queue:
-    """`holds` is as in `QueuesRequest`."""
+    """Count the jobs of a queue by their state. `holds` is as in `QueuesRequest`."""
     health = health_of(machine, name, time_ms, holds) if holds else None
     if name not in machine.jobs.queues:
         return wire.QueuesResponse.Queue(name=name, health=health)

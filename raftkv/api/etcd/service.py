@@ -24,7 +24,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.permissions import Administer, permissions_of
 from raftkv.server.methods import Method, Respond
-from raftkv.server.observation.holders import note_renewals
+from raftkv.server.observation.hold_reports import note_renewals
 from raftkv.server.server import Server
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks

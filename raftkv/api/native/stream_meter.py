@@ -33,7 +33,7 @@ from raftkv.rpc.call import Call, at_end
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import permissions_of_operation
 from raftkv.server.observation import subjects
-from raftkv.server.observation.holders import note_renewals
+from raftkv.server.observation.hold_reports import note_renewals, note_reports
 from raftkv.server.observation.subjects import DENIED, FAILED, KINDS, OK, OUTCOMES, READS, UNKNOWN
 from raftkv.server.observation.traffic import SAMPLED
 from raftkv.server.server import Server
@@ -64,6 +64,7 @@ class StreamMeter:
             self.pending[id] = pending[0], pending[1], [subjects.key_of_request(message)]
         if isinstance(message, wire.RenewLeasesRequest):
             note_renewals(caller, self.client, message.ids[:MAX_RENEWALS], {*message.elections[:MAX_RENEWALS]})
+            note_reports(caller, message.reports[:MAX_RENEWALS])
         elif isinstance(message, rpc.LeaseKeepAliveRequest):
             note_renewals(caller, self.client, [message.ID])
 
@@ -121,9 +122,9 @@ class StreamMeter:
                 traffic.note_duration(name, seconds)
                 share = 1
             if name in subjects.ADMINISTRATIVE and outcome == OK:  # the client repeats one that is in doubt
-                for end, item in zip(ends, items, strict=False):
+                for end, item, status in zip(ends, items, reply.statuses, strict=False):
                     if end == (name, OK):
-                        traffic.note_change(client, name, _operation_of(item), OK)
+                        traffic.note_change(client, name, _operation_of(item), subjects.outcome_of_change(name, status))
         if seconds >= traffic.slow_s:
             traffic.note_slow(client, kinds[0], _key_of(items[0]), seconds, len(items))
         if random() < share:

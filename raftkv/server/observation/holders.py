@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, SCHEDULE_MARK, decode_claim, name_of
 from raftkv.protocol.revisions import to_etcd
 from raftkv.server.access.callers import Caller
-from raftkv.server.access.permissions import WriteLease
 from raftkv.server.backend import Backend
 from raftkv.server.methods import Respond
-from raftkv.server.observation.clients import ClientRecord, ClientTable
+from raftkv.server.observation.clients import ClientTable
+from raftkv.server.observation.hold_reports import describe_holder, report_of
 from raftkv.server.observation.queue_health import MAX_HOLDS
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import in_pieces
@@ -24,12 +24,14 @@ _PAGE: Final = 2000
 
 
 class Holders:
+    """Serves the call "Locks", which the commands LOCKS and DOCTOR use."""
+
     def __init__(self, backend: Backend, clients: ClientTable) -> None:
         self._backend = backend
         self._clients = clients
 
     def of_locks(self, request: wire.LocksRequest, caller: Caller, respond: Respond) -> None:
-        """A `Method`, for the leader."""
+        """Respond with a page of the locks that the caller may read, or with their longest holds. Leader only."""
 
         def read(machine: StateMachine) -> wire.LocksResponse:
             time_ms, may_read = self._backend.host.status().log_time_ms, caller.renewed().rights.may_read
@@ -48,35 +50,41 @@ class Holders:
         self._backend.read(read, caller, respond)
 
 
-def note_renewals(caller: Caller, client: ClientRecord, ids: Iterable[int], elections: Container[int] = ()) -> None:
-    """Learn what neither a snapshot nor a client of etcd tells about a lease. Safe from any thread."""
-    for id in ids:
-        lease = caller.state.leases.get(id)
-        is_known = lease is None or (lease.process and lease.is_for_election == (id in elections))
-        if lease is not None and not is_known and not caller.denial([WriteLease(id)]):
-            lease.process, lease.is_for_election = lease.process or client.process, id in elections
-
-
 def held_locks(machine: StateMachine) -> Iterator[bytes]:
-    """The tickets that hold locks, the longest hold first. Those that are meant to last are left out."""
+    """Yield the keys of the tickets that hold locks, the longest hold first. Elections are left out, and so are
+    schedules between their runs."""
     for keys in in_pieces([*islice(machine.tickets.since, _MAX_EXAMINED)], machine.pause):
-        yield from (key for key in keys if _holds(machine, key) and not _is_lasting(machine, key))
+        for key in keys:
+            if _is_holder(machine, key) and (
+                not _is_election_or_schedule(machine, key) or _running_ms(machine, key) is not None
+            ):
+                yield key
 
 
 def count_waiting(machine: StateMachine, key: bytes) -> int:
+    """Return how many clients wait for the lock that the ticket with this key holds."""
     name, of = name_of(key), machine.tickets.of
     return len(of(name.removesuffix(HOLDERS) + QUEUE)) if name.endswith(HOLDERS) else len(of(name)) - 1
 
 
 def describe_lock(machine: StateMachine, key: bytes, time_ms: int) -> wire.Hold:
-    since_ms = machine.tickets.since[key]
-    return wire.Hold(
-        name=key,
-        process=machine.process_of(lease_of(machine.find(key) or b"")),
-        held_ms=max(time_ms - (machine.tickets.restored_ms if since_ms is None else since_ms), 0),
-        is_at_least=since_ms is None,
-        waiting=count_waiting(machine, key),
-    )
+    """Describe the hold of the ticket with this key at the log time `time_ms`."""
+    hold = describe_holder(machine, key, machine.find(key) or b"")
+    hold.waiting = count_waiting(machine, key)
+    if (since_ms := machine.tickets.since[key]) is not None:
+        hold.held_ms = max(time_ms - since_ms, 0)
+    elif (running_ms := _running_ms(machine, key)) is not None:
+        hold.held_ms = running_ms
+    else:
+        hold.held_ms = max(time_ms - machine.tickets.restored_ms, 0)
+        hold.is_at_least = True
+    return hold
+
+
+def _running_ms(machine: StateMachine, key: bytes) -> int | None:
+    """Return for how long a schedule's function has been running; None unless its client reports a run."""
+    report = report_of(machine, machine.find(key) or b"")
+    return report.current_age_ms if report and report.state == wire.HoldReport.RUNNING else None
 
 
 def _first_names(
@@ -95,26 +103,26 @@ def _first_names(
 def _describe_name(machine: StateMachine, name: bytes, time_ms: int) -> wire.LocksResponse.Lock:
     tickets = machine.tickets.of(name)
     revision, key = tickets[0]
-    hold = describe_lock(machine, key, time_ms) if _holds(machine, key) else None
+    hold = describe_lock(machine, key, time_ms) if _is_holder(machine, key) else None
     return wire.LocksResponse.Lock(
         name=name,
         lease=lease_of(machine.find(key) or b""),
         token=to_etcd(revision),
         waiting=len(tickets) - 1,
         hold=hold,
-        is_lasting=hold is not None and _is_lasting(machine, key),
+        is_lasting=hold is not None and _is_election_or_schedule(machine, key),
     )
 
 
-def _holds(machine: StateMachine, key: bytes) -> bool:
+def _is_holder(machine: StateMachine, key: bytes) -> bool:
     name = name_of(key)
     if name.endswith(QUEUE) and decode_claim(machine.get(key) or b""):
         return False
     return name.endswith(HOLDERS) or machine.tickets.of(name)[0][1] == key
 
 
-def _is_lasting(machine: StateMachine, key: bytes) -> bool:
-    """An election, or a schedule that makes its runs: the marker of a run that hangs expires."""
+def _is_election_or_schedule(machine: StateMachine, key: bytes) -> bool:
+    """A schedule is recognized by its marker. If a run outlasts the interval, that expires, and it counts as a lock."""
     name, record = name_of(key), machine.find(key) or b""
     if name.endswith(HOLDERS):
         return False

@@ -1,32 +1,42 @@
-"""Tells whether the jobs of a queue are late, hung or returning. It needs the replica's lock, so it looks at a bounded
-number of jobs."""
+"""Finds the jobs of a queue that are overdue, held for a long time, or retried again and again.
+
+These functions run under the replica's lock, so they examine a bounded number of jobs.
+"""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from heapq import nlargest
 from itertools import islice
 from typing import Final
 
-from raftkv.protocol.celery_jobs import eta_of
+from raftkv.protocol.celery_jobs import eta_of, task_of
 from raftkv.protocol.queue_keys import JOBS, TAKEN
+from raftkv.server.observation.hold_reports import describe_holder, report_of
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import create_revision_of, lease_of
+from raftkv.state.record import create_revision_of
 from raftkv.state.revision_times import age_ms
 from raftkv.wire import raft_pb2 as wire
 
 MAX_HOLDS: Final = 100
+"""The most holds that a response lists for one queue, or for all locks."""
 _MAX_EXAMINED: Final = 2000
 
 
 def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> wire.QueueHealth:
+    """Describe the queue at the log time `time_ms`, and list at most `holds` of its longest holds."""
     health = wire.QueueHealth(expired=machine.jobs.recent.count_expired(name, time_ms))
     if (queue := machine.jobs.queues.get(name)) is None:
         return health
     times = queue.times
-    if times.running:
-        health.holds.extend(_longest_holds(machine, name, time_ms, min(holds, MAX_HOLDS)))
-    elif queue.free:
-        health.unserved_ms = max(time_ms - times.served_ms, 0)
+    due, in_countdown = _find_due_jobs(machine, name) if times.running else ({}, 0)
+    health.reserved = in_countdown
+    if due:
+        _add_longest_holds(health, machine, name, due, time_ms, min(holds, MAX_HOLDS))
+    # A worker keeps its countdowns after it has stopped consuming the queue, so they do not show that it is served.
+    if queue.free and in_countdown == len(times.running):
+        health.unserved_ms = _unserved_ms(machine, name, time_ms)
     revision = machine.jobs.oldest_never_held(name)
     since_put = age_ms(machine.revision_times, revision, time_ms) if revision else 0
     health.overdue_ms = max(since_put, time_ms - next(iter(times.freed.values()), time_ms))
@@ -37,25 +47,61 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
     return health
 
 
-def _longest_holds(machine: StateMachine, name: bytes, time_ms: int, count: int) -> list[wire.Hold]:
-    """A Celery worker takes a task long before its countdown ends. Only the time after that counts."""
-    times, now = machine.jobs.queues[name].times, time.time()
-    found: list[tuple[int, bytes, int]] = []
-    missing = count
-    may_be_due = ((id, eta) for id, eta in times.running.items() if eta is None or eta <= now)
-    for number, (id, eta) in enumerate(islice(may_be_due, _MAX_EXAMINED), 1):
+def add_task_names(health: wire.QueueHealth, name: bytes, get: Callable[[bytes], bytes | None]) -> None:
+    """Add Celery's name and id of each task that `health` mentions. `get` returns a key's value."""
+    for id, task in [(health.most_attempted, health.most_attempted_task), *((h.name, h.task) for h in health.holds)]:
+        if id and (found := task_of(name, get(name + JOBS + id) or b"", get)):
+            task.name, task.id = found
+
+
+def _find_due_jobs(machine: StateMachine, name: bytes) -> tuple[dict[bytes, int], int]:
+    """Return the held jobs that may run now, each with the milliseconds since its ETA, and the number of those that
+    still wait for their ETA. A Celery worker takes a task long before its countdown ends."""
+    etas, now = machine.jobs.queues[name].times.running, time.time()
+    due: dict[bytes, int] = {}
+    in_countdown = examined = 0
+    for id, eta in etas.items():
+        if eta is None or eta <= now:
+            examined += 1
+            if examined > _MAX_EXAMINED:
+                break
+            if not examined % 100:
+                machine.pause()
         if eta is None:
-            eta = times.running[id] = eta_of(name, machine.get(name + JOBS + id) or b"", machine.get)
-        if eta <= now and (taken := machine.find(name + TAKEN + id)):
-            since_take = age_ms(machine.revision_times, create_revision_of(taken), time_ms)
-            held_ms = min(since_take, int(1000 * (now - eta)))
-            found.append((held_ms, id, lease_of(taken)))
-            missing -= held_ms == since_take
-        if not missing:  # all further jobs were taken later
-            break
-        if not number % 100:
-            machine.pause()
-    return [
-        wire.Hold(name=id, process=machine.process_of(lease), held_ms=held_ms, attempts=times.retried.get(id, 1))
-        for held_ms, id, lease in sorted(found, key=lambda each: -each[0])[:count]
-    ]
+            eta = etas[id] = eta_of(name, machine.get(name + JOBS + id) or b"", machine.get)
+        if eta <= now:
+            due[id] = int(1000 * (now - eta))
+        else:
+            in_countdown += 1
+    return due, in_countdown
+
+
+def _add_longest_holds(
+    health: wire.QueueHealth, machine: StateMachine, name: bytes, due: dict[bytes, int], time_ms: int, count: int
+) -> None:
+    found: list[tuple[bool, int, bytes, bytes]] = []
+    for id, due_ms in due.items():
+        taken = machine.find(name + TAKEN + id) or b""
+        held_ms = min(due_ms, age_ms(machine.revision_times, create_revision_of(taken), time_ms))
+        if (report := report_of(machine, taken)) is None:
+            found.append((False, held_ms, id, taken))
+        elif report.state == wire.HoldReport.RESERVED:
+            health.reserved += 1
+        else:
+            found.append((report.state == wire.HoldReport.PREFETCHED, min(held_ms, report.current_age_ms), id, taken))
+    attempts = machine.jobs.queues[name].times.retried
+    # A hung task and those behind it have the same age, apart from the delays of their reports. The cause goes first.
+    for _, held_ms, id, taken in nlargest(count, found, key=lambda each: each[1] - 1000 * each[0]):
+        hold = describe_holder(machine, id, taken)
+        hold.held_ms = held_ms
+        hold.attempts = attempts.get(id, 1)
+        health.holds.append(hold)
+
+
+def _unserved_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:
+    """Return for how long jobs have waited while no worker has taken or finished one."""
+    times = machine.jobs.queues[name].times
+    unserved_ms = max(time_ms - times.served_ms, 0)
+    if times.running and (latest := machine.find(name + TAKEN + next(reversed(times.running)))):
+        return min(unserved_ms, age_ms(machine.revision_times, create_revision_of(latest), time_ms))
+    return unserved_ms

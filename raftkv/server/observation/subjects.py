@@ -10,9 +10,15 @@ from typing import Any, Final
 
 from raftkv.protocol import errors
 from raftkv.protocol.key_ranges import quoted
-from raftkv.protocol.operations import OPERATIONS, Code, Fields, Malformed, Operation, arguments_of
+from raftkv.protocol.operations import OPERATIONS, Code, Fields, Malformed, Operation, Status, arguments_of
 from raftkv.protocol.queue_keys import JOBS
-from raftkv.protocol.requests import AUTH_CHANGES, RequestKind, decode_request
+from raftkv.protocol.requests import (
+    AUTH_CHANGES,
+    CANCELLED_BY_OPERATOR,
+    RELEASED_BY_OPERATOR,
+    RequestKind,
+    decode_request,
+)
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.server import failures
@@ -56,9 +62,16 @@ KINDS: Final = {int(code): row.name.lower().replace("-", "_") for code, row in O
 MAY_ADMINISTER: Final = bytes([Code.REQUEST, Code.SET_QUOTA])
 _REQUEST: Final = int(Code.REQUEST)
 _REQUEST_KINDS: Final = {bytes([kind]): kind.name.lower() for kind in RequestKind}
+_INTERVENTIONS: Final = {
+    (bytes([RequestKind.TXN]), CANCELLED_BY_OPERATOR): "cancel",
+    (bytes([RequestKind.TXN]), RELEASED_BY_OPERATOR): "release",
+}
+CONDITION_FAILED: Final = "condition_failed"
+"""Only for the log: an intervention has found another job or hold than it names."""
 ADMINISTRATIVE: Final = frozenset(
     [
         *(kind.name.lower() for kind in AUTH_CHANGES),
+        *_INTERVENTIONS.values(),
         *("quota", "compact", "alarm", "move_leader", "transfer_leadership", "change_membership"),
         *("member_add", "member_remove", "member_update", "member_promote"),
     ]
@@ -78,7 +91,17 @@ def kind_of_method(path: str) -> str:
 
 
 def kinds_of(operations: Iterable[Fields]) -> list[str]:
-    return [_REQUEST_KINDS.get(op[1][:1], UNKNOWN) if op[0] == _REQUEST else KINDS[op[0]] for op in operations]
+    return [
+        _INTERVENTIONS.get((op[1], op[3])) or _REQUEST_KINDS.get(op[1][:1], UNKNOWN)
+        if op[0] == _REQUEST
+        else KINDS[op[0]]
+        for op in operations
+    ]
+
+
+def outcome_of_change(kind: str, status: int) -> str:
+    """Return the outcome to log for an administrative operation that was applied with this `Status`."""
+    return CONDITION_FAILED if status == Status.NOT_DONE and kind in _INTERVENTIONS.values() else OK
 
 
 def outcome_of(error: RpcError) -> str:
@@ -126,6 +149,10 @@ def describe_change(kind: str, request: Any, state: StateMachine) -> str:
             return f"{kind} {quoted(quota.prefix)} max_bytes={quota.max_bytes} evicts={quota.evicts}"
         return kind
     words = [kind]
+    if isinstance(request, rpc.TxnRequest):
+        words += [f"lease={each.lease:x}" for each in request.compare[:2] if each.lease]
+        words += [f"create_revision={each.create_revision}" for each in request.compare[:2] if each.create_revision]
+        return with_prefix(" ".join(words), key_of_request(request), state)
     for field, value in request.ListFields():
         if field.name in ("name", "user", "role"):
             words.append(f"{field.name}={quoted(value.encode())}")

@@ -8,13 +8,25 @@ from typing import Final
 
 from raftkv.server.observation.clients import ClientRecord, ClientTable
 from raftkv.server.observation.request_log import ADMINISTRATION, REFUSED, SLOW, RequestLog
-from raftkv.server.observation.subjects import DENIED, OK, REFUSALS, UNAVAILABLE, describe_change, with_prefix
+from raftkv.server.observation.subjects import (
+    CONDITION_FAILED,
+    DENIED,
+    OK,
+    REFUSALS,
+    UNAVAILABLE,
+    describe_change,
+    with_prefix,
+)
 from raftkv.state.machine import StateMachine
 from raftkv.storage.durations import FINE_LIMITS_S, Durations
 
 SAMPLED: Final = 1 / 16
 """The share of requests whose keys are sampled."""
-_RESULTS: Final = {OK: "done", UNAVAILABLE: "it may have been done"}
+_RESULTS: Final = {
+    OK: "done",
+    UNAVAILABLE: "it may have been done",
+    CONDITION_FAILED: "not done, since its condition failed",
+}
 
 
 class Traffic:

@@ -34,6 +34,8 @@ class LeaseRecord:
     loaded the lease from a snapshot learns it only if it serves a renewal."""
     is_for_election: bool = field(default=False, compare=False, repr=False)
     """What the last renewal at this member has said. Not part of the replicated state either."""
+    report: object = field(default=None, compare=False, repr=False)
+    """Likewise, what the holder is doing. Only server/observation/hold_reports.py reads it."""
 
 
 class Leases(dict[int, LeaseRecord]):

@@ -7,14 +7,16 @@ from datetime import datetime, timezone
 
 import pytest
 
-from raftkv.protocol.celery_jobs import eta_of
+from raftkv.protocol.celery_jobs import eta_of, task_of
 from raftkv.protocol.operations import Code
 from raftkv.server.access.callers import Callers
 from raftkv.server.observation.clients import ClientRecord
-from raftkv.server.observation.holders import describe_lock, held_locks, note_renewals
+from raftkv.server.observation.hold_reports import note_renewals, note_reports
+from raftkv.server.observation.holders import describe_lock, held_locks
 from raftkv.server.observation.queue_health import health_of
 from raftkv.server.queues import count_jobs
 from raftkv.state.coordination.job_times import EMPTIED_MS, EXPIRED_MS
+from raftkv.wire.raft_pb2 import HoldReport
 from tests.support.machines import record_of
 from tests.support.workers import NAME, Workplace
 
@@ -209,3 +211,67 @@ def test_pointer_to_many_pieces_in_a_queue_with_a_long_name_takes_little_memory(
         tracemalloc.stop()
     assert [key[-5:] for key in asked] == [b"/9997", b"/9998"]
     assert peak < 10 << 20
+
+
+def report(machine, lease, token, state, age_ms=0):
+    note_reports(Callers(machine, str).unchecked, [HoldReport(lease=lease, token=token, state=state, age_ms=age_ms)])
+
+
+def test_reserved_job_is_no_hold_and_a_running_one_counts_from_its_start(machine):
+    machine.put_jobs(b"reserved", b"prefetched", b"running", b"unreported", b"waiting")
+    for lease, state in enumerate([HoldReport.RESERVED, HoldReport.PREFETCHED, HoldReport.RUNNING], 1):
+        report(machine, lease, machine.take(lease)[1], state, HOUR_MS)
+    machine.take(4)
+    machine.time_ms = 5 * HOUR_MS
+    found = health(machine)
+    hours = [(hold.name, hold.held_ms // HOUR_MS) for hold in found.holds]
+    assert hours == [(b"unreported", 5), (b"running", 1), (b"prefetched", 1)]
+    assert found.reserved == 1
+
+
+def test_report_counts_only_for_its_own_hold_and_only_while_it_is_recent(machine, monkeypatch):
+    machine.put_jobs(b"held", b"waiting")
+    token = machine.take(1)[1]
+    machine.time_ms = HOUR_MS
+    report(machine, 1, token - 1, HoldReport.RESERVED)
+    assert len(health(machine).holds) == 1
+    report(machine, 1, token, HoldReport.RESERVED)
+    assert len(health(machine).holds) == 0
+    assert health(machine).unserved_ms == 0
+    monkeypatch.setattr("raftkv.server.observation.hold_reports._VALID_S", 0)
+    assert len(health(machine).holds) == 1
+
+
+def test_countdown_does_not_hide_a_queue_that_nobody_consumes(machine):
+    for id in b"taken", b"waiting":
+        machine.do(Code.PUT_JOB, task(9000), id, name=CELERY)
+    machine.time_ms = 5000
+    machine.take(1, name=CELERY)
+    machine.time_ms += HOUR_MS
+    assert health(machine, CELERY).unserved_ms == HOUR_MS
+
+
+def test_daily_schedule_is_a_hold_only_while_it_runs(machine):
+    token = machine.do(Code.LOCK, tail=b"scheduler", lease=2).value
+    machine.do(Code.MARK, tail=b"tick", lease=2, revision=token, ttl=86400)
+    machine.time_ms = HOUR_MS
+    for member in machine, machine.restored():
+        report(member, 2, token, HoldReport.RUNNING, HOUR_MS)
+        assert [held_ms // HOUR_MS for _, held_ms, _, _ in locks(member)] == [1]
+        report(member, 2, token, HoldReport.RESERVED)
+        assert locks(member) == []
+
+
+@pytest.mark.parametrize(
+    ("headers", "expected"),
+    [
+        ({"stamps": {"id": "other"}, "argsrepr": '"task": "secret"', "task": "shop.a", "id": "7"}, ("shop.a", "7")),
+        ({"task": "two\nlines", "id": "7" * 999}, ("two?lines", "7" * 255)),
+        ({"task": ["secret"], "id": "7"}, None),
+        ({"task": "\ud800", "id": "7"}, None),
+        ({}, None),
+    ],
+)
+def test_task_is_named_by_its_own_headers_only(headers, expected):
+    value = json.dumps({"body": "", "headers": headers, "properties": {"delivery_info": {}}}).encode()
+    assert task_of(CELERY, value, {}.get) == expected
