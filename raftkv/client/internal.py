@@ -11,7 +11,9 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
-from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
+from raftkv.client.coordination.activity import Activity as Activity
+from raftkv.client.coordination.activity import Reporter as Reporter
+from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.signs_of_life import end_lease as end_lease
 from raftkv.client.keys.signs_of_life import has_lease as has_lease
 from raftkv.client.keys.signs_of_life import make_leases as make_leases
@@ -20,6 +22,7 @@ from raftkv.protocol.celery_jobs import POINTER as POINTER
 from raftkv.protocol.celery_jobs import TAKES_PER_MOVE as TAKES_PER_MOVE
 from raftkv.protocol.celery_jobs import piece_keys as piece_keys
 from raftkv.protocol.spared_keys import is_spared as is_spared
+from raftkv.wire.raft_pb2 import HoldReport as HoldReport
 
 if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
     from google.protobuf.message import Message
@@ -96,9 +99,27 @@ def call_leader(client: Client, method: str, request: Message) -> bytes:
     return client._administration.call_leader(method, request, monotonic() + client._timeout)
 
 
+def read_from_leader(client: Client, method: str, request: Message) -> bytes:
+    """Like `call_leader`, for a request that changes nothing."""
+    return client._administration.call_leader(method, request, monotonic() + client._timeout, NOT_READ)
+
+
 def add_new_member(client: Client, member: int, address: str) -> None:
     """Like `Client.add_member`, but raises NotApplied if the member exists at another address."""
     client._administration.add_member(member, address, is_new=True)
+
+
+# ---- jobs that an operator observes or releases ----------------------------------------------------------------------
+
+
+def report_activity(job: AsyncJob[Any], reporter: Reporter) -> None:
+    """Let the renewals of the job's lease tell the leader what the worker is doing with it."""
+    job._ticket.lease._report_with(job._ticket.revision, reporter)
+
+
+async def was_released(job: AsyncJob[Any]) -> bool:
+    """Whether a job that was just lost was taken away with RELEASE. Its lease then still exists for a while."""
+    return await job._ticket._store.time_to_live(job._ticket.lease.id) is not None
 
 
 # ---- jobs whose worker lacks a login or a right ----------------------------------------------------------------------

@@ -191,6 +191,11 @@ class RemoteStore:
         response.header.revision = outcome.revision
         return response
 
+    async def intervene(self, request: rpc.TxnRequest, mark: bytes) -> bool:
+        """Carry out an operator's transaction, and return whether its conditions held. The leader logs it because of
+        the `mark` (protocol/requests.py)."""
+        return (await self._write(request_operation(RequestKind.TXN, request, mark))).is_done
+
     async def grant(self, ttl: int) -> rpc.LeaseGrantResponse:
         """Create a lease of `ttl` seconds. The cluster may make it longer."""
         return await self.grant_as(new_lease_id(), ttl)
@@ -221,11 +226,14 @@ class RemoteStore:
         """How many leases one request may renew. A leader of 1.1.0 lacks RenewLeases."""
         return MAX_RENEWALS if self._driver.state_version > QUEUES_VERSION else 1
 
-    async def renew_leases(self, ids: list[int], elections: Sequence[int] = ()) -> Sequence[int]:
-        """Returns the `ttls` of a `RenewLeasesResponse`."""
-        deadline, is_single = monotonic() + self.timeout, len(ids) == 1 and not (elections and self.max_renewals > 1)
+    async def renew_leases(
+        self, ids: list[int], elections: Sequence[int] = (), reports: Sequence[wire.HoldReport] = ()
+    ) -> Sequence[int]:
+        """Send a `RenewLeasesRequest` with these fields, and return the `ttls` of its response."""
+        deadline = monotonic() + self.timeout
+        is_single = len(ids) == 1 and not ((elections or reports) and self.max_renewals > 1)
         method = "LeaseKeepAlive" if is_single else "RenewLeases"
-        of_all = wire.RenewLeasesRequest(ids=ids, elections=elections)
+        of_all = wire.RenewLeasesRequest(ids=ids, elections=elections, reports=reports)
         request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else of_all
         while True:
             had_leader = self.cluster.search.leader is not None

@@ -32,6 +32,7 @@ from typing import Any, Final, cast
 
 from raftkv.client.background import poll
 from raftkv.client.clock import now
+from raftkv.client.coordination.activity import Reporter
 from raftkv.client.coordination.loop_monitor import LoopMonitor
 from raftkv.client.coordination.loss import AsyncLoss, Loss
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
@@ -41,9 +42,10 @@ from raftkv.client.portal import Blocking, Portal
 from raftkv.client.store import RemoteStore, new_lease_id
 from raftkv.client.tasks import Signal, running_loop, sleep
 from raftkv.client.waiting import call_soon
-from raftkv.protocol.requests import NOT_RENEWED
+from raftkv.protocol.requests import NOT_RENEWED, REPORT_INTERVAL_S
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.portable import start_thread
+from raftkv.wire.raft_pb2 import HoldReport
 
 TTL_S: Final = 10
 """The default time to live of a lease."""
@@ -92,6 +94,8 @@ class KeptLease:
     """The holder's event loop; None for a thread."""
     _is_for_election = False
     """Renewals tell the leader, which otherwise would report a lock that is held for too long."""
+    _reporter: tuple[int, Reporter] | None = None
+    """The token of the hold, and the source of the reports that its renewals carry."""
     _is_lost = False
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
@@ -152,6 +156,13 @@ class KeptLease:
                 raise NotApplied("the lease had ended before its grant was known", "UNAVAILABLE")
         self.begin(self._id, ttl, sent)
 
+    def _report_with(self, token: int, reporter: Reporter) -> None:
+        """Let each renewal tell the leader what the holder is doing."""
+        self._reporter = token, reporter
+        if self.renew_at > self._sent + REPORT_INTERVAL_S:
+            self.renew_at = self._sent + REPORT_INTERVAL_S
+            self._renewer.new[self] = None  # the background may have set the timer already
+
     def retire(self, has_keys: bool = True, undo: Undo | None = None) -> None:
         """Stop the renewals. Revoke the lease in the background, or keep one without keys for the next holder. This
         never waits, and is idempotent."""
@@ -177,6 +188,17 @@ class KeptLease:
         elif ttl > 0 and self.is_alive:
             self._sent = max(self._sent, sent)
 
+    def _next_renewal(self, at: float) -> float:
+        return at + min(self._ttl / _RENEWALS, REPORT_INTERVAL_S if self._reporter else math.inf)
+
+    def _report(self) -> HoldReport | None:
+        token, reporter = self._reporter or (0, None)
+        if reporter is None or (activity := reporter()) is None:
+            return None
+        return HoldReport(
+            lease=self._id, token=token, state=activity.state, age_ms=max(int(1000 * activity.seconds), 0)
+        )
+
     def next_event(self) -> float:
         return min(self._until(), self.renew_at) if self.trusts_clock else self.renew_at
 
@@ -184,6 +206,7 @@ class KeptLease:
 
     def end(self) -> bool:
         """Stop the renewals. Only the first call returns True."""
+        self._reporter = None  # else the renewer's timer would keep a task's message in memory
         self._renewer.new.pop(self, None)
         was_kept = self._renewer.kept.pop(self, False)
         self._renewer.has_changed = True
@@ -392,7 +415,7 @@ class LeaseRenewer:
                 lease.lose()
             elif lease in self.kept:
                 if lease.renew_at <= soon:
-                    self._due[lease], lease.renew_at = None, at + lease.ttl / _RENEWALS
+                    self._due[lease], lease.renew_at = None, lease._next_renewal(at)
                 heappush(timers, (lease.next_event(), next(self._numbers), lease.id, lease))
         for _ in range(min(math.ceil(len(self._due) / self.store.max_renewals), _MAX_SENDERS - self._senders)):
             self._senders += 1
@@ -435,8 +458,9 @@ class LeaseRenewer:
 
     async def _renew(self, ids: dict[KeptLease, int]) -> None:
         elections = [id for lease, id in ids.items() if lease._is_for_election]
+        reports = [report for lease in ids if (report := lease._report())]
         try:
-            sent, ttls = now(), await self.store.renew_leases([*ids.values()], elections)
+            sent, ttls = now(), await self.store.renew_leases([*ids.values()], elections, reports)
         except Error:
             await sleep(_AGAIN_S)
             self._due.update(dict.fromkeys(ids))

@@ -18,6 +18,7 @@ from uuid import uuid4
 
 from raftkv.client.arguments import check_function
 from raftkv.client.clock import now
+from raftkv.client.coordination.activity import Activity
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.coordination.locks import AsyncLock
 from raftkv.client.coordination.tickets import POLL_S, Stop, checked_stop
@@ -28,6 +29,7 @@ from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import SCHEDULE_MARK
 from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+from raftkv.wire.raft_pb2 import HoldReport
 
 _LOG: Final = logging.getLogger(__name__)
 _CLAIM_S: Final = 0.5
@@ -64,6 +66,7 @@ class Schedule:
         self._name, self._key = name, name + SCHEDULE_MARK
         self._function = function
         self._run_ended = Signal()
+        self._running_since: float | None = None
         self._due = -math.inf
         self._claim_s = _CLAIM_S
         self._begin_by = -math.inf
@@ -78,6 +81,7 @@ class Schedule:
 
     async def claim(self) -> bool:
         """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
+        self._running_since = None
         self._run_ended.set()
         while True:
             try:
@@ -118,6 +122,7 @@ class Schedule:
         is_on_time = time - self._due < self._interval * _JITTER
         self._due = (self._due if is_on_time else time) + self._interval
         self._claim_id = uuid4().hex.encode()
+        self._running_since = time
         return self._function()
 
     def report(self, failure: BaseException | None) -> None:
@@ -140,6 +145,10 @@ class Schedule:
             text = "raftkv: a run of the schedule %r has taken %g s so far; no process begins another until it ends"
             _LOG.warning(text, self._name, seconds)
 
+    def _activity(self) -> Activity:
+        since = self._running_since
+        return Activity(HoldReport.RESERVED) if since is None else Activity(HoldReport.RUNNING, now() - since)
+
     def _is_stopped(self) -> bool:
         return self._stop is not None and self._stop.is_set()
 
@@ -147,7 +156,9 @@ class Schedule:
         while not self._is_stopped():
             if not self._lock.is_held():
                 self._is_successor = True
-                await self._lock.take(self, True, -1, stop=self._stop)
+                if await self._lock.take(self, True, -1, stop=self._stop):
+                    ticket = self._lock.holder()
+                    ticket.lease._report_with(ticket.revision, self._activity)
             elif self._is_successor:
                 task = self._store.spawn(self._store.outage.outlast(self._await_predecessor), Task(is_awaited=True))
                 try:

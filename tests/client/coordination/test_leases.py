@@ -105,7 +105,7 @@ class FakeStore:
 
     spawn_in_background = spawn
 
-    async def renew_leases(self, ids, elections):
+    async def renew_leases(self, ids, elections, reports):
         self.requests.append(ids)
         return [await self.keep_alive(id) for id in ids]
 
