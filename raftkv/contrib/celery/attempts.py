@@ -54,8 +54,19 @@ async def set_aside(client: AsyncClient, job: AsyncJob[bytes], reason: str) -> N
         LOG.warning("raftkv: job %s of the queue %r is set aside: %s", id, job.queue.decode(), reason)
 
 
+async def put_revision(client: AsyncClient, job: AsyncJob[bytes]) -> int | None:
+    """Return the revision at which the job was put or retried; None if it has left its queue."""
+    entry = await client.entry(_key(job, JOBS))
+    return entry.created_revision if entry else None
+
+
+def deletions(job: AsyncJob[bytes]) -> list[Delete]:
+    """Return the operations that remove the job from its queue. The worker's hold stays."""
+    return [Delete(_key(job, JOBS)), Delete(_key(job, _PRIORITY))]
+
+
 async def _replace(client: AsyncClient, job: AsyncJob[bytes], put: Any) -> bool:
-    then = [put, Delete(_key(job, JOBS)), Delete(_key(job, _PRIORITY))]
+    then = [put, *deletions(job)]
     try:
         return bool(await despite_refusals(job, lambda: client.transaction(job, then, reserve=CONTROL_RESERVE)))
     except NotApplied as error:

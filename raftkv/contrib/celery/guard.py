@@ -8,12 +8,13 @@ gets a check at the last moment at which its pool allows one.
 from __future__ import annotations
 
 import sys
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 from celery.exceptions import TaskRevokedError
 from celery.worker import state
 
+from raftkv.contrib.celery.activity import TaskActivity
 from raftkv.contrib.celery.transport import Channel
 from raftkv.contrib.common import LOG
 
@@ -22,7 +23,8 @@ def guard(sender: Any, request: Any, **_: object) -> None:
     """The handler of the signal `task_received`."""
     if isinstance(request.message.channel, Channel):
         request.__class__, request.raftkv_consumer = _guarded(request.__class__), sender
-        request.message.channel.note_waiting(request.message.delivery_tag)
+        activity = request.raftkv_activity = TaskActivity(sender.task_buckets.get(request.name) is not None)
+        request.message.channel.note_waiting(request.message.delivery_tag, partial(activity.report, request))
 
 
 @lru_cache(4096)
@@ -42,6 +44,7 @@ def _guarded(base: Any) -> type:
             if not _is_prefork(pool) and _drop_if_lost(self):
                 raise sys.modules["greenlet"].GreenletExit if pool.is_green else TaskRevokedError(self.id)
             self.message.channel.note_begun(self.message.delivery_tag)
+            self.raftkv_activity.note_start()
             super().on_accepted(*arguments, **options)
 
         def on_failure(self, *arguments: Any, **options: Any) -> Any:

@@ -25,7 +25,15 @@ from typing import Any, Final, TypeVar
 from kombu.utils import json
 
 from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Delete, Error
-from raftkv.client.internal import cluster_of, despite_refusals, repeat_refused
+from raftkv.client.internal import (
+    Activity,
+    Reporter,
+    cluster_of,
+    despite_refusals,
+    repeat_refused,
+    report_activity,
+    was_released,
+)
 from raftkv.contrib.celery import attempts, pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
@@ -54,6 +62,8 @@ _MAX_HELD: Final = 256
 many jobs, it returns further such tasks to their queue, with a delay until they are nearly due."""
 _MAX_UNCONFIRMED: Final = 10_000
 """Limits `Receiver._unconfirmed`. If another worker has taken a job meanwhile, nothing else removes its entry."""
+_RELEASED_DELAY_S: Final = 2
+"""The delay with which a worker returns a job that an operator has taken from it, so that another worker gets it."""
 _SETTLE_TIMEOUT_S: Final = 10.0
 """How long `get` and `close` wait for acknowledgements that are in flight."""
 _REFUSED_TIMEOUT_S: Final = 3.0
@@ -72,6 +82,15 @@ class Delivery:
     is_dead_letter: bool = False
     cluster_id: bytes | None = None
     """The cluster from which the job was taken. A restore from a backup changes the id."""
+    token: int = 0
+    """The revision at which the job was taken."""
+    is_released: bool = False
+    """Whether an operator has taken the job from this worker with RELEASE."""
+    reporter: Reporter | None = None
+
+    def activity(self) -> Activity | None:
+        """Return what the worker is doing with the task; None until Celery has received it."""
+        return self.reporter() if self.reporter else None
 
     @property
     def tag(self) -> str:
@@ -99,10 +118,10 @@ class Receiver:
         self._queue_prefix = broker.queue_key("")
         self._held: dict[str, Delivery] = {}
         """The jobs that are taken and not yet settled, by their delivery tags."""
-        self._unconfirmed: dict[str, bytes | None] = {}
-        """Delivery tag -> cluster id, for finished tasks whose acknowledgement the cluster has not confirmed. If this
-        worker takes such a job again, it only repeats the acknowledgement. But if the cluster's id has changed, the
-        task runs again, since a restored cluster may lack its result."""
+        self._unconfirmed: dict[str, tuple[bytes | None, int]] = {}
+        """Queue and id of a job -> cluster id and token, for finished tasks whose acknowledgement the cluster has not
+        confirmed. If this worker takes such a job again, it only repeats the acknowledgement. But the task runs again
+        if an operator has retried it, or if the cluster's id has changed: a restored cluster may lack its result."""
         self._settling: set[asyncio.Task[None]] = set()
         self._refused: dict[object, str] = {}
         """Task of `_settling` that repeats a refused write -> its queue. No task of such a queue may begin, since an
@@ -170,6 +189,11 @@ class Receiver:
         if delivery := self._held.get(tag):
             delivery.is_dead_letter = True
 
+    def set_reporter(self, tag: str, reporter: Reporter) -> None:
+        """Set the source of what the renewals of a job's lease report to the leader."""
+        if delivery := self._held.get(tag):
+            delivery.reporter = reporter
+
     def may_begin(self, tag: str) -> bool:
         """Whether it is certain that no other worker has the job, and no settlement of its queue is being refused."""
         delivery, refused = self._held.get(tag), self._refused.copy().values()
@@ -212,34 +236,68 @@ class Receiver:
         while job := await queues.take(timeout, through_outages=True):
             name = job.queue.decode().removeprefix(self._queue_prefix)
             repeat_refused(job, partial(self._on_refusal, name))
-            tag, identity = f"{name}/{job.id}", cluster_of(self._client).search.identity
-            cluster_id = identity.cluster_id if identity else None
+            identity = cluster_of(self._client).search.identity
+            delivery = Delivery(name, {}, job, cluster_id=identity.cluster_id if identity else None, token=job.token)
+            tag: str | None = f"{name}/{job.id}"
             try:
                 value = await self._read_message(name, job.value)
                 await self._persist_pieces(name, job.value)
+                if tag in self._held or tag in self._unconfirmed:
+                    tag = await self._take_again(delivery, job, value)
             except BaseException:
-                self._send_settlement(Delivery(name, {}, job), False, False)
+                self._send_settlement(delivery, False, False)
                 raise
-            if tag in self._held:  # taken again after a lost lease; Celery still has the first delivery
-                self._held[tag].job = job
-            elif cluster_id and self._unconfirmed.get(tag) == cluster_id:
-                self._send_settlement(Delivery(name, json.loads(value or "{}"), job, cluster_id=cluster_id), True)
-            elif value is None:
-                LOG.warning("raftkv: the large message %s is dropped: it is done, expired, or was not fully sent", tag)
-                self._send_settlement(Delivery(name, {}, job), True)
-            else:
-                try:
-                    payload = json.loads(value)
-                    payload["properties"]["delivery_tag"] = tag
-                    payload["properties"]["delivery_info"]["redelivered"] = attempts.earlier_attempts(job) > 0
-                except (ValueError, LookupError, TypeError) as error:
-                    LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %s", tag, error)
-                    self._send_settlement(Delivery(name, {}, job), False, delay=3600)
-                else:
-                    delivery = Delivery(name, payload, job, cluster_id=cluster_id)
-                    if not self._set_aside_at_limit(delivery, job):
-                        return self._held.setdefault(tag, delivery)
+            if tag and self._decode(delivery, job, tag, value) and not self._set_aside_at_limit(delivery, job):
+                report_activity(job, delivery.activity)
+                delivery.arrived_at = time.monotonic()
+                return self._held.setdefault(tag, delivery)
         return None
+
+    async def _take_again(self, delivery: Delivery, job: AsyncJob[bytes], value: bytes | None) -> str | None:
+        """Handle a job whose id this worker has held and lost. Returns a delivery tag if its task has to run again.
+
+        A job that was put after the earlier take is a new one: an operator has cancelled and retried it."""
+        tag = usual_tag = f"{delivery.queue}/{job.id}"
+        if (put_at := await _retry(partial(attempts.put_revision, self._client, job))) is None:
+            self._send_settlement(delivery, False, False)
+            return None
+        # Celery may still settle the cancelled delivery, so a retried job needs another tag with the same `first_id`.
+        retried_tag = f"{attempts.first_id(tag)}+0{put_at}"
+        if retried_tag in self._held or (tag in self._held and self._held[tag].token < put_at):
+            tag = retried_tag
+        if (first := self._held.get(tag)) and first.job and first.cluster_id == delivery.cluster_id:
+            first.is_released = first.is_released or await _retry(partial(was_released, first.job))
+        first = self._held.get(tag)  # Celery may have settled it meanwhile
+        done_in, done_token = self._unconfirmed.get(usual_tag, (None, 0))
+        if first and first.is_released:
+            warn_once(f"task {first.task_id} was released by an operator, so this worker leaves it to the others")
+            self._send_settlement(delivery, False, False, _RELEASED_DELAY_S)
+        elif first:  # the lease was lost, but Celery still has the first delivery
+            first.job = job
+            report_activity(job, first.activity)
+        elif done_in and done_in == delivery.cluster_id and put_at <= done_token:
+            delivery.payload = json.loads(value or "{}")
+            self._send_settlement(delivery, True)
+        else:
+            return tag
+        return None
+
+    def _decode(self, delivery: Delivery, job: AsyncJob[bytes], tag: str, value: bytes | None) -> bool:
+        """Give the delivery its payload. If the job has no valid message, settle it and return False."""
+        if value is None:
+            LOG.warning("raftkv: the large message %s is dropped: it is done, expired, or was not fully sent", tag)
+            self._send_settlement(delivery, True)
+            return False
+        try:
+            payload = json.loads(value)
+            payload["properties"]["delivery_tag"] = tag
+            payload["properties"]["delivery_info"]["redelivered"] = attempts.earlier_attempts(job) > 0
+        except (ValueError, LookupError, TypeError) as error:
+            LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %s", tag, error)
+            self._send_settlement(delivery, False, delay=3600)
+            return False
+        delivery.payload = payload
+        return True
 
     def _set_aside_at_limit(self, delivery: Delivery, job: AsyncJob[bytes]) -> bool:
         count = attempts.earlier_attempts(job)
@@ -410,14 +468,15 @@ class Receiver:
             self._wake_capacity_waiters()
 
     async def _ack(self, delivery: Delivery, job: AsyncJob[bytes]) -> None:
-        self._unconfirmed[tag := f"{delivery.queue}/{job.id}"] = delivery.cluster_id
+        self._unconfirmed[tag := f"{delivery.queue}/{job.id}"] = delivery.cluster_id, delivery.token
         if len(self._unconfirmed) > _MAX_UNCONFIRMED:
             del self._unconfirmed[next(iter(self._unconfirmed))]
         while delivery.task_id in UNSTORED.task_ids:  # if the worker dies without a stored result, the job must return
             await asyncio.sleep(PAUSE_S)
-        if name := pieces.name_of(job.value):  # before the job, or a crash would leave the pieces for ever
-            prefix = self._broker.pieces_of(delivery.queue) + name.encode()
-            await _retry(partial(despite_refusals, job, lambda: self._client.transaction(then=Delete(prefix=prefix))))
+        if name := pieces.name_of(job.value):
+            # The pieces go together with the job, and only while it is held: a cancelled job still needs them.
+            then = [Delete(prefix=self._broker.pieces_of(delivery.queue) + name.encode()), *attempts.deletions(job)]
+            await _retry(partial(despite_refusals, job, lambda: self._client.transaction(job, then)))
         await job.ack()
         self._unconfirmed.pop(tag, None)
 

@@ -15,6 +15,7 @@ from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from raftkv import Error, __version__
+from raftkv.client.internal import Reporter
 from raftkv.contrib.celery.bindings import Bindings
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import call
@@ -190,9 +191,11 @@ class Channel(virtual.Channel):
             self._transport.receiver.mark_dead_letter(delivery_tag)
         self._settle(delivery_tag, is_done=not requeue, count_attempt=delivery_tag not in self._not_begun)
 
-    def note_waiting(self, delivery_tag: str) -> None:
+    def note_waiting(self, delivery_tag: str, reporter: Reporter) -> None:
+        """Record that Celery has received the task. `reporter` tells the leader about it from now on."""
         if delivery_tag in self._unacked:
             self._not_begun.add(delivery_tag)
+            self._transport.receiver.set_reporter(delivery_tag, reporter)
 
     def note_begun(self, delivery_tag: str) -> None:
         self._not_begun.discard(delivery_tag)

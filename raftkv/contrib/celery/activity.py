@@ -1,0 +1,39 @@
+"""Finds out whether a worker is running a task or only keeps it, so that DOCTOR can tell hung tasks from others."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, ClassVar
+
+from celery.worker import state
+
+from raftkv.client.internal import Activity, HoldReport
+
+
+class TaskActivity:
+    """The state of one task that Celery has received. Countdowns are left to the leader, which reads the task's ETA."""
+
+    _latest_start: ClassVar[float] = 0.0
+    """When this worker last started any task. Prefetched tasks are not stuck while it goes on starting others."""
+
+    def __init__(self, has_rate_limit: bool) -> None:
+        self._awaits_rate_limit = has_rate_limit
+        self._due_at = time.monotonic()
+        self._started_at: float | None = None
+
+    def note_start(self) -> None:
+        """Record that the pool has started the task."""
+        self._started_at = TaskActivity._latest_start = time.monotonic()
+
+    def report(self, request: Any) -> Activity:
+        """Return the task's state. The thread that renews the leases calls this, since the worker's own may hang."""
+        if self._started_at is not None:
+            return Activity(HoldReport.RUNNING, time.monotonic() - self._started_at)
+        if self._awaits_rate_limit:
+            # Celery sends no signal when the rate limit lets a task pass, but it then adds the task to this set.
+            if request not in state.reserved_requests:
+                return Activity(HoldReport.RESERVED)
+            self._awaits_rate_limit = False
+            self._due_at = time.monotonic()
+        since = max(self._due_at, TaskActivity._latest_start)
+        return Activity(HoldReport.PREFETCHED, time.monotonic() - since)
