@@ -1,18 +1,59 @@
 #!/usr/bin/env python3
-"""Writes the tables of all settings in docs/operating/settings.md from config.ini.
+"""Updates config.ini from the settings' declarations, and writes the tables in docs/operating/settings.md from it.
 
-With --check it writes nothing, and exits with 1 if the page is out of date.
+In config.ini it writes each default and each range, and adds new settings. The explanations there are written by hand.
+With --check it writes nothing, and exits with 1 if a file is out of date.
 """
 
-import argparse
-import html
+import dataclasses
 import re
 import sys
-from pathlib import Path
+import textwrap
+from collections.abc import Mapping
+from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
-PAGE = ROOT / "docs/operating/settings.md"
-MARK = "<!-- The rest of this page is written by scripts/generate_settings.py. -->\n"
+from generated_files import ROOT, as_markdown, update, with_generated_end
+
+from raftkv.config import fields
+from raftkv.config.node_config import FIELDS
+
+WIDTH = 120
+
+
+def with_declarations(ini: str, declared: Mapping[str, dataclasses.Field[Any]]) -> str:
+    """Return the text of config.ini with the declared defaults and ranges. A new setting follows its predecessor."""
+    if unknown := [key for key in re.findall(r"(?m)^(\w+) =", ini) if key.lower() not in declared]:
+        sys.exit(f"NodeConfig does not declare {unknown[0]}: remove it from config.ini")
+    paragraphs = ini.strip().split("\n\n")
+    position = paragraphs.index("[DEFAULT]") + 1  # the first heading
+    for name, field in declared.items():
+        key = name.upper()
+        if found := [at for at, text in enumerate(paragraphs) if re.search(rf"(?m)^{key} =", text)]:
+            position = found[0]
+        else:
+            position += 1
+            paragraphs.insert(position, "")
+        comment = paragraphs[position].rpartition("\n")[0] or first_comment(field)
+        paragraphs[position] = f"{with_range(comment, field)}\n{key} = {fields.show_plain(field.default)}".rstrip()
+    return "\n\n".join(paragraphs) + "\n"
+
+
+def first_comment(field: dataclasses.Field[Any]) -> str:
+    """Explain a new setting by the few words of its declaration."""
+    words, unit = field.metadata["words"], field.metadata["unit"]
+    text = words[0].upper() + words[1:] + (f", in {unit}." if unit not in words else ".")
+    if field.metadata["kind"] in ("switch", "choice"):
+        text = f"{fields.expected(field)}. {text}"
+    return textwrap.fill(text, WIDTH, initial_indent="# ", subsequent_indent="# ")
+
+
+def with_range(comment: str, field: dataclasses.Field[Any]) -> str:
+    """End the comment of a number with its declared range."""
+    comment = re.sub(r"(\n#)? Range: .*? to .*?\.(?!\d)", "", comment)
+    if field.metadata["kind"] != "number":
+        return comment
+    sentence = f" Range: {fields.show_range(field)}."
+    return comment + ("\n#" if len(comment.rpartition("\n")[2] + sentence) > WIDTH else "") + sentence
 
 
 def tables(ini: str) -> str:
@@ -27,9 +68,9 @@ def tables(ini: str) -> str:
         else:
             comment, _, setting = paragraph.rpartition("\n")
             key, _, default = (part.strip() for part in setting.partition("="))
-            lines.append(
-                f"| `{key}` | {size(int(default)) if key.endswith('_BYTES') else default} | {prose(comment)} |"
-            )
+            default = size(int(default)) if key.endswith("_BYTES") else default
+            is_own = FIELDS[key.lower()].metadata["comparison"] is fields.Comparison.NONE
+            lines.append(f"| `{key}` | {default} | {prose(comment)}{' *Per member.*' * is_own} |")
     return "\n".join(lines) + "\n"
 
 
@@ -41,20 +82,13 @@ def size(count: int) -> str:
 
 
 def prose(comment: str) -> str:
-    text = html.escape(" ".join(line.removeprefix("# ") for line in comment.splitlines()), quote=False)
-    code = r"`[^`]*`|\b[A-Z]+_[A-Z_0-9]+|--[a-z][a-z=-]+|\*|\w+://(?:[\w.:]*\w)?"
-    return re.sub(code, lambda found: f"`{found[0].strip('`')}`", text).strip()
+    return as_markdown(" ".join(line.removeprefix("# ") for line in comment.splitlines()))
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true")
-    old = PAGE.read_text(encoding="utf-8")
-    new = old[: old.index(MARK)] + MARK + tables((ROOT / "config.ini").read_text(encoding="utf-8"))
-    if not parser.parse_args().check:
-        PAGE.write_text(new, encoding="utf-8")
-    elif new != old:
-        sys.exit(f"{PAGE.relative_to(ROOT)} differs from config.ini: run scripts/generate_settings.py")
+    file, page = ROOT / "config.ini", ROOT / "docs/operating/settings.md"
+    ini = with_declarations(file.read_text(encoding="utf-8"), FIELDS)
+    update({file: ini, page: with_generated_end(page, tables(ini))}, __doc__)
 
 
 if __name__ == "__main__":

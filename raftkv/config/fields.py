@@ -10,6 +10,7 @@ import configparser
 import dataclasses
 import re
 from collections.abc import Sequence
+from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,8 +34,30 @@ class ConfigError(ValueError):
         self.problem = problem
 
 
-def _field(default: Any, kind: str, words: str, **more: Any) -> Any:
-    return dataclasses.field(default=default, metadata={"kind": kind, "words": words, "unit": "", **more})
+class Comparison(Enum):
+    """What a member reports about a setting, so that DOCTOR can compare it. Any user may read the report."""
+
+    VALUE = auto()
+    DIGEST = auto()
+    """A hash of the items of a list, in any order."""
+    PRESENCE = auto()
+    """Only whether it is set."""
+    NONE = auto()
+
+
+def _field(default: Any, kind: str, words: str, comparison: Comparison = Comparison.VALUE, **more: Any) -> Any:
+    metadata = {"kind": kind, "words": words, "unit": "", "comparison": comparison, **more}
+    return dataclasses.field(default=default, metadata=metadata)
+
+
+def per_member(field: Any) -> Any:
+    """Mark a setting in which members may differ. DOCTOR compares all others."""
+    return compared_by(Comparison.NONE, field)
+
+
+def compared_by(comparison: Comparison, field: Any) -> Any:
+    """Let DOCTOR compare this setting in another way than is usual for its kind."""
+    return dataclasses.field(default=field.default, metadata={**field.metadata, "comparison": comparison})
 
 
 def number(default: float, low: float, high: float, words: str, unit: str = "") -> Any:
@@ -63,27 +86,27 @@ def choice(choices: Sequence[str], words: str) -> Any:
 
 def text(words: str, default: str = "") -> Any:
     """Any `str`."""
-    return _field(default, "text", words)
+    return _field(default, "text", words, Comparison.DIGEST)
 
 
 def address(words: str) -> Any:
     """The `host:port` on which to listen, as a `str`. Empty by default."""
-    return _field("", "address", words)
+    return _field("", "address", words, Comparison.NONE)
 
 
 def addresses(words: str) -> Any:
     """Like `address`, for a list with commas or spaces between its items. Port 0 means any free one."""
-    return _field("", "addresses", words)
+    return _field("", "addresses", words, Comparison.NONE)
 
 
 def endpoints(words: str) -> Any:
     """Like `addresses`, without port 0; an item may be a URL (protocol/endpoints.py)."""
-    return _field("", "endpoints", words)
+    return _field("", "endpoints", words, Comparison.NONE)
 
 
 def file(words: str) -> Any:
     """A file that the node reads, as a `Path`. The default is None, which users write as an empty text."""
-    return _field(None, "file", words)
+    return _field(None, "file", words, Comparison.PRESENCE)
 
 
 def expected(field: Field[Any]) -> str:
@@ -169,13 +192,24 @@ def other_unit(value: float, low: float, high: float, unit: str) -> str:
 def show(field: Field[Any]) -> str:
     """The default as a user may write it."""
     default: Any = field.default
-    unit = field.metadata["unit"]
-    if isinstance(default, bool):
-        return "on" if default else "off"
-    if unit == "seconds":
-        return f"{default:g} s"
+    return _show_number(default, field.metadata["unit"]) if field.metadata["kind"] == "number" else show_plain(default)
+
+
+def show_range(field: Field[Any]) -> str:
+    """The lowest and the highest value of a number, as a user may write them."""
+    return " to ".join(_show_number(field.metadata[end], field.metadata["unit"]) for end in ("low", "high"))
+
+
+def _show_number(value: float, unit: str) -> str:
     if unit == "bytes":
-        units = (GIB, "GiB"), (MIB, "MiB"), (1 << 10, "KiB"), (1, "bytes")
-        length, name = next(pair for pair in units if default >= pair[0] or pair[0] == 1)
-        return f"{default / length:g} {name}"
-    return "" if default is None else str(default)
+        units = (GIB, "GiB"), (MIB, "MiB"), (1 << 10, "KiB"), (1, "byte" if value == 1 else "bytes")
+        length, name = next(pair for pair in units if value >= pair[0] or pair[0] == 1)
+        return f"{value / length:.15g} {name}"
+    return f"{value:.15g}" + (" s" if unit == "seconds" else "")
+
+
+def show_plain(value: object) -> str:
+    """A setting's value as it is written in config.ini, without a unit."""
+    if isinstance(value, bool):
+        return "on" if value else "off"
+    return f"{value:.15g}" if isinstance(value, int | float) else str(value or "")

@@ -13,14 +13,17 @@ from raftkv.config.fields import (
     GIB,
     MIB,
     TIB,
+    Comparison,
     ConfigError,
     address,
     addresses,
     check,
     choice,
+    compared_by,
     endpoints,
     file,
     number,
+    per_member,
     seconds,
     size,
     switch,
@@ -43,13 +46,15 @@ class NodeConfig:
     """
 
     # Addresses
-    name: str = text("this member's name in etcd's list of members")
-    etcd_version: str = text("the version of etcd that this member reports", ETCD_VERSION)
+    name: str = per_member(text("this member's name in etcd's list of members"))
+    etcd_version: str = compared_by(
+        Comparison.VALUE, text("the version of etcd that this member reports", ETCD_VERSION)
+    )
     listen: str = addresses("where this node listens, if others reach it elsewhere")
     client_listen: str = endpoints("where it listens for clients, apart from the members")
     client_advertise: str = endpoints("where clients reach it, if that is elsewhere")
     monitoring_listen: str = endpoints("where it serves only metrics and health checks")
-    transport: str = choice(("builtin", "grpcio"), "which implementation of gRPC carries the calls")
+    transport: str = per_member(choice(("builtin", "grpcio"), "which implementation of gRPC carries the calls"))
     http_listen: str = address("with grpcio: where this node serves metrics and other HTTP")
 
     # Leader leases and elections
@@ -58,7 +63,7 @@ class NodeConfig:
     clock_drift: float = number(0.01, 0, 0.5, "by what fraction a clock may run too fast or too slow")
     election_timeout: float = seconds(0.5, 0.01, 3600, "without a leader for this long, a follower starts an election")
     heartbeat_interval: float = seconds(0.1, 0.001, 3600, "how often the leader contacts an idle follower")
-    leader_priority: int = number(0, -1_000_000, 1_000_000, "the healthy voter with the highest one leads")
+    leader_priority: int = per_member(number(0, -1_000_000, 1_000_000, "the healthy voter with the highest one leads"))
 
     # Sizes of what clients send
     max_key_bytes: int = size(1024, 1, MIB, "the longest key")
@@ -82,7 +87,7 @@ class NodeConfig:
     # Changes of the membership through etcd's API
     max_learners: int = number(0, 0, 1000, "learners that wait for MemberPromote; 0: none waits", "learners")
     strict_reconfig_check: bool = switch(False, "on: etcd's strict check refuses changes")
-    peer_scheme: str = choice(("none", "http", "https"), "that of this member's peer URL")
+    peer_scheme: str = per_member(choice(("none", "http", "https"), "that of this member's peer URL"))
     peer_urls: str = endpoints("the peer URLs of members with another scheme")
 
     # Waiting clients
@@ -134,7 +139,7 @@ class NodeConfig:
 
     # TLS
     tls_cert: Path | None = file("certificate to show to clients; without it, they use no TLS")
-    tls_key: Path | None = file("its key")
+    tls_key: Path | None = per_member(file("its key"))
     tls_ca: Path | None = file("CAs of the clients' certificates")
     client_certs: str = choice(["optional", "required", "off"], "whether clients show certificates, if TLS_CA is set")
     tls_crl: Path | None = file("revocation list for the clients' certificates")
@@ -144,11 +149,11 @@ class NodeConfig:
     plain: bool = switch(False, "on: connections without TLS are accepted too")
     peer_tls: bool = switch(True, "off: members connect without TLS, even if clients use it")
     peer_tls_cert: Path | None = file("certificate to show to other members")
-    peer_tls_key: Path | None = file("its key")
+    peer_tls_key: Path | None = per_member(file("its key"))
     peer_tls_ca: Path | None = file("CA of the members' certificates")
     peer_tls_name: str = text("name that the certificate of each member must have")
-    peer_tls_client_cert: Path | None = file("another certificate for connections that this member opens")
-    peer_tls_client_key: Path | None = file("its key")
+    peer_tls_client_cert: Path | None = per_member(file("another certificate for connections that this member opens"))
+    peer_tls_client_key: Path | None = per_member(file("its key"))
     peer_tls_crl: Path | None = file("revocation list for the members' certificates")
     peer_tls_verify: str = choice(("full", "ca", "off"), "what is checked in a member's certificate")
     tls_min_version: str = choice(("1.2", "1.3"), "the oldest version of TLS that is accepted")
@@ -158,7 +163,7 @@ class NodeConfig:
     # Browsers
     web_page: bool = switch(True, "whether browsers can see the cluster at this node's address")
     json_gateway: bool = switch(True, "whether etcd's API is also served as JSON over HTTP")
-    http_hosts: str = text("the only host names in HTTP requests; empty or *: all")
+    http_hosts: str = compared_by(Comparison.PRESENCE, text("the only host names in HTTP requests; empty or *: all"))
     cors: str = text("origins whose web pages may use the JSON gateway; *: all")
 
     # The node's own log

@@ -274,9 +274,12 @@ def check_versions(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_settings(view: ExaminedCluster) -> Iterator[Finding]:
-    examined = {member.id: member.settings for member in view.responding}
+    """Compare the settings that members should share. A member that does not report a setting is left out."""
+    changed = {key for member in view.responding for key in member.settings}
+    defaults = dict.fromkeys(changed, "the default")
+    examined = {m.id: {**defaults, **m.settings, **m.reply.examination.other_settings} for m in view.responding}
     for key in sorted({key for settings in examined.values() for key in settings}):
-        values = {id: settings.get(key, "the default") for id, settings in examined.items()}
+        values = {id: settings[key] for id, settings in examined.items() if key in settings}
         if len(set(values.values())) > 1:
             listed = ", ".join(f"member {id} has {value}" for id, value in values.items())
             advice = "Give all members the same settings, and restart them one after the other."

@@ -148,7 +148,11 @@ GENERAL: Final[Mapping[str, Row]] = {
     "versions": Row(
         WARNING, Exit.FAILS, "The members run different versions", other_level="critical if that prevents an election"
     ),
-    "settings": Row(WARNING, Exit.FAILS, "The members differ in a setting that should match"),
+    "settings": Row(
+        WARNING,
+        Exit.FAILS,
+        "The members differ in [a setting that should match](settings.md#settings-that-should-match)",
+    ),
     "bug": Row(WARNING, Exit.FAILS, "A node has logged an unexpected exception"),
     "no_worker": Row(NOTICE, Exit.PASSES, "No worker has served a queue's waiting jobs for a minute"),
     "jobs_expired": Row(NOTICE, Exit.PASSES, "Jobs have expired in the last 15 minutes before a worker took them"),

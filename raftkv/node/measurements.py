@@ -11,6 +11,7 @@ from raftkv.api.http.exposition import Metric, histogram, labels, metric, values
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.config import NodeConfig
+from raftkv.config.shared import describe_shared
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.sender import PeerSender
@@ -146,23 +147,16 @@ def examine(
     config: NodeConfig, listener: Listener, machine: StateMachine, metrics: Iterable[Metric], now: float
 ) -> wire.Examination:
     """`now` is the result of `raftkv.node.clock.now`."""
+    settings, other_settings = describe_shared(config)
     return wire.Examination(
         metrics=values(metrics),
         time_us=time.time_ns() // 1000,
         steady_us=int(now * 1e6),
-        settings=dict(_shared_settings(config)),
+        settings=settings,
+        other_settings=other_settings,
         is_open=bool(listener.open_ports),
         has_client_tls=listener.has_tls and all(port.has_tls is not False for port in listener.open_ports),
         has_member_tls=listener.needs_proof(),
         has_users=machine.auth.enabled,
         awaits_users=config.founding == "init" and not machine.auth.enabled,
     )
-
-
-def _shared_settings(config: NodeConfig) -> Iterator[tuple[str, str]]:
-    """The numbers and switches that do not have their default values. DOCTOR warns if members differ in them. Other
-    settings are left out: most name files or addresses, in which members differ anyway, as in their priority."""
-    for field in dataclasses.fields(config):
-        value = getattr(config, field.name)
-        if isinstance(value, int | float) and value != field.default and field.name != "leader_priority":
-            yield field.name.upper(), {True: "on", False: "off"}[value] if isinstance(value, bool) else f"{value:.15g}"

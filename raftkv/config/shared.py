@@ -1,0 +1,36 @@
+"""Describes the settings that all members should share, so that DOCTOR can compare them."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+from raftkv.config.fields import Comparison, show_plain
+from raftkv.config.node_config import FIELDS, NodeConfig
+from raftkv.protocol.endpoints import split_list
+
+_NOT_SET: Final = "no value"
+
+
+def describe_shared(config: NodeConfig) -> tuple[dict[str, str], dict[str, str]]:
+    """Return `settings` and `other_settings` of an `Examination` (raft.proto)."""
+    numbers, others = {}, {}
+    for name, field in FIELDS.items():
+        value, comparison = getattr(config, name), field.metadata["comparison"]
+        if comparison is Comparison.NONE:
+            continue
+        if field.metadata["kind"] not in ("number", "switch"):
+            others[name.upper()] = _describe(show_plain(value), comparison)
+        elif value != field.default:
+            numbers[name.upper()] = show_plain(value)
+    return numbers, others
+
+
+def _describe(text: str, comparison: Comparison) -> str:
+    if not (items := sorted(set(split_list(text)))):
+        return _NOT_SET
+    if comparison is Comparison.PRESENCE:
+        return _NOT_SET if "*" in items else "a value"  # a list that allows everything restricts nothing
+    if comparison is Comparison.DIGEST:
+        return f"a value with the hash {hashlib.sha256(ascii(items).encode()).hexdigest()[:8]}"
+    return text
