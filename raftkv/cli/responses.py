@@ -50,15 +50,25 @@ class HeldLock(NamedTuple):
     """Its host, process and program, as far as they are known."""
     held: float | None = None
     """In seconds; None if that is not known, or if the ticket only waits for a semaphore."""
-    is_at_least: bool = False
-    is_lasting: bool = False
+    is_lower_bound: bool = False
+    """Whether the hold may be longer than `held`."""
+    is_election_or_schedule: bool = False
+    state: str = ""
+    """For a schedule whose client reports it, "running" or "reserved"."""
 
 
 class HeldJob(NamedTuple):
+    """A line of `QUEUES name`, with the fields of a `Hold` (raft.proto). Those that are not known are empty."""
+
     id: bytes
     attempts: int
     holder: str
     held: float
+    lease: str
+    token: int
+    state: str
+    task: str
+    task_id: str
 
 
 class QueueRow(NamedTuple):
@@ -77,6 +87,8 @@ class QueueRow(NamedTuple):
     most_attempted: bytes
     holds: list[HeldJob]
     """Only if the command names the queue."""
+    reserved: int
+    """How many of the `running` jobs only wait in their workers."""
 
 
 class BusyKey(NamedTuple):
@@ -319,26 +331,35 @@ def _usage_lines(usage: Usage) -> bytes:
 def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     if isinstance(row, HeldLock):
         text = f" lease {row.lease} token {row.token} waiting {row.waiting}"
-        text += "" if row.held is None else f" {show_hold(row.holder, row.held, row.is_at_least)}"
-        text += ", as an election or a schedule" * row.is_lasting
+        text += "" if row.held is None else f" {show_hold(row.holder, row.held, row.is_lower_bound)}"
+        text += ", as an election or a schedule" * row.is_election_or_schedule
+        text += ", running" * (row.state == "running")
     elif isinstance(row, Quota):
         text = f" uses {show_bytes(row.size)} of its quota of {show_bytes(row.max_bytes)}{', and evicts' * row.evict}"
     else:
         text = f" waiting {row.waiting} running {row.running} delayed {row.delayed} failed {row.failed}"
         text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""  # nodes of 1.0.0 know no age
         text += f" longest hold {show_age(row.longest_hold)}" if row.longest_hold >= 1 else ""
+        text += f" reserved {row.reserved}" if row.reserved else ""
         text += f" expired {row.expired}" if row.expired else ""
         if row.retried:
             text += f" retried {row.retried} ({printable(row.most_attempted)} has had {row.most_attempts} attempts)"
         for job in row.holds:
             text += f"\n  {printable(job.id)} attempt {job.attempts} {show_hold(job.holder, job.held)}"
+            text += f", lease {job.lease} token {job.token}" if job.token else ""
+            text += f", {job.state}" if job.state else ""
+            text += f", task {job.task}[{job.task_id}]" if job.task else ""
     return _words(row[0]).removesuffix(b"\n") + text.encode() + b"\n"
+
+
+_JSON_NAMES: Final = {"is_lower_bound": "is_at_least", "is_election_or_schedule": "is_lasting"}
+"""Programs rely on the names with which these fields were released."""
 
 
 def _as_json(value: Value | Row) -> Any:
     match value:
         case tuple() if hasattr(value, "_asdict") and not isinstance(value, Report):
-            return {name: _as_json(item) for name, item in value._asdict().items()}
+            return {_JSON_NAMES.get(name, name): _as_json(item) for name, item in value._asdict().items()}
         case list():
             return [_as_json(item) for item in value]
         case bool():

@@ -70,8 +70,14 @@ def show_process(process: bytes, program: str = "") -> str:
     return as_text(process, MAX_PROCESS_BYTES) + (f" ({program})" if program else "")
 
 
-def show_hold(holder: str, seconds: float, is_at_least: bool = False) -> str:
-    return f"held for {'at least ' * is_at_least}{show_age(seconds)} by {holder or 'an unknown process'}"
+def show_state(hold: wire.Hold) -> str:
+    """Return what the holder has reported, such as "running"; empty if it has reported no known state."""
+    is_known = hold.state and hold.state in wire.HoldReport.State.values()
+    return wire.HoldReport.State.Name(hold.state).lower() if is_known else ""
+
+
+def show_hold(holder: str, seconds: float, is_lower_bound: bool = False) -> str:
+    return f"held for {'at least ' * is_lower_bound}{show_age(seconds)} by {holder or 'an unknown process'}"
 
 
 def show_age(seconds: float) -> str:

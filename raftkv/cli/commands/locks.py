@@ -14,7 +14,7 @@ from raftkv.client.coordination.elections import Election
 from raftkv.client.coordination.locks import Lock
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.keys.space import UNKNOWN_CALL
-from raftkv.doctor.applications import read_locks, show_process
+from raftkv.doctor.applications import read_locks, show_process, show_state
 from raftkv.protocol.lock_keys import key_of
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.raft_pb2 import LocksRequest, LocksResponse
@@ -54,7 +54,15 @@ def _row(lock: LocksResponse.Lock) -> HeldLock:
     hold = lock.hold
     holder, seconds = show_process(hold.process, hold.program), hold.held_ms / 1000 if lock.HasField("hold") else None
     return HeldLock(
-        lock.name, f"{lock.lease:x}", lock.token, lock.waiting, holder, seconds, hold.is_at_least, lock.is_lasting
+        lock.name,
+        f"{lock.lease:x}",
+        lock.token,
+        lock.waiting,
+        holder,
+        seconds,
+        hold.is_at_least,
+        lock.is_lasting,
+        show_state(hold),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from difflib import get_close_matches
 from typing import Any, Final
 
+from raftkv.cli.commands.interventions import cancel_by_force
 from raftkv.cli.commands.keys import scan_keys
 from raftkv.cli.responses import HeldJob, QueueRow, notify
 from raftkv.cli.words import UsageError, printable, shown
@@ -13,10 +14,11 @@ from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
 from raftkv.client.store import RemoteStore
-from raftkv.doctor.applications import read_queues, show_process
+from raftkv.doctor.applications import read_queues, show_process, show_state
+from raftkv.protocol.celery_jobs import original_id
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.queue_keys import FAILED, is_failed_job
-from raftkv.wire.raft_pb2 import QueuesResponse
+from raftkv.wire.raft_pb2 import Hold, QueuesResponse
 
 FAILED_SHOWN: Final = 100
 _HOLDS_SHOWN: Final = 100
@@ -42,13 +44,26 @@ def _similar_queues(client: Client, name: str) -> list[str]:
 
 def _row(queue: QueuesResponse.Queue) -> QueueRow:
     health = queue.health
-    holds = [
-        HeldJob(hold.name, hold.attempts, show_process(hold.process, hold.program), hold.held_ms / 1000)
-        for hold in health.holds
-    ]
+    holds = [*map(_held_job, health.holds)]
     stats = queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000
     attempts = health.retried, health.most_attempts, health.most_attempted
-    return QueueRow(queue.name, *stats, holds[0].held if holds else 0.0, health.expired, *attempts, holds)
+    return QueueRow(
+        queue.name, *stats, holds[0].held if holds else 0.0, health.expired, *attempts, holds, health.reserved
+    )
+
+
+def _held_job(hold: Hold) -> HeldJob:
+    return HeldJob(
+        id=hold.name,
+        attempts=hold.attempts,
+        holder=show_process(hold.process, hold.program),
+        held=hold.held_ms / 1000,
+        lease=f"{hold.lease:x}" if hold.lease else "",
+        token=hold.token,
+        state=show_state(hold),
+        task=hold.task.name,
+        task_id=hold.task.id,
+    )
 
 
 def priority(text: str) -> int:
@@ -63,7 +78,10 @@ def enqueue(client: Client, name: bytes, value: bytes, **options: Any) -> bytes:
     return client.queue(name, (bytes, bytes)).put(value, **options).encode()
 
 
-def cancel(client: Client, name: bytes, id: bytes) -> bool:
+def cancel(client: Client, name: bytes, id: bytes, force: bool = False) -> bool:
+    """Delete a job that no worker holds. With `force`, move any job to the failed jobs."""
+    if force:
+        return cancel_by_force(client, name, id)
     return client.queue(name).cancel(id.decode(errors="surrogateescape"))
 
 
@@ -86,7 +104,10 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
     async def outcome_of(id: Any) -> bool | Error:
         """The id stays bytes, since it need not be UTF-8."""
         try:
-            return await queue.retry(id)
+            if await queue.retry(id):
+                return True
+            original = original_id(name, id)  # a task that a worker had moved is set aside under its original id
+            return original is not None and original != id and await queue.retry(original.decode())
         except Error as error:
             return error
 

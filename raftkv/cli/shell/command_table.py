@@ -17,8 +17,10 @@ from typing import Any, Final, NoReturn
 from raftkv.cli import words
 from raftkv.cli.arguments import LIKE_AN_ADDRESS, program_name
 from raftkv.cli.commands import backups
+from raftkv.cli.commands.alarms import ALARM_ACTIONS, alarm
 from raftkv.cli.commands.clients import CLIENTS_SHOWN, clients
 from raftkv.cli.commands.exports import EXPORT_DETAILS, export_keys, import_keys
+from raftkv.cli.commands.interventions import CANCEL_DETAILS, RELEASE_DETAILS, release
 from raftkv.cli.commands.keys import get, read_range, watch
 from raftkv.cli.commands.leases import ACTIONS as LEASE_ACTIONS
 from raftkv.cli.commands.leases import lease, put
@@ -281,6 +283,15 @@ COMMANDS: Final = {
         ),
         Command("LOCKS [prefix]", "who holds each lock and election, and how many wait", locks, (0, 1)),
         Command(
+            "RELEASE name [id] --lease ID --token N",
+            "take a lock or a job from this holder; 1 if it still had it",
+            release,
+            (1, 2),
+            changes=True,
+            options={"lease": lease_id, "token": number},
+            details=RELEASE_DETAILS,
+        ),
+        Command(
             "ELECT name [value] [--ttl SECONDS] [--timeout SECONDS] [-- program ...]",
             "win an election among clients; without a value: show who has won",
             elect,
@@ -299,7 +310,15 @@ COMMANDS: Final = {
             options={"priority": priority, "delay": seconds, "expires": seconds, "id": str},
             details="Workers expect JSON, unless their queue has another codec. A higher priority goes first.",
         ),
-        Command("CANCEL name id", "remove a job that no worker holds", cancel, (2, 2), changes=True),
+        Command(
+            "CANCEL name id [--force]",
+            "remove a job that no worker holds; --force: set any job aside",
+            cancel,
+            (2, 2),
+            changes=True,
+            options={"force": None},
+            details=CANCEL_DETAILS,
+        ),
         Command("FAILED name [--limit N]", "the failed jobs of a queue", failed, (1, 1), options={"limit": number}),
         Command(
             "RETRY name [id ...] [--all]",
@@ -332,6 +351,14 @@ COMMANDS: Final = {
             (0, 0),
             options={"limit": number},
             details=f"It lists {CLIENTS_SHOWN} processes, or N. Only root sees those of all users.",
+        ),
+        Command(
+            "ALARM action",
+            "list or clear the alarms that stop writes",
+            alarm,
+            (0, 1),
+            changes=True,
+            details=ALARM_ACTIONS,
         ),
         Command("USAGE [prefix]", "keys and bytes for each next part of the name, largest first", Client.usage, (0, 1)),
         Command(
@@ -488,6 +515,7 @@ _ELSEWHERE: Final = {
     **dict.fromkeys(("SUBSCRIBE", "PSUBSCRIBE"), "WATCH"),
     **dict.fromkeys(("ACL", "USERS", "PASSWD"), "USER"),
     **dict.fromkeys(("MEMORY", "DU"), "USAGE"),
+    "UNLOCK": "RELEASE",
     "INCRBY": "INCR",
     "PTTL": "TTL",
     **dict.fromkeys(("PEXPIRE", "EXPIREAT", "PEXPIREAT"), "EXPIRE"),
@@ -663,6 +691,8 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"the key that was looked for is {shown(first)}, with the semicolon"
     if name == "MGET" and first.startswith("--") and isinstance(value, list) and value[0] is None:
         return f"{shown(first.partition('=')[0])} was read as a key: put options before MGET, or after its keys"
+    if name == "CANCEL" and not value and not request.options:
+        return "no job with this id is waiting: CANCEL --force also stops one that a worker holds"
     if name == "FAILED" and isinstance(value, list) and len(value) == FAILED_SHOWN and not request.options:
         return f"FAILED shows at most {FAILED_SHOWN} jobs, unless --limit N is given"
     if name == "STATUS" and isinstance(value, list):

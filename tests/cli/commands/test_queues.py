@@ -39,7 +39,7 @@ def test_queues_counts_the_jobs_in_each_state(say, values, client, mail):
     assert re.fullmatch(r"mail waiting 2 running 1 delayed 0 failed 3 oldest [1-9]\d* s( longest hold \d+ s)?", line)
     assert row.pop("oldest_age") >= 1
     assert [job["held"] for job in row.pop("holds")] == [row.pop("longest_hold")]
-    no_trouble = {"expired": 0, "retried": 0, "most_attempts": 0, "most_attempted": ""}
+    no_trouble = {"reserved": 0, "expired": 0, "retried": 0, "most_attempts": 0, "most_attempted": ""}
     assert row == {"name": "mail", "waiting": 2, "running": 1, "delayed": 0, "failed": 3, **no_trouble}
     assert say("QUEUES none") == "none waiting 0 running 0 delayed 0 failed 0\n"
 

@@ -6,7 +6,9 @@ import os
 import socket
 import subprocess
 import sys
+import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
 import pytest
@@ -23,6 +25,7 @@ from raftkv.doctor import application_checks, client_checks, view
 from raftkv.doctor.applications import longest_locks
 from raftkv.doctor.report import Report
 from raftkv.protocol.operations import Code, Operation, encode_operations
+from raftkv.server import queues as queue_service
 from raftkv.server.observation import holders
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import lock_pb2
@@ -366,3 +369,21 @@ def test_commands_work_with_a_leader_that_observes_nothing(tmp_path):
         [missing] = clients(client).missing
         assert missing.startswith("member 2 ")
         assert missing.endswith("upgrade it")
+
+
+@merge_test
+def test_write_is_served_between_the_steps_in_which_queues_are_read(members, alice, monkeypatch):
+    def count_nothing_until_the_write(machine, names, *rest):
+        has_begun.set()
+        return count(machine, names, *rest) if machine.get(b"a/written") else ()
+
+    names = [b"a/steps/%d" % number for number in range(5)]
+    alice.transaction(then=[alice.queue(name).putting(1) for name in names])
+    count, has_begun = queue_service._count_next_queues, threading.Event()
+    monkeypatch.setattr(queue_service, "_QUEUES_PER_STEP", 2)
+    monkeypatch.setattr(queue_service, "_count_next_queues", count_nothing_until_the_write)
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(alice.queues)
+        wait_until(has_begun.is_set, "the read has begun")
+        alice.set("a/written", "yes")
+        assert [*reading.result()] == names

@@ -1,0 +1,89 @@
+"""The commands CANCEL --force and RELEASE, with which an operator takes a job or a lock from its holder.
+
+Each is one conditional transaction, which carries a mark so that the leader logs it.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import Final
+
+from raftkv.cli.responses import notify
+from raftkv.cli.words import UsageError, printable
+from raftkv.client.client import Client
+from raftkv.client.errors import NOT_DONE, NotApplied
+from raftkv.client.internal import cluster_of, run_on_store
+from raftkv.client.keys.entries import Entry
+from raftkv.client.keys.transactions import Absent, Delete, Put
+from raftkv.client.store import RemoteStore
+from raftkv.protocol.celery_jobs import is_message, original_id
+from raftkv.protocol.lock_keys import key_of
+from raftkv.protocol.operations import FOR_PINGS
+from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, with_revision
+from raftkv.protocol.requests import CANCELLED_BY_OPERATOR, RELEASED_BY_OPERATOR
+from raftkv.wire.etcd.rpc_pb2 import Compare, TxnRequest
+
+_MAY_RUN_ON: Final = (
+    "the former holder may still be running beside the next one: only guarded writes and fencing tokens stop its writes"
+)
+CANCEL_DETAILS: Final = """\
+--force: move the job to the failed jobs instead, even if a worker holds it. RETRY puts it back.
+An attempt that has begun is not interrupted."""
+RELEASE_DETAILS: Final = f"""\
+Give a lock's name, or a queue's name and a job's id. LOCKS and QUEUES name show the lease and the token.
+Stop the holder instead if you can, because after a release
+{_MAY_RUN_ON}."""
+
+
+def release(client: Client, name: bytes, id: bytes | None = None, lease: int = 0, token: int = 0) -> bool:
+    """End one hold of a lock, or of the job `id`. Returns False unless it still has this lease and this token."""
+    if not (lease and token):
+        raise UsageError("RELEASE needs the --lease and the --token of the hold, which LOCKS and QUEUES name show")
+    key = key_of(name, lease) if id is None else name + TAKEN + id
+    is_same_hold = [
+        Compare(key=key, target=Compare.LEASE, lease=lease),
+        Compare(key=key, target=Compare.CREATE, create_revision=token),
+    ]
+    request = TxnRequest(compare=is_same_hold, success=[Delete(key).operation()])
+    is_done = run_on_store(client, RemoteStore.intervene, request, RELEASED_BY_OPERATOR)
+    notify(_MAY_RUN_ON if is_done else f"there is no such hold, or it has ended; {NOT_DONE}")
+    return is_done
+
+
+def cancel_by_force(client: Client, name: bytes, id: bytes) -> bool:
+    """Move a job to the failed jobs, whether or not a worker holds it. Returns False if the queue has no such job."""
+    client.queue(name)  # checks the name
+    deadline = monotonic() + cluster_of(client).timeout
+    while job := _find_job(client, name, id):
+        current_id = job.key.removeprefix(name + JOBS)
+        # Under its original id, a task that is retried counts its attempts anew.
+        failed_id = (original_id(name, id) if is_message(job.value) else None) or id
+        while client.exists(name + FAILED + failed_id):
+            failed_id = with_revision(failed_id, job.created_revision)
+        failed_key = name + FAILED + failed_id
+        # Each take rewrites the job, so a condition on its last change would never hold for one that fails quickly.
+        is_same_job = Compare(key=job.key, target=Compare.CREATE, create_revision=job.created_revision)
+        deletions = [Delete(name + part + current_id).operation() for part in (JOBS, TAKEN, PRIORITY)]
+        request = TxnRequest(
+            compare=[is_same_job, Absent(failed_key).compare()],
+            success=[*deletions, Put(failed_key, job.value).operation()],
+            reserve=FOR_PINGS,  # the move needs no space, but only its put is counted
+        )
+        if run_on_store(client, RemoteStore.intervene, request, CANCELLED_BY_OPERATOR):
+            if failed_id != id:
+                notify(f"among the failed jobs, it has the id {printable(failed_id)}")
+            return True
+        if monotonic() >= deadline:
+            raise NotApplied(f"the job was replaced before each attempt to move it: try again; {NOT_DONE}", "ABORTED")
+    return False
+
+
+def _find_job(client: Client, name: bytes, id: bytes) -> Entry | None:
+    """Return the job with this id, or the one to which a Celery worker has moved it."""
+    prefix = name + JOBS
+    if (job := client.entry(prefix + id)) or not (original := original_id(name, id)):
+        return job
+    for job in client.range(prefix=prefix + original):
+        if original_id(name, job.key.removeprefix(prefix)) == original and is_message(job.value):
+            return job
+    return None
