@@ -8,6 +8,7 @@ from typing import Final
 
 from raftkv.client.errors import Error
 from raftkv.doctor.applications import longest_locks, read_queues, show_age, show_hold, show_process
+from raftkv.doctor.remedies import with_command
 from raftkv.doctor.report import Finding, first_few
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.celery_jobs import is_control_queue
@@ -17,7 +18,12 @@ from raftkv.wire import raft_pb2 as wire
 
 _LONG_MS: Final = 60_000
 _MANY_ATTEMPTS: Final = 5
-_IF_HUNG: Final = "If that is unusual, look at this process, and restart it if it hangs"
+_IF_HUNG: Final = "If that is unusual, look at this process, and stop it if it hangs"
+_IF_UNREACHABLE: Final = (
+    "If you cannot stop it, release this hold, although the process may then run beside the next holder"
+)
+_KILL_WORKER: Final = "kill the worker with SIGKILL and start it again, since a warm shutdown would wait for the task"
+_TERMINATE: Final = "Celery's `terminate` discards the task, and works only with the pools prefork, gevent and eventlet"
 
 _Queues = Sequence[wire.QueuesResponse.Queue]
 
@@ -26,9 +32,11 @@ def check_applications(view: ExaminedCluster) -> Iterator[Finding]:
     if view.client is not None and view.leader is not None and view.leader.reply.HasField("load"):
         with suppress(Error):  # other checks report a cluster that does not serve
             queues = [queue for queue in read_queues(view.client) if not is_control_queue(queue.name)]
-            for check in _without_worker, _expired, _returning, _held_jobs:
-                yield from first_few(check(queues))
-            yield from first_few(_held_locks(longest_locks(view.client)))
+            yield from first_few(_without_worker(queues))
+            yield from first_few(_expired(queues))
+            yield from first_few(_returning(view, queues))
+            yield from first_few(_held_jobs(view, queues))
+            yield from first_few(_held_locks(view, longest_locks(view.client)))
 
 
 def _without_worker(queues: _Queues) -> Iterator[Finding]:
@@ -52,33 +60,71 @@ def _expired(queues: _Queues) -> Iterator[Finding]:
             )
 
 
-def _returning(queues: _Queues) -> Iterator[Finding]:
+def _returning(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
+    advice = (
+        "The worker's log should say why it fails, and max_attempts limits such jobs in future. "
+        "Move this one to the failed jobs, from where RETRY puts it back"
+    )
     for queue in sorted(queues, key=lambda each: -each.health.most_attempts):
         if (health := queue.health).most_attempts >= _MANY_ATTEMPTS:
             worker = f"; the last retry was by {show_process(health.retried_by)}" if health.retried_by else ""
             yield Finding.of(
                 "job_returns",
-                f"the job {quoted(health.most_attempted)} keeps returning to the queue {quoted(queue.name)}, and has "
-                f"had {health.most_attempts} attempts{worker}",
-                "The worker's log should say why it fails. With max_attempts, such a job is set aside.",
+                f"{_name_job(health.most_attempted, health.most_attempted_task)} keeps returning to the queue "
+                f"{quoted(queue.name)}, and has had {health.most_attempts} attempts{worker}",
+                with_command(advice, view.client, "cancel --force", queue.name, health.most_attempted),
             )
 
 
-def _held_jobs(queues: _Queues) -> Iterator[Finding]:
+def _held_jobs(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
     holds = [(hold, queue) for queue in queues for hold in queue.health.holds if hold.held_ms >= _LONG_MS]
     for hold, queue in sorted(holds, key=lambda each: -each[0].held_ms):
-        yield Finding.of(
-            "long_hold",
-            f"the job {quoted(hold.name)} of the queue {quoted(queue.name)} {_held(hold, queue.waiting)}",
-            f"{_IF_HUNG}: another worker then gets the job. QUEUES with the queue's name lists further holders.",
+        problem = f"{_name_job(hold.name, hold.task)} of the queue {quoted(queue.name)} {_held(hold, queue.waiting)}"
+        if hold.state == wire.HoldReport.PREFETCHED:
+            problem += "; it is only prefetched, and the worker has started no task in that time"
+        yield Finding.of("long_hold", problem, _advice_for_job(view, queue.name, hold))
+
+
+def _advice_for_job(view: ExaminedCluster, queue: bytes, hold: wire.Hold) -> str:
+    if hold.state == wire.HoldReport.PREFETCHED:
+        advice = (
+            f"`celery inspect active` shows the task that blocks it. If that hangs, {_KILL_WORKER}. "
+            f"Without task_acks_late, this loses the running tasks. {_TERMINATE}."
         )
+        return _with_release(view, hold, advice, "To give the prefetched task to another worker", queue, hold.name)
+    if hold.task.name:
+        advice = (
+            f"If that is unusual, look for the task in the worker's log. If it hangs, {_KILL_WORKER}. {_TERMINATE}. "
+            "So that it does not block the next worker, first move it to the failed jobs, from where RETRY puts it back"
+        )
+        return with_command(advice, view.client, "cancel --force", queue, hold.name)
+    advice = f"{_IF_HUNG}: another worker then gets the job. QUEUES with the queue's name lists further holders."
+    return _with_release(view, hold, advice, _IF_UNREACHABLE, queue, hold.name)
 
 
-def _held_locks(holds: Sequence[wire.Hold]) -> Iterator[Finding]:
+def _held_locks(view: ExaminedCluster, holds: Sequence[wire.Hold]) -> Iterator[Finding]:
     for hold in sorted(holds, key=lambda each: not each.waiting):
-        if hold.held_ms >= _LONG_MS:
-            problem = f"the lock {quoted(name_of(hold.name))} {_held(hold, hold.waiting)}"
-            yield Finding.of("long_hold", problem, f"{_IF_HUNG}: that frees the lock.")
+        if hold.held_ms < _LONG_MS:
+            continue
+        name = name_of(hold.name)
+        if hold.state == wire.HoldReport.RUNNING:
+            problem = f"a run of the schedule {quoted(name)} has not ended: its lock {_held(hold, hold.waiting)}"
+            advice = f"{_IF_HUNG}: another process then makes the next run when that is due."
+        else:
+            problem = f"the lock {quoted(name)} {_held(hold, hold.waiting)}"
+            advice = f"{_IF_HUNG}: that frees the lock."
+        yield Finding.of("long_hold", problem, _with_release(view, hold, advice, _IF_UNREACHABLE, name))
+
+
+def _with_release(view: ExaminedCluster, hold: wire.Hold, advice: str, purpose: str, *names: bytes) -> str:
+    if not hold.token:  # a leader of 1.5.0 does not say which hold it is
+        return advice
+    command = f"release --lease {hold.lease:x} --token {hold.token}"
+    return with_command(f"{advice} {purpose}", view.client, command, *names)
+
+
+def _name_job(id: bytes, task: wire.CeleryTask) -> str:
+    return f"the task {task.name}[{task.id}] in the job {quoted(id)}" if task.name else f"the job {quoted(id)}"
 
 
 def _held(hold: wire.Hold, waiting: int) -> str:

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Final
 
+from raftkv.doctor.remedies import with_command
 from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
@@ -37,7 +38,7 @@ def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of(
             "alarm",
             f"the alarm {alarm} is raised, so puts of etcd's API, new times to live and new jobs are refused",
-            "Remove the cause, then run etcdctl alarm disarm.",
+            with_command("Remove the cause, then clear the alarm", view.client, "alarm disarm"),
         )
 
 

@@ -1,0 +1,50 @@
+"""Writes the commands with which findings end, so that an operator can paste them into a shell."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from raftkv.client.internal import cluster_of, settings_of
+
+if TYPE_CHECKING:
+    from raftkv.client.client import Client  # which a node does not need
+
+
+def _shell_word(word: bytes) -> str:
+    """Quote a word for the shell. Unprintable characters become escapes, so that a terminal does not obey them."""
+    text = word.decode(errors="surrogateescape")
+    if text.isprintable() and not text.startswith("="):  # zsh would expand =word
+        return shlex.quote(text)
+    return "$'" + "".join(chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03o}" for byte in word) + "'"
+
+
+def with_command(advice: str, client: Client | None, command: str, *names: bytes) -> str:
+    """End the advice with a line that runs `command` on the client's cluster, with its login but without a password.
+
+    Applications choose the `names`, so these follow `--`, where they cannot become options."""
+    if any(b"\0" in name for name in names):  # a shell would cut the name short, and so name something else
+        return f"{advice}. Pipe `{command}` and the name into raftkv, since a shell cannot pass the name's zero byte."
+    connection = [] if client is None else [_shell_word(os.fsencode(word)) for word in _connection_arguments(client)]
+    return f"{advice}:\n    " + " ".join(
+        ["raftkv", *connection, command, *(["--"] if names else []), *map(_shell_word, names)]
+    )
+
+
+def _connection_arguments(client: Client) -> list[str]:
+    access, settings = cluster_of(client).access, settings_of(client)
+    given = access.arguments
+    scheme = "https://" if given.get("tls") else ""
+    words = [] if access.profile else [scheme + address for address in settings.addresses]
+    if settings.profile:
+        words += ["--profile", str(settings.profile)]
+    for option, name in ("--cacert", "ca"), ("--cert", "cert"), ("--key", "key"):
+        if given.get(name) and Path(given[name]).parent != settings.profile:
+            words += [option, str(given[name])]
+    if given.get("user"):
+        words += ["--user", given["user"]]
+    if isinstance(given.get("password"), os.PathLike):
+        words += ["--password-file", str(given["password"])]
+    return words
