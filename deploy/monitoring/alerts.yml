@@ -202,7 +202,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the alarm {{ $labels.alarm }} is raised"
           description: >-
-            Fix the cause, then run etcdctl alarm disarm.
+            Fix the cause, then run raftkv alarm disarm.
 
       # The member stops by itself, so the others report it. It may hold the only copy of a write.
       - alert: RaftkvStateDiffers
@@ -379,7 +379,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a job of {{ $labels.queue }} has run for {{ $value | humanizeDuration }}"
           description: >-
-            The command DOCTOR names the process that holds it. Restart that process if it hangs.
+            The command DOCTOR names the process that holds it, and says what to do if it hangs.
 
       # Only a lock for which another client waits counts. For a standby that is meant to wait, use an election.
       - alert: RaftkvLockHeldLong
@@ -389,7 +389,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: clients wait for a lock that has been held for {{ $value | humanizeDuration }}"
           description: >-
-            The command DOCTOR names the lock and its holder. Restart that process if it hangs.
+            The command DOCTOR names the lock and its holder, and says what to do if that process hangs.
 
       # A few denials are a person's typing errors.
       - alert: RaftkvCallsDenied
