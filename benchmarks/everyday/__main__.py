@@ -2,7 +2,7 @@
 
 production: blocking calls of several processes with TLS, beside a replicated Redis and a single one. calls: each kind
 of call from asyncio, beside one Redis. queue: a long queue, and one with many workers, beside a short one. memory: of
-a key and of a job.
+a key and of a job. disks: the latency of reads beside writes, with a simulated delay of each sync.
 Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
@@ -16,9 +16,9 @@ from pathlib import Path
 
 from benchmarks import machine
 from benchmarks.command import chosen_packages, run_command
-from benchmarks.everyday import calls, memory, production, queues
+from benchmarks.everyday import calls, disks, memory, production, queues
 
-_PARTS = ("production", "calls", "queue", "memory")
+_PARTS = ("production", "disks", "calls", "queue", "memory")
 _FORMER_PARTS = {"processes": "production", "secured": "production"}
 
 
@@ -70,6 +70,8 @@ def _measure(options: argparse.Namespace) -> int:
     failed = 0
     if "production" in options.only:
         failed += production.compare(is_chosen, options.package, options.blocking, options.seconds, options.runs)
+    if "disks" in options.only:
+        disks.compare(is_chosen, options.seconds, options.runs)
     if "calls" in options.only:
         failed += calls.compare(is_chosen, options.callers, options.seconds, options.runs)
     if "queue" in options.only:

@@ -99,7 +99,7 @@ def measure(pipes: Sequence[Connection], system: str, row: str, seconds: float) 
     return Turn(sum(rates), sum(failed), mean(times))
 
 
-def _send(redis: Any, has_replicas: bool, command: str, *words: object, **options: object) -> Any:
+def send_to_redis(redis: Any, has_replicas: bool, command: str, *words: object, **options: object) -> Any:
     if command == "get" or not has_replicas:
         return getattr(redis, command)(*words, **options)
     result, copies = getattr(redis.pipeline(transaction=False), command)(*words, **options).wait(1, WAIT_MS).execute()
@@ -111,8 +111,8 @@ def _send(redis: Any, has_replicas: bool, command: str, *words: object, **option
 def _serve(pipe: Connection, profile: Path, alone: RedisAccess, primary: RedisAccess) -> None:
     client = Client(profile=profile)
     senders = {
-        ONE_REDIS: partial(_send, alone.connect(), False),
-        REPLICATED_REDIS: partial(_send, primary.connect(), True),
+        ONE_REDIS: partial(send_to_redis, alone.connect(), False),
+        REPLICATED_REDIS: partial(send_to_redis, primary.connect(), True),
     }
     client.set(_HOT, _VALUE)
     for send in senders.values():

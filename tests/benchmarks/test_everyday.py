@@ -76,6 +76,15 @@ def test_a_queue_with_delayed_jobs_is_compared_with_a_short_one():
 
 
 @slow_test
+@pytest.mark.skipif(not (find_redis() and shutil.which("cc")), reason="needs Redis and a C compiler")
+def test_syncs_of_both_systems_are_delayed():
+    rows = dict(rows_of("--only", "disks", "--rows", "10 ms"))
+    assert [*rows] == ["10 ms: get", "10 ms: set", "10 ms: get_many"]
+    ours, theirs, _ = rows["10 ms: set"].split(" | ")
+    assert min(float(ours.split()[0]), float(theirs.split()[0])) >= 10
+
+
+@slow_test
 def test_a_job_takes_more_memory_than_its_value():
     [(name, cells)] = rows_of("--only", "memory", "--rows", "waiting", "--items", "5000")
     assert name == "waiting job"
