@@ -61,6 +61,7 @@ from raftkv.replica.inputs import (
     SnapshotRequest,
     Unreachable,
     Wake,
+    is_read,
     respond_not_leader,
 )
 from raftkv.replica.replica import Replica
@@ -155,6 +156,7 @@ class NodeRuntime:
         self.deadline, self.status, self.leads = self._replica.deadline, self._replica.status, self._replica.leads
         self.lacks_space_for = self._replica.lacks_space_for
         self.read_under_lease = partial(self._replica.read_under_lease, clock=self.now)
+        self.read_with_revision = partial(self._replica.read_with_revision, clock=self.now)
         self._replica_lock: ReplicaLock[Input] = ReplicaLock(self, self.now, self._fail)
         self.delegate, self.enqueue = self._replica_lock.delegate, self._replica_lock.enqueue
         self.is_batching = self._replica_lock.is_batching
@@ -371,7 +373,7 @@ class NodeRuntime:
     def run_round(self, inputs: list[Input], now: float) -> bool:
         self._round_began_at = now
         self._pause_at = first_pause = now + _LONG_ROUND
-        peers, monitor = self._peers, self.monitor
+        peers, monitor, raft = self._peers, self.monitor, self._replica.raft
         try:
             self.founding.identity.update(now)
         except belonging.Superseded as reason:
@@ -379,31 +381,44 @@ class NodeRuntime:
             raise self._storage.mark_superseded(str(reason)) from None
         if peers.new_addresses:
             peers.record_new_addresses(now)
-        role = self._replica.raft.role
+        role = raft.role
         if isinstance(role, Leader) and now > role.heartbeat_due + self._config.heartbeat_interval:
             monitor.delays.late_heartbeats += 1
-        applied, synced_s = self._replica.machine.applied_index, self._storage.sync_times.total_s
-        try:
-            with SentTogether():
-                more = self._replica.run_round(filter(self._accepts, inputs), now)
-        except Diverged as error:
-            self.server.admission.end_in(State.DIVERGED)
-            raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
-        self._replica.raft.carried_out(ended := self.now())
-        if self._replica.raft.backlog.size:
-            self._replica.raft.applied_in(ended - now - (self._storage.sync_times.total_s - synced_s))
-        if ended - now > _SLOW_APPLY and self._replica.machine.applied_index != applied:
-            monitor.delays.slow_applies += ended - now - (self._storage.sync_times.total_s - synced_s) > _SLOW_APPLY
-        if now >= monitor.commit_times.due_at:
-            monitor.commit_times.after_round(self._replica.raft, now, self.now())
-        self.server.applied()
-        self._receiver.committed(self._replica.raft.log.committed_index, self._listener.run_in_background)
+        more = self._run_replica(inputs, now)
+        while raft.is_sync_deferred:
+            if reads := self._replica_lock.take(is_read):
+                with SentTogether():
+                    self._replica.serve_reads(reads, self.now())
+            more = self._run_replica([], self.now())
+        self._replica_lock.is_timer_only = raft.disk_speed.is_slow and isinstance(raft.role, Leader)
+        self._receiver.committed(raft.log.committed_index, self._listener.run_in_background)
         peers.follow_configuration()
         self.founding.learn_cluster()
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S
             peers.keep_connected()
         return more or self._pause_at != first_pause  # a heartbeat during a pause may have committed entries
+
+    def _run_replica(self, inputs: list[Input], now: float) -> bool:
+        """Let the replica carry out one Ready, send its responses, and notify the watches."""
+        replica, monitor, sync_times = self._replica, self.monitor, self._storage.sync_times
+        applied, total_sync_s = replica.machine.applied_index, sync_times.total_s
+        try:
+            with SentTogether():
+                more = replica.run_round(filter(self._accepts, inputs), now)
+        except Diverged as error:
+            self.server.admission.end_in(State.DIVERGED)
+            raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
+        ended, sync_s = self.now(), sync_times.total_s - total_sync_s
+        replica.raft.carried_out(ended, sync_s)
+        if replica.raft.backlog.size:
+            replica.raft.applied_in(ended - now - sync_s)
+        if ended - now - sync_s > _SLOW_APPLY and replica.machine.applied_index != applied:
+            monitor.delays.slow_applies += 1
+        if now >= monitor.commit_times.due_at:
+            monitor.commit_times.after_round(replica.raft, now, ended)
+        self.server.applied()
+        return more
 
     def _wall_clocks(self) -> dict[int, tuple[float, float]]:
         before, wall, now = self.now(), time.time(), self.now()

@@ -11,6 +11,8 @@ the disk without a thread switch, which would cost 35 us.
 
 * One thread, the timer, runs the rounds that are due without an input. A thread that has other work to do (a client's
   connection, a peer's replies) runs a limited number of rounds, and then leaves the rest to the timer.
+* While a leader's disk is slow, the timer runs all rounds (`is_timer_only`). The thread switch is then short compared
+  with the sync, during which the other threads go on serving reads and receiving the followers' replies.
 * After an exception in a round there is never another round, so the node sends nothing that depends on the failed one.
 """
 
@@ -26,7 +28,7 @@ Input = TypeVar("Input")
 _ROUND_WAIT: Final = 0.002
 """How many seconds an event loop with new inputs waits for another thread's rounds. If it read on, it would wake for
 each request and compete with the round for the interpreter: that costs a leader a fifth of its processor time. The
-limit lets it go on serving reads while the disk is slow."""
+limit lets it go on serving reads during an unusually slow sync."""
 _LONGEST_SLEEP: Final = 60.0
 """Upper limit for one wait, in seconds: the operating system rejects very long timeouts."""
 
@@ -80,6 +82,8 @@ class ReplicaLock(Generic[Input]):
         self._sleeps_until = 0.0
         """When the timer will wake up; 0 while it is awake."""
         self._stopping = False
+        self.is_timer_only = False
+        """Whether all other threads leave their inputs to the timer, as in `delegate`. Written by the holder."""
         self._timer = threading.Thread(target=self._run_timer, name="timer", daemon=True)
 
     def start(self) -> None:
@@ -112,13 +116,16 @@ class ReplicaLock(Generic[Input]):
         me = threading.get_ident()
         if self._loops.get(me):
             del self._loops[me]  # no further call follows for what the callbacks of these rounds submit
-            if not self._lock.acquire(timeout=_ROUND_WAIT) or self._run_and_release():
+            if self.is_timer_only or not self._lock.acquire(timeout=_ROUND_WAIT) or self._run_and_release():
                 self._try_run()
         self._loops[me] = False
 
     def step_only(self, item: Input) -> None:
         """Submit an input whose results can wait for the next round. This thread processes it now if the lock is free;
         otherwise the next thread that gets the lock does."""
+        if self.is_timer_only:
+            self.delegate(item)
+            return
         self._to_step.append(item)
         if self._lock.acquire(blocking=False) and self._run_and_release():
             self._try_run()
@@ -159,6 +166,10 @@ class ReplicaLock(Generic[Input]):
 
     def _try_run(self) -> None:
         """Process the queue if no other thread does. Safe from any thread; never waits for the lock."""
+        if self.is_timer_only and not self._stopping:
+            if not self._lock.locked():
+                self._wake.set()
+            return
         while self._queue and not self._failed and self._lock.acquire(blocking=False):
             if not self._run_and_release():
                 return

@@ -54,6 +54,9 @@ class Ready:
     6. Respond to the clients whose entries have been applied, and serve the `reads`.
 
     So a crash loses nothing that a message or a response depends on.
+
+    A leader with a slow disk may leave its new entries to a later Ready, so that steps 5 and 6 do not wait for their
+    sync (`Raft.is_sync_deferred`).
     """
 
     urgent: list[AppendEntries | InstallSnapshot] = field(default_factory=list)
@@ -96,6 +99,10 @@ class Raft(Member):
     """Whether the last Ready had anything to make durable."""
     _longest_step = 0.0
     """The longest time between two calls of `heartbeat_during_apply` for the last Ready. The first has the sync."""
+    is_sync_deferred = False
+    """Whether the last Ready has left new entries unsynced, although it may have sent them. The driver then has to go
+    on with `resume` and `ready`, and must not call `step`: a reply could commit entries that are not durable here."""
+    _deferred_at = 0.0
 
     # ---- inputs ------------------------------------------------------------------------------------------------------
 
@@ -105,6 +112,8 @@ class Raft(Member):
         self._begin_input(now)
         if message.sender in (0, self.id) or message.recipient != self.id:
             raise ValueError(f"message from {message.sender} to {message.recipient} reached member {self.id}")
+        if self.is_sync_deferred:
+            raise InvariantBroken("a message between sending entries and syncing them")
         if message.term == self.hard_state.term or self._settle_term(message):
             _HANDLERS[type(message)](self, message)
 
@@ -117,6 +126,11 @@ class Raft(Member):
             self._tick_leader(role)
         elif self.now >= role.election_deadline:
             elections.time_out(self)
+
+    def resume(self, now: float) -> None:
+        """Call this in place of `tick` while `is_sync_deferred`. The time until now does not count as part of the sync.
+        Nothing times out, since the replies that would prevent it have to wait."""
+        self._begin_input(now)
 
     def deadline(self) -> float:
         """When to call `tick` next, if there is no other input before."""
@@ -372,8 +386,26 @@ class Raft(Member):
             else:
                 raise InvariantBroken("a leader's message would leave before its term is durable")
         self.outbox, self.lost_reads, self.notes = [], [], []
+        self.is_sync_deferred = self.disk_speed.is_slow and self._defer_sync(ready)
         self._outstanding = ready
         return ready
+
+    def _defer_sync(self, ready: Ready) -> bool:
+        """If that is safe, take the new entries out of `ready`, together with the messages that wait for the disk.
+        Returns whether it has done so. What remains depends only on what is durable already, since a leader commits no
+        entry before its own sync (`commit_by_quorum`). A follower does, so it never defers."""
+        if not (ready.entries and self.is_serving) or ready.hard_state is not None:
+            return False
+        if not self.is_sync_deferred:
+            self._deferred_at = self.now
+        elif not ready.committed or self.now - self._deferred_at >= self.disk_speed.sync_time:
+            return False  # a backlog of committed entries must not hold up new writes for long
+        self.outbox, ready.messages, ready.entries = ready.messages, [], []
+        return True
+
+    def release_reads(self) -> list[int]:
+        """Return the tokens of the reads that can be served now, between two Readys. No Ready returns them again."""
+        return reads.release_reads(self, self.role, self.applying_index) if isinstance(self.role, Leader) else []
 
     def _update_backlog(self, applying: list[Entry]) -> None:
         leaves_some = bool(applying) and applying[-1].index < self.log.committed_index
@@ -408,9 +440,13 @@ class Raft(Member):
         before, self.observed = self.observed, self.observe()
         check_transition(before, self.observed)
 
-    def carried_out(self, now: float) -> None:
+    def carried_out(self, now: float, log_sync: float = 0.0) -> None:
         """Call this when a Ready has been carried out. The time of this member's own sync does not count against the
-        others: a candidate's requests and a voter's reply have left only now, and a leader has sent no heartbeats."""
+        others: a candidate's requests and a voter's reply have left only now, and a leader has sent no heartbeats.
+
+        `log_sync` is how many seconds of that time the disk took to sync the entries; 0: none, or not measured."""
+        if log_sync:
+            self.disk_speed.add_sync(log_sync)
         if not self._has_synced:
             return
         self._has_synced = False
@@ -530,6 +566,7 @@ def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:
         configuration_change.promote_if_caught_up(member, member.role, reply.sender)
     # Not at a tick: while reads begin round after round, no heartbeat becomes due.
     if isinstance(member.role, Leader) and member.now >= member.role.review_due:
+        transfer.transfer_if_disk_lags(member, member.role)
         priority.review_priorities(member, member.role)
 
 

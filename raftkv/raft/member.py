@@ -16,6 +16,7 @@ from typing import Any
 from raftkv.raft.log import Log, LogStore
 from raftkv.raft.messages import Message
 from raftkv.raft.tracker.backlog import Backlog
+from raftkv.raft.tracker.disk_speed import DiskSpeed
 from raftkv.raft.tracker.lease import LeaderLease, Promises, Rounds
 from raftkv.raft.tracker.own_delays import OwnDelays
 from raftkv.raft.tracker.progress import CatchingUp, Progress
@@ -288,6 +289,7 @@ class Member:
         self.round_trips: dict[int, float] = {}
         """Peer -> the round-trip time to it in seconds, as far as the driver has measured that."""
         self.own_delays = OwnDelays(config.election_timeout)
+        self.disk_speed = DiskSpeed(config.slow_sync, config.election_timeout)
         self.backlog = Backlog()
         self.failover_at = -math.inf
         """When this member last replaced a leader that had not handed over. Only for monitoring."""

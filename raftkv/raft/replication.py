@@ -49,7 +49,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     _commit(member, min(request.leader_commit, verified))
     if member.caught_up_at == NOT_CAUGHT_UP:
         catch_up.note_commit(member, request.leader_commit)
-    delay_ms, has_resigned = member.own_delays.longest_ms(member.now), member.now < member.resigned_until
+    delay_ms = member.own_delays.longest_ms(member.now)
+    has_resigned = member.now < member.resigned_until or member.now < member.disk_speed.declines_until
     priority, backlog_ms = member.config.priority, member.backlog.ms
     member.send(request.accepted(member.current_term, verified, delay_ms, priority, has_resigned, backlog_ms))
 
@@ -382,6 +383,10 @@ def commit_by_quorum(member: Member, leader: Leader) -> None:
     matches[member.id] = log.durable_index
     index = reached_by_quorum(log.configurations.latest.voters, matches)
     if index > log.committed_index and log.term(index) == member.hard_state.term:
+        if index > matches[member.id]:
+            # The dissertation allows this (10.2.1), but recovery, backups and the detection of damage rely on a member
+            # having every entry that it has committed.
+            raise InvariantBroken(f"a leader would commit entry {index} before its own copy is durable")
         begins_to_serve = not member.is_serving
         _commit(member, index)
         for peer in leader.progress:

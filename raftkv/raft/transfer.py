@@ -29,6 +29,8 @@ from raftkv.raft.types import Leadership
 
 _MUCH_FASTER: Final = 4
 """A leader hands over to members whose own delays are this many times shorter than its own."""
+_NOTICEABLE_SYNC: Final = 0.01
+"""Syncs of fewer seconds are no reason for a handover, however fast the others are."""
 _RESIGNATION_INTERVAL: Final = 120
 """A member that has resigned as too slow, and is handed the leadership again, keeps it until this many configured
 election timeouts have passed. Perhaps the load makes every leader slow, and no transfer helps. So its priority must not
@@ -213,7 +215,42 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
     seconds, index = member.own_delays.lasting(leader.judged_from, member.now)
     if not seconds or leader.transfer is not None:
         return
+    faster = _much_faster_voters(member, leader, seconds, index)
+    if is_quorum(member.configuration.voters, faster):
+        with suppress(TransferRefused):
+            begin_transfer(member, leader, min(faster, key=lambda peer: (leader.progress[peer].backlog, faster[peer])))
+            member.note(f"is much slower than a majority: three of its syncs or pauses took {seconds:.3g} s or more")
+            leader.judged_from = member.now  # if the transfer fails, writes go on for a while
+            member.resigned_until = member.now + _RESIGNATION_INTERVAL * member.config.election_timeout
+
+
+def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
+    """Hand over if this leader's disk has long been much slower than those of a quorum without it. Such a disk causes
+    no timeout, but every write waits for it. Call this once in each election timeout."""
+    disk = member.disk_speed
+    if not disk.has_new_sync:
+        return
+    seconds = disk.sync_time
     faster = {
+        peer: delay
+        for peer, delay in _much_faster_voters(member, leader, seconds, leader.reviewed_index).items()
+        if member.round_trips.get(peer, 0.0) < seconds  # otherwise writes wait for the network anyway
+    }
+    lags = seconds >= _NOTICEABLE_SYNC and is_quorum(member.configuration.voters, faster)
+    willing = [peer for peer in faster if not (leader.progress[peer].has_resigned or leader.progress[peer].backlog)]
+    if disk.compared(lags, member.current_term, member.now) and willing:
+        with suppress(TransferRefused):
+            begin_transfer(member, leader, min(willing, key=lambda peer: (-_priority_of(leader, peer), faster[peer])))
+            member.note(
+                f"its disk has been much slower than those of a majority for {disk.tolerated_lag:.0f} s: "
+                f"a sync takes {seconds * 1000:.0f} ms"
+            )
+            disk.resigned(member.now)
+
+
+def _much_faster_voters(member: Member, leader: Leader, seconds: float, index: int) -> dict[int, float]:
+    """Voter -> its delay, for those that respond, have the entry at `index`, and report much less than `seconds`."""
+    return {
         peer: progress.own_delay
         for peer, progress in leader.progress.items()
         if peer in member.configuration.voters
@@ -221,12 +258,6 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
         and _MUCH_FASTER * progress.own_delay <= seconds
         and leader.rounds.has_responded_since(peer, max(progress.failed_at, member.now - member.election_timeout))
     }
-    if is_quorum(member.configuration.voters, faster):
-        with suppress(TransferRefused):
-            begin_transfer(member, leader, min(faster, key=lambda peer: (leader.progress[peer].backlog, faster[peer])))
-            member.note(f"is much slower than a majority: three of its syncs or pauses took {seconds:.3g} s or more")
-            leader.judged_from = member.now  # if the transfer fails, writes go on for a while
-            member.resigned_until = member.now + _RESIGNATION_INTERVAL * member.config.election_timeout
 
 
 # ---- the target ------------------------------------------------------------------------------------------------------

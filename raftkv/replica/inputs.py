@@ -217,6 +217,11 @@ Input = (
 )
 
 
+def is_read(item: Input) -> bool:
+    """Whether the input is a query. It may overtake writes, since it need not see one that is not acknowledged."""
+    return isinstance(item, (Query, LocalQuery))
+
+
 def respond_not_leader(item: Input, leader_id: int) -> None:
     """Tell the caller of an input, if it has one, that this member does not lead, so nothing has been done."""
     if isinstance(item, TransferRequest):

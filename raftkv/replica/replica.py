@@ -164,6 +164,8 @@ class Replica:
         """A heap of (index, number, query): the query waits until the entry at `index` is applied."""
         self._received: list[SnapshotReceived] = []
         """Received snapshots. The next Ready says which of them to install."""
+        self._saved: SnapshotSaved | None = None
+        """This member's own snapshot, which the next round adopts."""
         self._next_token = 1
         self._transfer: TransferRequest | None = None
         """The leadership transfer in progress, with the target that the algorithm has chosen."""
@@ -208,13 +210,19 @@ class Replica:
     def run_round(self, inputs: Iterable[Input], now: float) -> bool:
         """Process all inputs and carry out one Ready, with one write to the disk for all of them.
 
-        Returns whether another round has to follow at once. If this raises StorageError or InvariantBroken, the member
-        has to stop without sending anything more.
+        Returns whether another round has to follow at once. If `raft.is_sync_deferred`, that round gets no inputs. If
+        this raises StorageError or InvariantBroken, the member has to stop without sending anything more.
         """
+        if self._saved is not None:
+            saved, self._saved = self._saved, None
+            self._snapshots.saved(saved)
         # Process inputs before timeouts: after a stall, the inputs may include the messages whose absence would cause a
         # timeout.
         self.step(grouped(inputs) if self._may_group() else inputs, now)
-        self.raft.tick(now)
+        if self.raft.is_sync_deferred:
+            self.raft.resume(now)
+        else:
+            self.raft.tick(now)
         if self._held and not self._awaits_founders():
             held, self._held = self._held, []
             self.step(held, now)
@@ -227,6 +235,8 @@ class Replica:
             if ready.committed and (self.machine.leases.deadlines.count or self.machine.quotas.has_work):
                 self._timekeeper.keep_time(self.raft.now)
             is_more = self.raft.has_ready()
+        if self.raft.is_sync_deferred or self._saved is not None:
+            return True
         if self._damage.is_pending:
             is_more = self._snapshots.repair(now) or is_more
         return is_more or (bool(self._snapshots.requests) and self._snapshots.work_for_requests(now))
@@ -243,6 +253,20 @@ class Replica:
                 process(self, item, now)
             except core.NotLeaderError as error:
                 respond_not_leader(item, error.leader_id)
+
+    def serve_reads(self, queries: Iterable[Input], now: float) -> None:
+        """Process inputs for which `is_read` is true, and serve those that need no further round. Call this while
+        `raft.is_sync_deferred`, so that the reads that have arrived during the last round do not wait for the sync."""
+        self.step(queries, now)
+        for token in self.raft.release_reads():
+            self._serve(self._readers.pop(token))
+
+    def _process_saved(self, item: SnapshotSaved, now: float) -> None:
+        if self.raft.disk_speed.is_slow:
+            # Adopting takes five syncs. Reads under the lease go on meanwhile only if this round's commits are applied.
+            self._saved = item
+        else:
+            self._snapshots.saved(item)
 
     def _process_snapshot(self, item: SnapshotReceived, now: float) -> None:
         log, state = self.raft.log, item.state
@@ -475,6 +499,16 @@ class Replica:
             return None
         return found
 
+    def read_with_revision(self, key: bytes, clock: Callable[[], float]) -> tuple[bytes | None, int] | None:
+        """Like `read_under_lease`, but return one key's record, and the revision of the state in which it was found."""
+        applied_index = self.machine.applied_index
+        found = self.read_under_lease((key,), clock)
+        revision = self.machine.revision
+        # An entry is committed before it is applied, so the same index shows that the state has not begun to change.
+        if found is None or self.raft.log.committed_index != applied_index:
+            return None
+        return found.records[0], revision
+
     def lacks_space_for(self, operation: Operation) -> bool:
         """Whether this member leads, and the operation would fail now for lack of space. Then the caller may respond
         with NO_SPACE without proposing the operation. Safe from any thread."""
@@ -500,7 +534,7 @@ _PROCESSED_BY: Final[dict[type[Input], Callable[[Replica, Any, float], None]]] =
     Wake: lambda replica, item, now: None,
     SnapshotReceived: Replica._process_snapshot,
     SnapshotRequest: lambda replica, item, now: replica._snapshots.request(item),
-    SnapshotSaved: lambda replica, item, now: replica._snapshots.saved(item),
+    SnapshotSaved: Replica._process_saved,
     SnapshotFailed: lambda replica, item, now: replica._snapshots.failed(item, now),
 }
 """All inputs except messages."""

@@ -102,6 +102,9 @@ class Host(Protocol):
         """Read under the leader's lease, without the replica's lock. None: this is not possible now, so submit a
         `Query`."""
 
+    def read_with_revision(self, key: bytes) -> tuple[bytes | None, int] | None:
+        """The same for one key. Returns its record, and the revision at which the key had that record."""
+
     def status(self) -> ReplicaStatus: ...
 
     def database_bytes(self) -> int:

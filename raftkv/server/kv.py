@@ -81,6 +81,13 @@ class KV:
             select = partial(range_response, request=request)
             return RangeRead(self.ranges, [request], select, caller, respond, is_sent_whole).begin(is_serializable)
         backend = self._backend
+        found = backend.host.read_with_revision(key)
+        # Checked after the read: the key may have been written since authentication was enabled.
+        if found is not None and not (caller.is_unchecked and backend.host.state.auth.enabled):
+            record, revision = found
+            if record is None or len(record) <= SMALL_BYTES:
+                respond(range_of_one_key(backend.encoded_header(revision), key, record))
+                return None
 
         def read(machine: StateMachine) -> object:
             header, record = backend.encoded_header(machine.revision), machine.find(key)

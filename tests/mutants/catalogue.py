@@ -34,6 +34,7 @@ from tests.mutants.replica import REPLICA
 from tests.mutants.replication import REPLICATION
 from tests.mutants.session import SESSION
 from tests.mutants.shared import SHARED
+from tests.mutants.slow_disks import SLOW_DISKS
 from tests.mutants.snapshots import SNAPSHOTS
 from tests.mutants.state import STATE
 from tests.mutants.states import STATES
@@ -53,6 +54,7 @@ MUTANTS: Final = (
     *LIVENESS,
     *PRIORITIES,
     *BACKLOGS,
+    *SLOW_DISKS,
     *STATES,
     *FOUNDING,
     *READS,

@@ -23,7 +23,7 @@ REPLICA = [
         "a round checks timeouts before its inputs",
         _REPLICA,
         "Replica.run_round",
-        ("self.step(grouped(inputs) if self._may_group() else inputs, now)\nself.raft.tick(now)"),
+        "self.step(grouped(inputs) if self._may_group() else inputs, now)",
         ("self.raft.tick(now)\nself.step(grouped(inputs) if self._may_group() else inputs, now)"),
         "tests/replica",
     ),

@@ -92,14 +92,14 @@ TIMEOUTS = (
             (
                 "a leader hands over to followers as slow",
                 _TRANSFER,
-                "transfer_if_slow",
+                "_much_faster_voters",
                 "_MUCH_FASTER * progress",
                 "0 * progress",
             ),
             (
                 "an outdated report of a follower counts",
                 _TRANSFER,
-                "transfer_if_slow",
+                "_much_faster_voters",
                 "progress.match_index >= index",
                 "True",
             ),

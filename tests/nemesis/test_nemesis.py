@@ -47,6 +47,9 @@ RUNS = {
         *("--seed", "5"),  # it begins by killing the leader
         *("--only", "kill the leader", "part the leader", "wipe", "membership", "large"),
     ],
+    "test_a_run_with_the_syncs_of_a_network_disk_ends_well": [
+        *("--nodes", "3", "--minutes", "0.75", "--lasting", "sync=5"),
+    ],
     "test_a_run_with_a_sick_member_ends_well": [
         *("--network", "proxy", "--nodes", "3", "--minutes", "0.1", "--sick", "--only", "kill the leader"),
     ],
@@ -163,6 +166,12 @@ def test_a_run_with_lasting_conditions_ends_well(run_of_its_own: NemesisRun) -> 
     said = run_of_its_own.said()
     assert "ALL IS WELL" in said
     assert "progress: 0 writes" not in said
+
+
+@pytest.mark.alone
+@long_test
+def test_a_run_with_the_syncs_of_a_network_disk_ends_well(run_of_its_own: NemesisRun) -> None:
+    assert "ALL IS WELL" in run_of_its_own.said()
 
 
 @pytest.mark.alone

@@ -432,3 +432,19 @@ def test_event_loop_goes_on_while_another_threads_round_hangs(running: Running) 
         running.lock.run_queued()
         assert running.worker.batches == [[1]]
     assert running.worker.batches == [[1], [2]]
+
+
+def test_timer_alone_processes_all_inputs_in_order_if_the_others_must_not_wait():
+    running = Running()
+    lock, worker = running.lock, running.worker
+    lock.is_timer_only = True
+    lock.run_queued()
+    for item, submit in enumerate([lock.submit, lock.enqueue, lock.step_only, lock.delegate] * 5):
+        submit(item)
+        lock.run_queued()
+        worker.wait_for_rounds(item + 1)
+    assert (worker.seen, set(worker.threads)) == ([*range(20)], {"timer"})
+    last = Worker()
+    lock.finish(lambda: last)
+    lock.submit(20)
+    assert last.seen == [20]

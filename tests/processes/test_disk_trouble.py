@@ -15,6 +15,7 @@ from tests.support import strace
 from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster, unexpected_in, wait_until
 from tests.support.rolling import Writers
+from tests.support.slow_syncs import node_with_slow_syncs
 
 needs_strace = pytest.mark.skipif(bool(strace.why_not()), reason=strace.why_not() or "strace is there")
 
@@ -22,16 +23,20 @@ needs_strace = pytest.mark.skipif(bool(strace.why_not()), reason=strace.why_not(
 @slow_test
 @needs_strace
 @pytest.mark.parametrize("seconds", [0.7, 30.0] if LONG else [30.0])
+@pytest.mark.parametrize("is_network_disk", [False, True])
 def test_another_member_leads_when_the_leaders_disk_is_too_slow(
-    make_cluster: MakeCluster, tmp_path: Path, seconds: float
+    make_cluster: MakeCluster, tmp_path: Path, seconds: float, is_network_disk: bool
 ) -> None:
     """Each sync takes longer than an election timeout (0.5 s), or never ends. The followers notice it, or the leader
     itself, and then the cluster is as fast as before. The wait for another leader ends before a sync of 30 s does.
     tests/raft/test_replication.py shows that two election timeouts are enough."""
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, is_forked=not is_network_disk)
+    if is_network_disk:
+        cluster.program = node_with_slow_syncs(0.005)
     cluster.start()
-    leader = cluster.leader()
     with Writers(cluster.addresses) as noticed:
+        wait_until(lambda: len(noticed.acknowledged_at) > 50, "the members have measured their disks")
+        leader = cluster.leader()
         with strace.Strace(leader.pid, tmp_path / "trace", strace.delay(seconds)):
             wait_until(lambda: cluster.find_leader() not in (None, leader), "another node leads", 25)
             written = len(noticed.acknowledged_at)

@@ -12,6 +12,7 @@ from tests.support.long_tests import LONG, slow_test
 from tests.support.loop_disks import LoopDisk, NotOurDisk, loop_disk
 from tests.support.processes import wait_until
 from tests.support.settings import FAIRLY_STEADY
+from tests.support.slow_syncs import node_with_slow_syncs
 from tests.support.standalone import NODE, StandaloneCluster
 
 pytestmark = slow_test
@@ -29,8 +30,9 @@ def disk(request, tmp_path):
 
 
 @contextmanager
-def cluster_on(disk, directory, size, settings):
+def cluster_on(disk, directory, size, settings, program=NODE):
     with StandaloneCluster(directory, size, {**FAIRLY_STEADY, **settings}) as cluster:
+        cluster.program = program
         for node in cluster.nodes:
             node.data_dir = disk.path / node.data_dir.name
         cluster.start()
@@ -68,8 +70,9 @@ def lost(cluster, written):
         return [key for key, value in written.items() if client.get(key) != value]
 
 
-def test_power_cut_loses_no_acknowledged_write_and_needs_no_repair(disk, tmp_path):
-    with cluster_on(disk, tmp_path, 3, SMALL_FILES) as cluster:
+@pytest.mark.parametrize("program", [NODE, node_with_slow_syncs(0.005)], ids=["local disk", "network disk"])
+def test_power_cut_loses_no_acknowledged_write_and_needs_no_repair(disk, tmp_path, program):
+    with cluster_on(disk, tmp_path, 3, SMALL_FILES, program) as cluster:
         written = {}
         for cut in range(10 if LONG else 1):
             written |= write_until_power_cut(cluster, disk, cut)

@@ -94,6 +94,7 @@ def _special_seeds() -> str:
         (plan.BAD_DIRECTORIES_FROM, 1, "faults of data directories (up to half of them)"),
         (plan.STOP_HINTS_FROM, plan.STOP_HINTS_EVERY, "hints that the leader has stopped"),
         (founding.FOUNDING_FROM, founding.FOUNDING_EVERY, "the loss of a majority of the directories"),
+        (plan.SLOW_SYNCS_FROM, plan.SLOW_SYNCS_EVERY, "leaders that apply and respond before a slow sync"),
         (plan.LASTING_FROM, plan.LASTING_EVERY, "links or disks that stay slow"),
         (plan.SICKNESS_FROM, plan.SICKNESS_EVERY, "delays that grow and end (most of them)"),
         (plan.GROUPS_FROM, plan.GROUPS_EVERY, "writes that share a log entry"),

@@ -54,6 +54,7 @@ from raftkv.replica.inputs import (
     Unknown,
     Unreachable,
     Write,
+    is_read,
 )
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.replica.saving import load_snapshot
@@ -128,6 +129,9 @@ class Member:
         self.id = member_id
         self.name = f"n{member_id}"
         self.config = plan.configs[member_id]
+        self.has_slow_syncs = plan.has_slow_syncs
+        self.log_sync = 0.0
+        """How long the last Ready took to store its entries, if the member `has_slow_syncs`."""
         self.state = State.DOWN
         self.trap: Trap | None = None
         self._streams = 0
@@ -485,6 +489,8 @@ class Member:
     def _end(self, how: str, power_lost: bool) -> None:
         self._note(how + (", power lost" if power_lost else ""))
         self._world.count("crashes", "power lost" if power_lost else "process")
+        if self.replica is not None and self.replica.raft.is_sync_deferred:
+            self._world.count("crashes", "while a sync was deferred")
         self.state = State.DOWN
         callers, changes = list(self._callers), list(self._changes)
         if self._service is not None:
@@ -549,17 +555,16 @@ class Member:
         inputs, self._inbox = self._inbox, []
         if self._plan.has_long_work and len(inputs) > 1 and self.replica.raft.is_heartbeat(inputs[-1]):
             self._inbox.append(inputs.pop())  # it arrives during the round
-        self._latency = self._apply_latency = 0.0
+        self._latency = 0.0
         self._in_round = True
-        more = self.replica.run_round(inputs, self.clock.read())
-        self.replica.raft.carried_out(self.clock.read() + self._latency * self._plan.clock_rates[self.id])
-        if (backlog := self.replica.raft.backlog).size:
-            backlog.applied_in(self._apply_latency * self._plan.clock_rates[self.id])
-            if backlog.ms > 1000 * self.config.election_timeout:
-                world.count("faults", "rounds with a backlog")
-        if self._service is not None:
-            self._service.applied()
-        self.checks.after_round(self.id)
+        more = self._run_replica(inputs)
+        while self.replica.raft.is_sync_deferred:  # as in `NodeRuntime.run_round`
+            world.count("storage", "deferred syncs")
+            self.cross(Boundary.APPLY)
+            reads = [item for item in self._inbox if is_read(item)]
+            self._inbox = [item for item in self._inbox if not is_read(item)]
+            self.replica.serve_reads(reads, self._time_in_round())
+            more = self._run_replica([])
         assert self._snapshots is not None
         self._snapshots.committed(self.replica.raft.committed_index)
         self._remember_cluster()
@@ -574,6 +579,23 @@ class Member:
         lateness = self._plan.timer_lateness * self._rng.random()
         self._schedule(self.clock.true_time(self.replica.deadline()) + lateness)
 
+    def _run_replica(self, inputs: list[Input]) -> bool:
+        assert self.replica is not None
+        self._apply_latency = self.log_sync = 0.0
+        more = self.replica.run_round(inputs, self._time_in_round())
+        self.replica.raft.carried_out(self._time_in_round(), self.log_sync)
+        if (backlog := self.replica.raft.backlog).size:
+            backlog.applied_in(self._apply_latency * self._plan.clock_rates[self.id])
+            if backlog.ms > 1000 * self.config.election_timeout:
+                self._world.count("faults", "rounds with a backlog")
+        if self._service is not None:
+            self._service.applied()
+        self.checks.after_round(self.id)
+        return more
+
+    def _time_in_round(self) -> float:
+        return self.clock.read() + self._latency * self._plan.clock_rates[self.id]
+
     def _work_long(self) -> None:
         """Now and then an input or an entry takes long, and the member stays in touch as `NodeRuntime` does."""
         assert self.replica is not None
@@ -585,9 +607,7 @@ class Member:
         self._spend(self.config.heartbeat_interval * self._rng.random())
         self.replica.has_paused = True
         self.count("messages", "pauses for heartbeats")
-        for message in raft.heartbeat_during_apply(
-            heartbeats, self.clock.read() + self._latency * self._plan.clock_rates[self.id]
-        ):
+        for message in raft.heartbeat_during_apply(heartbeats, self._time_in_round()):
             self._send(message)
 
     def _remember_cluster(self) -> None:

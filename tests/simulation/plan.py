@@ -90,6 +90,8 @@ SICKNESS_EVERY, SICKNESS_FROM = 14, 219
 """Likewise for delays that grow and end after the faults (sickness.py), unless the seed has lasting ones."""
 GROUPS_EVERY, GROUPS_FROM = 9, 222
 """Likewise for writes that arrive together, at a leader that may give them a GROUP entry."""
+SLOW_SYNCS_EVERY, SLOW_SYNCS_FROM = 11, 213
+"""Likewise for members that measure their syncs, and mostly find them so slow that a leader applies before it syncs."""
 PROGRAMS_EVERY: Final = 16
 """One of so many seeds (12, 28, ...) has programs that use the client library's locks, queues and times to live."""
 USERS_EVERY, USERS_FROM = 2 * PROGRAMS_EVERY, 156
@@ -172,6 +174,7 @@ class Plan:
     lasting: Lasting | None = None
     has_sickness: bool = False
     has_groups: bool = False
+    has_slow_syncs: bool = False
     is_upgraded: bool = False
     """The founding members begin with logs of the earlier release, which name no disks."""
     late_founder: int = 0
@@ -238,8 +241,23 @@ def draw(seed: int, has_users: bool = True) -> Plan:
         # `clients` have no user, and can't write.
         plan = replace(plan, has_users=True, clients=tuple(replace(client, reads=1.0) for client in plan.clients))
     plan = _with_slow_apply(plan, random.Random(f"{seed}/apply"))
+    plan = _with_slow_syncs(plan, random.Random(f"{seed}/syncs"))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
+
+
+def _with_slow_syncs(plan: Plan, rng: random.Random) -> Plan:
+    """In some runs the threshold lies among the disk's usual times, so that a leader changes between both orders."""
+    if plan.seed < SLOW_SYNCS_FROM or (plan.seed - SLOW_SYNCS_FROM) % SLOW_SYNCS_EVERY:
+        return plan
+    sync_time = 0.02 * plan.step
+    slow_sync = sync_time * rng.choice([0.0, 0.0, 0.5])
+    return replace(
+        plan,
+        has_slow_syncs=True,
+        sync_time=sync_time,
+        configs={member: replace(config, slow_sync=slow_sync) for member, config in plan.configs.items()},
+    )
 
 
 def _with_slow_apply(plan: Plan, rng: random.Random) -> Plan:

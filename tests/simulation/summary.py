@@ -42,11 +42,15 @@ _TABLES = (
 EXPECTED: dict[str, tuple[str, ...]] = {
     "crashes at": tuple(boundary.value for boundary in Boundary),
     "faults": tuple(fault.value for fault in Fault),
-    "crashes": ("process", "power lost", "power lost after a process that left data unsynced"),
+    "crashes": (
+        *("process", "power lost", "power lost after a process that left data unsynced"),
+        "while a sync was deferred",
+    ),
     "storage": (
         "truncations",
         "torn tails cut",
         "groups of writes",
+        "deferred syncs",
         "snapshots adopted",
         "snapshots adopted, of a log that begins later than with entry 1",
         "saves that failed",

@@ -55,7 +55,10 @@ class WatchedStorage(Storage):
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], commit_index: int) -> None:
         self._member.checks.persisting(self._member.id, hard_state, entries, commit_index)
+        before = self._member.latency
         super().persist(hard_state, entries, commit_index)
+        if entries and self._member.has_slow_syncs:
+            self._member.log_sync = self._member.latency - before
         self._member.checks.persisted(self._member.id)
 
     def mark_committed(self, index: int) -> None:

@@ -176,6 +176,10 @@ class FakeHost:
     def read_under_lease(self, keys: Sequence[bytes]) -> Found | None:
         return self.machine.find_each(keys) if self.has_lease else None
 
+    def read_with_revision(self, key):
+        found = self.read_under_lease([key])
+        return found and (found.records[0], self.machine.revision)
+
     def status(self) -> ReplicaStatus:
         voters = Configuration(frozenset(self.membership.addresses))
         return ReplicaStatus("leader", self.term, self.leader_id, 1, 1, 1, serving=True, configuration=voters)

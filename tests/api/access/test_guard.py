@@ -196,6 +196,19 @@ def test_read_under_the_lease_shows_nothing_if_authentication_is_enabled_just_be
     assert node.call(SERVE, wire.ServeClientRequest(get=b"a"), call=Call()).outcome[0] == StatusCode.UNAUTHENTICATED
 
 
+def test_range_under_the_lease_shows_nothing_if_authentication_is_enabled_just_before(node):
+    def read_late(keys):
+        node.change(ANN)
+        return node.machine.find_each(keys)
+
+    node.change(Auth())
+    node.host.read_under_lease = read_late
+    call = node.call("/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a"), call=Call())
+    assert call.outcome is None
+    node.respond()
+    assert call.outcome[0] == StatusCode.UNAVAILABLE
+
+
 @pytest.mark.parametrize("path", [*LASTING, STREAM, "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"])
 def test_call_that_began_without_a_user_ends_when_authentication_is_enabled(node, path):
     node.change(Auth())

@@ -260,6 +260,9 @@ class Service:
     def read_under_lease(self, keys: Any) -> Found | None:
         return None
 
+    def read_with_revision(self, key):
+        return self._replica.read_with_revision(key, self._member.clock.read) if self._member.has_slow_syncs else None
+
     def status(self) -> ReplicaStatus:
         return self._replica.status()
 
