@@ -243,7 +243,9 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             COUNTER, "Those of the expired jobs that were events of Celery, or replies to its remote control."
         ),
         "raftkv_queue_jobs": Row(
-            GAUGE, "On the leader, the jobs of each queue that has had any in the last hour.", labels="queue state"
+            GAUGE,
+            "On the leader, the jobs of each long-lived queue that has had any in the last hour.",
+            labels="queue state",
         ),
         "raftkv_queue_oldest_age_seconds": Row(
             GAUGE,

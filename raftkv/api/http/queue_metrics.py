@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.api.http.exposition import Metric, labels, metric
 from raftkv.server.observation.holders import count_waiting, describe_lock, held_locks
@@ -15,31 +15,57 @@ from raftkv.state.machine import StateMachine
 from raftkv.wire import raft_pb2 as wire
 
 MAX_LABELS: Final = 50
+BACKLOG_JOBS: Final = 100
+"""A queue with this many jobs is named at once, since an autoscaler may have to start its workers."""
 _STATES: Final = ("waiting", "running", "delayed", "failed")
 _QUEUES_PER_STEP: Final = 200
 
 
-def read_queues(server: Server) -> Iterator[wire.QueuesResponse.Queue]:
-    """Waits for the replica's lock, in steps between which other work goes on."""
+class QueueReading(NamedTuple):
+    """The figures of one queue."""
 
-    def count(some: list[bytes], machine: StateMachine) -> list[wire.QueuesResponse.Queue]:
+    queue: wire.QueuesResponse.Queue
+    since_ms: int | None = None
+    """The log time of its first use; None unless it is long-lived."""
+
+
+def read_queues(server: Server) -> Iterator[QueueReading]:
+    """Read the queues at the leader. Waits for the replica's lock, in steps between which other work goes on."""
+
+    def count(some: list[bytes], machine: StateMachine) -> list[QueueReading]:
         time_ms = server.host.status().log_time_ms
-        return [count_jobs(machine, name, time_ms, holds=1) for name in some]
+        return [_read_queue(machine, name, time_ms) for name in some]
 
     def list_names(machine: StateMachine) -> list[bytes]:
         jobs, time_ms = machine.jobs, server.host.status().log_time_ms
-        return [*jobs.queues, *[name for name in jobs.recent.emptied_lately(time_ms)[::-1] if name not in jobs.queues]]
+        return [*jobs.queues, *[name for name in jobs.recent.emptied_lately(time_ms) if name not in jobs.queues]]
 
-    names = (server.read_locally(list_names) if server.host.status().serving else None) or []
+    if not server.host.status().serving or (names := server.read_locally(list_names)) is None:
+        return
+    yield QueueReading(wire.QueuesResponse.Queue())  # so "(others)" reports 0 between two short-lived queues
     for start in range(0, len(names), _QUEUES_PER_STEP):
         yield from server.read_locally(partial(count, names[start : start + _QUEUES_PER_STEP])) or ()
 
 
-def of_queues(queues: Sequence[wire.QueuesResponse.Queue], named: int) -> list[Metric]:
-    """The `named` queues with the most jobs get labels. All others count as one, so that alerts miss none of them."""
+def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReading:
+    index = machine.jobs.queues.get(name)
+    if index is not None and (index.delayed or index.failed or index.jobs >= BACKLOG_JOBS):
+        index.times.will_last = True
+    since_ms = machine.jobs.recent.long_lived_since(name, index.times if index else None, time_ms)
+    return QueueReading(count_jobs(machine, name, time_ms, holds=1), since_ms)
+
+
+def _precedence(reading: QueueReading) -> tuple[bool, int, int]:
+    """A single job may be a reply that nobody has fetched, so it does not displace an older queue that is empty."""
+    jobs = sum(getattr(reading.queue, state) for state in _STATES)
+    return reading.since_ms is None, -max(jobs, 1), reading.since_ms or 0
+
+
+def of_queues(readings: Sequence[QueueReading], named: int) -> list[Metric]:
+    """Label the `named` long-lived queues with the most jobs. All others count as one, so that alerts miss none."""
     jobs, groups = Counter[tuple[str, str]](), dict[str, list[wire.QueueHealth]]()
-    for rank, queue in enumerate(sorted(queues, key=lambda each: -sum(getattr(each, state) for state in _STATES))):
-        name = queue.name.decode(errors="backslashreplace") if rank < named else "(others)"
+    for rank, (queue, since_ms) in enumerate(sorted(readings, key=_precedence)):
+        name = queue.name.decode(errors="backslashreplace") if rank < named and since_ms is not None else "(others)"
         jobs.update({(name, state): getattr(queue, state) for state in _STATES})
         groups.setdefault(name, []).append(queue.health)
 

@@ -146,6 +146,7 @@ class JobIndex:
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = QueueIndex()
+            queue.times.created_ms = time_ms
         self._time_ms = time_ms
         if queue.jobs <= len(queue.held):
             queue.times.served_ms = time_ms
@@ -170,7 +171,7 @@ class JobIndex:
             self.changed[name] = self.changed.get(name, 0) + (not was_running and queue.held.get(id) is False)
         if not (queue.jobs or queue.failed):
             del self.queues[name]
-            self.recent.note_emptied(name, time_ms)
+            self.recent.note_emptied(name, queue.times, time_ms)
 
     def _update_job(self, name: bytes, queue: QueueIndex, id: bytes, is_new: bool) -> None:
         job = self._find(name + JOBS + id)

@@ -16,7 +16,11 @@ from raftkv.protocol.queue_keys import JOBS, split_key
 EMPTIED_MS: Final = 3_600_000
 EXPIRED_MS: Final = 900_000
 """For how long an emptied queue, and the expiry of jobs, are reported."""
+LONG_LIVED_MS: Final = 60_000
+"""A queue is long-lived once it has had jobs at two times that are so far apart. Only then do metrics name it: some
+programs have a reply queue for each request, and Prometheus keeps every series that it has seen."""
 _MAX_QUEUES: Final = 1000
+_MAX_SHORT_LIVED: Final = 10_000
 
 
 @dataclass(slots=True)
@@ -35,6 +39,10 @@ class JobTimes:
     """Celery moves a failing task to a new id just after it has taken it, so the new job inherits this process."""
     served_ms: int = 0
     """When a worker last held a job, or no job was free."""
+    created_ms: int = 0
+    """When the queue last changed from empty to having a job."""
+    will_last: bool = False
+    """The metrics set this if the queue is to count as long-lived before LONG_LIVED_MS have passed."""
 
     def update(
         self, name: bytes, id: bytes, takes: int, was_delayed: bool | None, is_delayed: bool | None, time_ms: int
@@ -63,17 +71,35 @@ class RecentQueues:
     """Outlasts the index of a queue, which ends with its last job."""
 
     def __init__(self) -> None:
-        self.emptied: OrderedDict[bytes, int] = OrderedDict()
+        self._long_lived: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
+        """Name -> when the queue was first used, and when it was last emptied."""
+        self._short_lived: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
+        """The same for the other queues, which must not displace the long-lived ones."""
         self.expired: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         """Name -> how many jobs have expired since a pause of EXPIRED_MS, and when the last one has."""
 
-    def note_emptied(self, name: bytes, time_ms: int) -> None:
+    def note_emptied(self, name: bytes, times: JobTimes, time_ms: int) -> None:
+        """Remember a queue whose last job is gone."""
         if is_control_queue(name):  # each `celery inspect` has its own, which would displace the others
             return
-        self.emptied[name] = time_ms
-        self.emptied.move_to_end(name)
-        if len(self.emptied) > _MAX_QUEUES:
-            self.emptied.popitem(last=False)
+        known = self._long_lived.pop(name, None)
+        first_ms, _ = known or self._short_lived.pop(name, (times.created_ms, 0))
+        if known or times.will_last or time_ms >= first_ms + LONG_LIVED_MS:
+            queues, limit = self._long_lived, _MAX_QUEUES
+        else:
+            queues, limit = self._short_lived, _MAX_SHORT_LIVED
+        queues[name] = first_ms, time_ms
+        if len(queues) > limit:
+            queues.popitem(last=False)
+
+    def long_lived_since(self, name: bytes, times: JobTimes | None, time_ms: int) -> int | None:
+        """Return when a long-lived queue was first used, and None for other queues. `times` is None if it is empty."""
+        if name in self._long_lived:
+            return self._long_lived[name][0]
+        if times is None:
+            return None
+        first_ms, _ = self._short_lived.get(name, (times.created_ms, 0))
+        return first_ms if times.will_last or time_ms >= first_ms + LONG_LIVED_MS else None
 
     def note_expired(self, key: bytes, time_ms: int) -> None:
         name, part, _ = split_key(key)
@@ -88,5 +114,5 @@ class RecentQueues:
         return count if time_ms < last_ms + EXPIRED_MS else 0
 
     def emptied_lately(self, time_ms: int) -> list[bytes]:
-        """They may have jobs again."""
-        return [name for name, at in self.emptied.items() if time_ms < at + EMPTIED_MS]
+        """Return the long-lived queues that were emptied recently. Some may have received new jobs since."""
+        return [name for name, (_, at) in self._long_lived.items() if time_ms < at + EMPTIED_MS]

@@ -15,7 +15,7 @@ from raftkv.server.observation.hold_reports import note_renewals, note_reports
 from raftkv.server.observation.holders import describe_lock, held_locks
 from raftkv.server.observation.queue_health import health_of
 from raftkv.server.queues import count_jobs
-from raftkv.state.coordination.job_times import EMPTIED_MS, EXPIRED_MS
+from raftkv.state.coordination.job_times import EMPTIED_MS, EXPIRED_MS, LONG_LIVED_MS, JobTimes
 from raftkv.wire.raft_pb2 import HoldReport
 from tests.support.machines import record_of
 from tests.support.workers import NAME, Workplace
@@ -118,7 +118,7 @@ def test_emptied_queue_and_its_expired_jobs_are_reported_for_a_while():
     machine, replies = Workplace(version=10), b"celery/queues/1.reply.celery.pidbox"
     for name in NAME, replies:
         machine.do(Code.PUT_JOB_WITH_OPTIONS, b"", b"a", name=name, expires=1)
-        machine.time_ms += 5000
+        machine.time_ms += LONG_LIVED_MS
         assert machine.take(1, name=name) is None
     assert (health(machine).expired, health(machine, replies).expired) == (1, 0)
     assert (machine.activity.expired_jobs, machine.activity.expired_control_messages) == (2, 1)
@@ -197,7 +197,7 @@ def test_task_keeps_its_worker_when_celery_moves_it(machine):
 
 def test_replies_of_celery_displace_no_emptied_queue(machine):
     for name in NAME, *[b"celery/queues/%d.reply.celery.pidbox" % number for number in range(2000)]:
-        machine.jobs.recent.note_emptied(name, 0)
+        machine.jobs.recent.note_emptied(name, JobTimes(will_last=True), 0)
     assert machine.jobs.recent.emptied_lately(0) == [NAME]
 
 
