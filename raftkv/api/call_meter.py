@@ -33,6 +33,7 @@ class CallMeter:
     """Of one request. It keeps no value of the request, which MAX_WAITING_BYTES would not count."""
 
     user = ""
+    response_bytes = 0
     caller: Caller | None = None
     permissions: Iterable[Permission] = ()
     error: RpcError | None = None
@@ -44,6 +45,7 @@ class CallMeter:
         self._began = time.monotonic()
         self.kind = "alarm_list" if kind == "alarm" and not request.action else kind
         self.key = subjects.key_of_request(request)
+        self.request_bytes: int = 0 if request is None else request.ByteSize()
         self.change = request if self.kind in ADMINISTRATIVE else None
 
     def note_batch(self, batch: bytes, results: Sequence[Result]) -> None:
@@ -68,6 +70,8 @@ class CallMeter:
         if not self._call.account.is_limited:
             return
         client = traffic.clients.find(origin_of(self._call, caller.name if caller else self.user))
+        client.request_bytes += self.request_bytes
+        client.response_bytes += self.response_bytes
         if kind in READS:
             client.reads += 1
         else:

@@ -14,6 +14,8 @@ HEADER: Final = "raftkv-client"
 """The fields of `ClientIdentity`, percent-encoded and separated by spaces. Nodes of 1.4.0 ignore it."""
 MAX_HEADER_BYTES: Final = 500
 _FIELD_BYTES: Final = 64
+BYTES_PER_OPERATION: Final = 10 << 10
+"""When clients are ranked by their load, this many transferred bytes count as one more operation."""
 
 
 class ClientIdentity(NamedTuple):
@@ -21,6 +23,18 @@ class ClientIdentity(NamedTuple):
     pid: int = 0
     program: str = ""
     library: str = ""
+
+
+class Program(NamedTuple):
+    """The processes that are shown together, on whichever hosts they run."""
+
+    user: str
+    name: str
+
+    @classmethod
+    def of(cls, user: str, program: str, library: str) -> Program:
+        """A client that does not name its program, as etcd's clients do not, is known by its library."""
+        return cls(user, program or library or "an unknown program")
 
 
 def own_header() -> tuple[str, str]:

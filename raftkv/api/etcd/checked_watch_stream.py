@@ -16,6 +16,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller, Callers
 from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.failures import go_name
+from raftkv.server.observation.clients import ClientRecord
 from raftkv.server.observation.traffic import Traffic
 from raftkv.server.watches.hub import EventHub
 from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest
@@ -23,9 +24,15 @@ from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest
 
 class CheckedWatchStream(WatchStream):
     def __init__(
-        self, hub: EventHub, header: Callable[[int], ResponseHeader], call: Call, callers: Callers, traffic: Traffic
+        self,
+        hub: EventHub,
+        header: Callable[[int], ResponseHeader],
+        call: Call,
+        callers: Callers,
+        traffic: Traffic,
+        record: ClientRecord | None,
     ) -> None:
-        super().__init__(hub, header, call)
+        super().__init__(hub, header, call, record)
         self._client = call
         self._traffic = traffic
         self._callers = callers

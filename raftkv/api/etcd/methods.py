@@ -53,9 +53,11 @@ class UnaryMethod:
                 meter.error = outcome.new()  # its traceback would keep the request in a cycle
                 fail_call(call, refusal_of(self._path, outcome))
             elif isinstance(outcome, LargeResponse):
+                meter.response_bytes = outcome.size
                 (self._large.stream if self._is_streamed else self._large.respond)(call, outcome)
             else:
                 data = outcome if isinstance(outcome, bytes) else outcome.SerializeToString()
+                meter.response_bytes = len(data)
                 call.respond(stream_message(data) if self._is_streamed else data)
 
         has_users = self._callers.state.auth.enabled

@@ -24,6 +24,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.permissions import Administer, permissions_of
 from raftkv.server.methods import Method, Respond
+from raftkv.server.observation.clients import ClientRecord
 from raftkv.server.observation.hold_reports import note_renewals
 from raftkv.server.server import Server
 from raftkv.wire.etcd import election_pb2 as elections
@@ -140,16 +141,24 @@ class EtcdApi:
 
     def _begin_watch(self, call: Call) -> Receiver:
         hub, header, callers = self._server.watches, self._server.backend.header, self._server.callers
+        record = self._record_while_open(call) if call.account.is_limited else None
         stream: WatchStream
         if callers.state.auth.enabled:
-            stream = checked = CheckedWatchStream(hub, header, call, callers, self._server.traffic)
+            stream = checked = CheckedWatchStream(hub, header, call, callers, self._server.traffic, record)
             self._guard.keep_checking(call, checked.check_soon)
         else:
             self._guard.admit(call)
-            stream = WatchStream(hub, header, call)
+            stream = WatchStream(hub, header, call, record)
             self._guard.keep_requiring(_WATCH, call, callers.unchecked)
         at_end(call, stream.over)
         return stream
+
+    def _record_while_open(self, call: Call) -> ClientRecord:
+        """Return the client's record, and keep it listed until the call ends."""
+        clients = self._server.traffic.clients
+        record = clients.find(origin_of(call, self._server.callers.name_for_limits(call)), 1)
+        at_end(call, partial(clients.disconnect, record.origin))
+        return record
 
     def _admit_snapshot(self, call: Call) -> None:
         self._guard.keep_requiring(_SNAPSHOT, call, self._guard.identify(_SNAPSHOT, call), [Administer()])

@@ -16,6 +16,7 @@ from raftkv.rpc.call import AnyCall, fail_call, send_all
 from raftkv.rpc.frames import EARLY_BYTES
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.failures import MALFORMED
+from raftkv.server.observation.clients import ClientRecord
 from raftkv.server.watches.hub import EventHub
 from raftkv.server.watches.watchers import KeyWatcher
 from raftkv.state.etcd.ranges import NO_END
@@ -36,7 +37,11 @@ class WatchStream:
     """Any thread may call `received`, `closed`, `over`, `is_full` and `_sent`. Only the hub's thread calls the other
     methods."""
 
-    def __init__(self, hub: EventHub, header: Callable[[int], ResponseHeader], call: AnyCall) -> None:
+    def __init__(
+        self, hub: EventHub, header: Callable[[int], ResponseHeader], call: AnyCall, record: ClientRecord | None = None
+    ) -> None:
+        """`record` counts the bytes of the responses."""
+        self._record = record
         self._hub = hub
         self._header = header
         self._call = call
@@ -103,6 +108,8 @@ class WatchStream:
             return
         responses, size = self._collected, self._collected_bytes
         self._collected, self._collected_bytes = [], 0
+        if self._record is not None:
+            self._record.response_bytes += size
         with self._lock:
             self._unsent += 1
             self._unsent_bytes += size

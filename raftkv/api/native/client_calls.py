@@ -61,6 +61,7 @@ class UnaryCall(NativeRequests):
         self._attempts = 0
         self._meter = CallMeter(context.server.traffic, call, UNKNOWN)
         self._meter.caller = caller
+        self._meter.request_bytes = request.ByteSize()
         self._in_doubt = "nothing was read"
         """Tells the client what a missing response means."""
         self._responded = threading.Lock()
@@ -201,12 +202,15 @@ class UnaryCall(NativeRequests):
     def _respond(self, outcome: wire.ServeClientReply | bytes | RpcError) -> None:
         if not self._responded.acquire(blocking=False):
             return
-        self._meter.error = outcome.new() if isinstance(outcome, RpcError) else None
-        self._meter.end()
         if isinstance(outcome, RpcError):
+            self._meter.error = outcome.new()
+            self._meter.end()
             fail_call(self._call, refusal_of(PATH, outcome))
         else:
-            self._call.respond(outcome if isinstance(outcome, bytes) else outcome.SerializeToString())
+            data = outcome if isinstance(outcome, bytes) else outcome.SerializeToString()
+            self._meter.response_bytes = len(data)
+            self._meter.end()
+            self._call.respond(data)
 
     def _success(
         self, data: str = "", results: Sequence[wire.OperationResult] = (), values: Sequence[bytes] = ()

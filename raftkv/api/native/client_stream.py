@@ -20,6 +20,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, at_end, send_all
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.budgets import MAX_UNSENT_OF_STREAM, SMALL_RESPONSE_BYTES
+from raftkv.server.observation.clients import ClientRecord
 from raftkv.state.pauses import join_slowly
 from raftkv.wire import raft_pb2 as wire
 
@@ -37,8 +38,12 @@ Encode = Callable[[wire.ClientReply], Iterable[bytes]]
 class ClientStream:
     """One stream. The server calls `received` and `closed` (rpc.call.Receiver)."""
 
-    def __init__(self, context: ClientContext, call: Call, take: Callable[[bytes], None]) -> None:
-        """`take` processes a request, and causes exactly one call of `respond` or `postpone`."""
+    def __init__(
+        self, context: ClientContext, call: Call, take: Callable[[bytes], None], client: ClientRecord | None
+    ) -> None:
+        """`take` processes a request, and causes exactly one call of `respond` or `postpone`. `client` counts the
+        bytes; it is None for the stream of a member."""
+        self._client = client
         self._context = context
         self._call = call
         self._take = take
@@ -85,6 +90,8 @@ class ClientStream:
         return self.account.is_limited and not (self._unsent or self._waiting or len(self.waits))
 
     def received(self, data: bytes) -> None:
+        if self._client is not None:
+            self._client.request_bytes += len(data)
         with self._lock:
             if self._is_closed or self.is_over:
                 return
@@ -216,6 +223,8 @@ class ClientStream:
         """Send a response. `reserved` is the number of bytes that were reserved for it. One that `may_wait` is left to
         the next `flush`, and is lost if the call ends before."""
         data = reply.SerializeToString() if encode is None else join_slowly(encode(reply))
+        if self._client is not None:
+            self._client.response_bytes += len(data)
         if not reserved and self._call.takes(len(data)):  # the client reads fast: the response counts as sent
             if may_wait:
                 with self._lock:

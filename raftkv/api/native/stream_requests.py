@@ -101,7 +101,7 @@ class StreamRequests(NativeRequests):
         self._waits: StreamWaits | None = None
         self._meter = StreamMeter(context.server, call, caller) if call.account.is_limited else None
         """A member has counted the requests that it forwards."""
-        self.stream = ClientStream(context, call, self._take)
+        self.stream = ClientStream(context, call, self._take, self._meter.client if self._meter else None)
 
     def is_waiting(self) -> bool:
         return not (self._order.is_broken or self.stream.is_over)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from heapq import nlargest
 from typing import Final, NamedTuple
 
-from raftkv.protocol.client_identity import describe_client, parse_identity, process_name
+from raftkv.protocol.client_identity import BYTES_PER_OPERATION, Program, describe_client, parse_identity, process_name
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.server.access.callers import Caller
 from raftkv.wire import raft_pb2 as wire
@@ -27,9 +27,9 @@ _DENIED_S: Final = 900.0
 _MAX_LISTED: Final = 5000
 _KEY_BYTES: Final = 200
 _LISTED_KEYS: Final = 10
+_CLIENTS_PER_KEY: Final = 8
 _MIN_SAMPLES: Final = 4
 """A key with fewer may have been drawn by chance."""
-_CLIENTS_PER_KEY: Final = 8
 
 Origin = tuple[str, str, bytes, bytes]
 """The user, the IP address, and the headers raftkv-client and user-agent."""
@@ -39,16 +39,22 @@ class _Counts(NamedTuple):
     reads: int = 0
     writes: int = 0
     errors: int = 0
+    request_bytes: int = 0
+    response_bytes: int = 0
 
 
 class ClientRecord:
+    """The identity and the counters of one process that is logged in as one user."""
+
     def __init__(self, origin: Origin) -> None:
         self.origin = origin
         self.user, self.address, header, user_agent = origin
         self.identity = identity = parse_identity(header, user_agent)
         self.process = (process_name(identity.host, identity.pid) if identity.pid else self.address).encode()
+        self.program = Program.of(self.user, identity.program, identity.library)
         self.streams = 0
         self.reads = self.writes = self.errors = 0
+        self.request_bytes = self.response_bytes = 0
         self.earlier = _Counts()
         self.denied = 0
         self.last_denied = ""
@@ -58,8 +64,10 @@ class ClientRecord:
         return describe_client(self.address, *self.identity)
 
     @property
-    def operations(self) -> int:
-        return self.reads + self.writes + self.earlier.reads + self.earlier.writes
+    def load(self) -> float:
+        """The operations of both windows, plus a share for their bytes."""
+        size = self.request_bytes + self.response_bytes + self.earlier.request_bytes + self.earlier.response_bytes
+        return self.reads + self.writes + self.earlier.reads + self.earlier.writes + size / BYTES_PER_OPERATION
 
 
 @dataclass(slots=True)
@@ -67,10 +75,12 @@ class _SampledKey:
     samples: int = 0
     operations: float = 0.0
     of_clients: dict[ClientRecord, float] = field(default_factory=dict)
+    of_programs: dict[Program, float] = field(default_factory=dict)
 
 
 class ClientTable:
-    """Safe from any thread. MAX_CLIENT_STREAMS limits the clients with a stream, and MAX_UNCONNECTED the others."""
+    """Keeps a record of each recent client. MAX_CLIENT_STREAMS limits the clients with a stream, and MAX_UNCONNECTED
+    the others. Safe from any thread."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -83,7 +93,8 @@ class ClientTable:
         self._earlier_at = self._window_at = clock()
 
     def find(self, origin: Origin, streams: int = 0) -> ClientRecord:
-        """A client has made a call, or the number of its streams changes by `streams`."""
+        """Return a client's record, which is created if necessary, and mark the client as seen. `streams` is added to
+        its number of open streams; the record is kept while it has any."""
         with self._lock:
             if (client := self._records.get(origin)) is None:
                 client = self._records[origin] = ClientRecord(origin)
@@ -97,14 +108,16 @@ class ClientTable:
             return client
 
     def disconnect(self, origin: Origin) -> None:
+        """Record that one of a client's streams has ended."""
         self.find(origin, -1)
 
     def note_denied(self, client: ClientRecord, count: int, what: str) -> None:
+        """Count operations for which the client lacked a right. `what` describes the last of them."""
         client.denied += count
         client.last_denied, client.denied_at = what, self._clock()
 
     def sample(self, client: ClientRecord, keys: Iterable[bytes], weight: float) -> None:
-        """Each of the keys stands for `weight` operations."""
+        """Add keys that a client has used to the sample. Each stands for `weight` operations."""
         with self._lock:
             for key in filter(None, keys):
                 sampled = self._keys.get(key[:_KEY_BYTES]) or self._keys.setdefault(key[:_KEY_BYTES], _SampledKey())
@@ -112,10 +125,13 @@ class ClientTable:
                 sampled.operations += weight
                 if client in sampled.of_clients or len(sampled.of_clients) < _CLIENTS_PER_KEY:
                     sampled.of_clients[client] = sampled.of_clients.get(client, 0.0) + weight
+                if client.program in sampled.of_programs or len(sampled.of_programs) < _CLIENTS_PER_KEY:
+                    sampled.of_programs[client.program] = sampled.of_programs.get(client.program, 0.0) + weight
             if len(self._keys) > MAX_KEYS:
                 self._keys = dict(nlargest(MAX_KEYS // 4, self._keys.items(), key=lambda item: item[1].samples))
 
     def tick(self) -> None:
+        """Begin a new window if one is due, and forget idle clients and old denials."""
         if (now := self._clock()) < self._window_at + WINDOW_S:
             return
         with self._lock:
@@ -126,12 +142,16 @@ class ClientTable:
                     del self._unconnected[client], self._records[client.origin]
             clients = [*self._records.values()]
         for client in clients:
-            client.earlier = _Counts(client.reads, client.writes, client.errors)
+            client.earlier = _Counts(
+                client.reads, client.writes, client.errors, client.request_bytes, client.response_bytes
+            )
             client.reads = client.writes = client.errors = 0
+            client.request_bytes = client.response_bytes = 0
             if now > client.denied_at + _DENIED_S:
                 client.denied, client.last_denied = 0, ""
 
     def add_programs(self, holds: Sequence[wire.Hold]) -> None:
+        """Fill in the program of each hold whose process is a recent client."""
         if holds:
             with self._lock:
                 programs = {client.process: client.identity.program for client in self._records.values()}
@@ -139,12 +159,14 @@ class ClientTable:
                 hold.program = programs.get(hold.process, "")
 
     def describe(self, caller: Caller, limit: int) -> wire.Load:
+        """Report the `limit` busiest clients, the denied ones and the busiest keys, as far as the caller may see
+        them."""
         now, limit = self._clock(), min(limit, _MAX_LISTED)
         with self._lock:
             seconds = max(now - self._earlier_at, 1.0)
             keys, everyone = [*self._frequent_keys(caller, seconds)], [*self._records.values()]
-        clients = sorted((each for each in everyone if _may_see(caller, each)), key=lambda each: -each.operations)
-        listed = clients[:limit] + [each for each in clients[limit:] if each.denied][:limit]
+        clients = sorted((each for each in everyone if _may_see(caller, each)), key=lambda each: -each.load)
+        listed = clients[:limit] + [each for each in clients[limit:] if each.denied][:_MAX_LISTED]
         return wire.Load(
             clients=[_describe(client, seconds, now) for client in listed],
             more_clients=len(clients) - len(listed),
@@ -158,16 +180,22 @@ class ClientTable:
             possible = prefix_range(key) if len(key) == _KEY_BYTES else (key, b"")
             if new.samples + old.samples >= _MIN_SAMPLES and caller.rights.may_read(*possible):
                 total = new.operations + old.operations
-                main = [
-                    str(client)
-                    for client in new.of_clients | old.of_clients
-                    if new.of_clients.get(client, 0) + old.of_clients.get(client, 0) > total / 2
-                    and _may_see(caller, client)
-                ]
-                yield wire.Load.Key(key=key, rate=total / seconds, client="".join(main))
+                yield wire.Load.Key(key=key, rate=total / seconds, client=_main_client(caller, new, old))
 
 
-def _may_see(caller: Caller, client: ClientRecord) -> bool:
+def _main_client(caller: Caller, new: _SampledKey, old: _SampledKey) -> str:
+    """Name the process, or else the program, that causes more than half of a key's operations."""
+    half = (new.operations + old.operations) / 2
+    for client in new.of_clients | old.of_clients:
+        if new.of_clients.get(client, 0) + old.of_clients.get(client, 0) > half and _may_see(caller, client):
+            return str(client)
+    for program in new.of_programs | old.of_programs:
+        if new.of_programs.get(program, 0) + old.of_programs.get(program, 0) > half and _may_see(caller, program):
+            return program.name + (f" as user {program.user!r}" if program.user else "")
+    return ""
+
+
+def _may_see(caller: Caller, client: ClientRecord | Program) -> bool:
     return caller.rights.is_root or client.user == caller.name
 
 
@@ -179,6 +207,8 @@ def _describe(client: ClientRecord, seconds: float, now: float) -> wire.Load.Cli
         reads=(client.reads + client.earlier.reads) / seconds,
         writes=(client.writes + client.earlier.writes) / seconds,
         errors=(client.errors + client.earlier.errors) / seconds,
+        request_bytes=(client.request_bytes + client.earlier.request_bytes) / seconds,
+        response_bytes=(client.response_bytes + client.earlier.response_bytes) / seconds,
         denied=client.denied,
         last_denied=client.last_denied,
         denied_age_s=now - client.denied_at if client.denied else 0,

@@ -21,6 +21,8 @@ PERIOD_S: Final = 60.0
 
 
 class Topic(NamedTuple):
+    """A kind of log line, with its level and its rate limit."""
+
     name: str
     level: int
     lines: int
@@ -35,7 +37,7 @@ ADMINISTRATION: Final = Topic("administrative request", logging.INFO, 600, repea
 
 
 class RequestLog:
-    """Safe from any thread."""
+    """Writes the log lines about requests, at a limited rate for each user and topic. Safe from any thread."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -45,6 +47,7 @@ class RequestLog:
         self._omitted: Counter[tuple[Topic, str]] = Counter()
 
     def add(self, topic: Topic, client: ClientRecord, what: str, result: str) -> None:
+        """Log a request, or only count it if it is a repetition or its user has reached the limit."""
         with self._lock:
             if not self._logged:
                 self._period_end = self._clock() + PERIOD_S
@@ -56,10 +59,12 @@ class RequestLog:
         log.log(topic.level, "%s: %s: %s; %s, client %s", topic.name, what, result, _user(client.user), str(client))
 
     def tick(self) -> None:
+        """End the period if its time is up."""
         if self._logged and self._clock() >= self._period_end:
             self.end_period()
 
     def end_period(self) -> None:
+        """Log how many lines were omitted, and reset the limits."""
         with self._lock:
             omitted, self._omitted, self._logged = self._omitted, Counter(), {}
         for (topic, user), count in omitted.items():

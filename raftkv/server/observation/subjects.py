@@ -87,10 +87,12 @@ READS: Final = frozenset(
 
 
 def kind_of_method(path: str) -> str:
+    """Return the kind of a gRPC method, such as "lease_grant" for "/etcdserverpb.Lease/LeaseGrant"."""
     return re.sub("(?<=[a-z])(?=[A-Z])", "_", path.rpartition("/")[2]).lower()
 
 
 def kinds_of(operations: Iterable[Fields]) -> list[str]:
+    """Return the kind of each operation of a batch."""
     return [
         _INTERVENTIONS.get((op[1], op[3])) or _REQUEST_KINDS.get(op[1][:1], UNKNOWN)
         if op[0] == _REQUEST
@@ -105,6 +107,7 @@ def outcome_of_change(kind: str, status: int) -> str:
 
 
 def outcome_of(error: RpcError) -> str:
+    """Classify the error with which a request has ended."""
     return _OF_ERRORS.get(error.kind) or OUTCOMES.get(error.status, FAILED)
 
 
@@ -119,6 +122,7 @@ def key_of_request(request: Any) -> bytes:
 
 
 def key_of_operation(operation: Operation) -> bytes:
+    """Return the first key of an operation, or the name of its lock or queue; empty if it has none."""
     if operation.code != Code.REQUEST:
         return operation.key.partition(JOBS)[0]
     with suppress(Malformed):
@@ -127,6 +131,7 @@ def key_of_operation(operation: Operation) -> bytes:
 
 
 def denied_key(caller: Caller, permissions: Iterable[Permission]) -> bytes:
+    """Return the first key that the caller has no right to; empty if there is none."""
     of_keys = (each for each in permissions if isinstance(each, ReadKeys | WriteKeys))
     return next((each.key for each in of_keys if not each.is_allowed_to(caller)), b"")
 

@@ -30,7 +30,8 @@ _RESULTS: Final = {
 
 
 class Traffic:
-    """Safe from any thread, but a rare count may be lost. The APIs change the fields themselves, which saves a call."""
+    """Counts, times and logs the requests of a member's clients. It is safe from any thread, but a rare count may be
+    lost. The APIs change the fields themselves, which saves a call."""
 
     def __init__(self, state: StateMachine, slow_s: float) -> None:
         self._state = state
@@ -46,19 +47,23 @@ class Traffic:
         """Of all APIs."""
 
     def tick(self) -> None:
+        """Allow each kind of operation to be timed again, and advance the clients' windows and the log's period."""
         self.timed.clear()
         self.clients.tick()
         self.log.tick()
 
     def note_duration(self, kind: str, seconds: float) -> None:
+        """Add the duration of an operation to the histogram of its kind."""
         self.timed.add(kind)
         (self.durations.get(kind) or self.durations.setdefault(kind, Durations(FINE_LIMITS_S))).add(seconds)
 
     def note_slow(self, client: ClientRecord, kind: str, key: bytes, seconds: float, count: int = 1) -> None:
+        """Log a slow request. `count` is the number of operations in its batch."""
         others = f" in a batch of {count}" if count > 1 else ""
         self.log.add(SLOW, client, with_prefix(kind, key, self._state), f"took {1000 * seconds:.0f} ms{others}")
 
     def note_failure(self, client: ClientRecord, kind: str, key: bytes, outcome: str, count: int = 1) -> None:
+        """Count a client's failed operations, and log them if they were refused."""
         client.errors += count
         if outcome in REFUSALS:
             what = with_prefix(kind, key, self._state)
@@ -68,6 +73,6 @@ class Traffic:
             self.log.add(REFUSED, client, what, REFUSALS[outcome])
 
     def note_change(self, client: ClientRecord, kind: str, request: object, outcome: str) -> None:
-        """`request` is a message or an `Operation`."""
+        """Log an administrative request that has or may have taken effect. `request` is a message or an `Operation`."""
         if outcome in _RESULTS:
             self.log.add(ADMINISTRATION, client, describe_change(kind, request, self._state), _RESULTS[outcome])

@@ -85,6 +85,22 @@ def test_user_sees_only_its_clients_and_the_keys_that_it_may_read(table):
     assert [(each.key, each.client) for each in load.keys] == [(b"shared", "")]
 
 
+def test_key_of_many_processes_is_attributed_to_their_program_for_those_who_may_know(table):
+    for pid in range(1, 31):
+        table.sample(table.find(origin(pid)), [b"hot"], 16)
+    other = SimpleNamespace(name="bank", rights=Rights(False, [((b"hot", b""), 0)]))
+    assert [table.describe(caller, 1).keys[0].client for caller in (ROOT, other)] == ["celery as user 'shop'", ""]
+
+
+def test_few_large_responses_outweigh_many_small_ones_until_their_windows_end(table, clock):
+    table.find(origin(1), 1).reads += 100
+    table.find(origin(2), 1).response_bytes += int(1e6 * WINDOW_S)
+    for expected in [(2, 1e6), (1, 0)], [(1, 0), (2, 0)]:
+        clock.now += WINDOW_S
+        table.tick()
+        assert [(each.pid, each.response_bytes) for each in table.describe(ROOT, 2).clients] == expected
+
+
 def test_log_counts_what_it_leaves_out_and_one_user_does_not_silence_another(caplog, clock):
     log, shop = RequestLog(lambda: clock.now), ClientRecord(origin(1))
     for number in range(100):
