@@ -93,8 +93,8 @@ spec:
             - { name: grpc, containerPort: 2379 }
             - { name: monitoring, containerPort: 2381 }
           resources:
-            # By docs/operating/sizing.md, a full node needs 2.2 times the sum of RAFTKV_MAX_STATE_BYTES and 576 MiB of
-            # history, and 400 MB for itself. Responses that clients do not read may take 1.1 GB more.
+            # The limit is what a full node needs by docs/operating/sizing.md. The request leaves out the part for
+            # responses that clients do not read.
             requests: { cpu: 500m, memory: 3968Mi }
             limits: { memory: 5120Mi }
           securityContext:

@@ -10,6 +10,7 @@ import yaml
 
 from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.config import load_config
+from raftkv.config.memory import memory_needed
 from raftkv.node.discovery import find_id
 from raftkv.node.ports import plan_ports
 from raftkv.protocol.addresses import parse_members
@@ -82,8 +83,17 @@ def test_pods_have_the_memory_that_the_manual_gives_a_full_node():
     [container] = pods["spec"]["template"]["spec"]["containers"]
     config = load_config(None, environment_of(container))
     request, limit = (parse_bytes(container["resources"][each]["memory"] + "B") for each in ("requests", "limits"))
-    assert request >= 2.2 * (config.max_state_bytes + 1.125 * config.max_history_bytes) + 400e6
+    assert request >= memory_needed(config.max_state_bytes, config.max_history_bytes, 0)
     assert limit >= request + 1.1e9, "responses that clients do not read"
+
+
+def test_manual_states_the_memory_for_the_default_limits():
+    config = load_config(None, {})
+    needed = memory_needed(config.max_state_bytes, config.max_history_bytes, config.max_unsent_bytes) / 1e9
+    manual = (DEPLOY.parent / "docs/operating/sizing.md").read_text()
+    assert f"{needed:.1f} GB of [memory]" in manual
+    parts = [float(line.split()[-3]) for line in manual.splitlines() if line.endswith(" GB |")]
+    assert sum(parts) == pytest.approx(needed, abs=0.1)
 
 
 def test_stateful_set_starts_three_members():

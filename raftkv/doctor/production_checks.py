@@ -160,19 +160,23 @@ def _check_machines(view: ExaminedCluster) -> Iterator[Finding]:
 
 def _check_sizes(view: ExaminedCluster) -> Iterator[Finding]:
     """The sums are those of docs/operating/sizing.md."""
+    from raftkv.config.memory import memory_needed  # here, so that other commands of the client start without it
+
     if view.leader is not None and not view.leader.reply.quota_bytes:
         problem = "the store has no limit, so it can grow until the nodes run out of memory"
         yield Finding.of("no_state_limit", problem, "Set MAX_STATE_BYTES on all members.")
     for member, found in _deployments(view):
         state, history = member.reply.quota_bytes, member.setting("MAX_HISTORY_BYTES")
-        memory, disk = 2.2 * (state + 1.125 * history) + 400e6, 3 * (state + history)
-        advice = "Give it more, or lower MAX_STATE_BYTES and MAX_HISTORY_BYTES (raftkv setup DIR --memory SIZE)."
+        memory = memory_needed(state, history, member.setting("MAX_UNSENT_BYTES"))
+        disk = 3 * (state + history)
+        advice = "Give it more, or lower {} (raftkv setup DIR --memory SIZE)."
         if 0 < (has := found.memory_bytes) < _USABLE_MEMORY * memory:
             problem = f"{member.name} has {show_bytes(has)} of memory, but a full store needs {show_bytes(memory)}"
-            yield Finding.of("small_memory", problem, advice, [member.id])
+            limits = "MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES"
+            yield Finding.of("small_memory", problem, advice.format(limits), [member.id])
         if 0 < (size := member.metric("raftkv_disk_size_bytes")) < disk:
             problem = f"{member.name} has a disk of {show_bytes(size)}, but a full store needs over {show_bytes(disk)}"
-            yield Finding.of("small_disk", problem, advice, [member.id])
+            yield Finding.of("small_disk", problem, advice.format("MAX_STATE_BYTES and MAX_HISTORY_BYTES"), [member.id])
 
 
 def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:

@@ -74,12 +74,13 @@ def test_old_member_unlimited_store_and_small_disk_do_not_pass():
 
 
 @pytest.mark.parametrize("memory", [MIN_MEMORY, 4 << 30, 256 << 30])
-@pytest.mark.parametrize(("part", "fails"), [(0.95, False), (0.7, True)])
+@pytest.mark.parametrize(("part", "fails"), [(0.95, False), (0.88, True)])
 def test_limits_of_setup_fit_its_memory(memory, part, fails):
     members, limits = deployed(), limits_for(memory)
     for each in members:
         each.reply.quota_bytes = limits.state
         each.reply.examination.settings["MAX_HISTORY_BYTES"] = str(limits.history)
+        each.reply.examination.settings["MAX_UNSENT_BYTES"] = str(limits.unsent)
         each.reply.examination.deployment.memory_bytes = int(part * memory)
     assert outcome(members)[1] == fails
 

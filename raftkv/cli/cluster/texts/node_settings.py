@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA, REVOCATION_LISTS
+from raftkv.config.memory import largest_state
 
 INSTALLED: Final = "/etc/raftkv"
 """Where a node finds the files of its folder."""
@@ -39,11 +40,10 @@ class Limits(NamedTuple):
 
 
 def limits_for(memory: int) -> Limits:
-    """Solves the sum in docs/operating/sizing.md: memory = 2.2 (state + 1.125 history) + 400 MB + 4 unsent."""
+    """Return the limits with which a full node needs this much memory."""
     unsent = min(memory // 32, 256 << 20)
-    data = (memory - 400_000_000 - 4 * unsent) / 2.2
-    history = min(data / 5, 512 << 20)
-    return Limits(*(int(size) >> 20 << 20 for size in (data - 1.125 * history, history, unsent)))
+    history = min(largest_state(memory, 0, unsent) / 5, 512 << 20)
+    return Limits(*(int(size) >> 20 << 20 for size in (largest_state(memory, history, unsent), history, unsent)))
 
 
 def common_settings(memory: int) -> dict[str, str]:
