@@ -39,6 +39,7 @@ from raftkv.rpc import headers
 from raftkv.rpc import server as rpc
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, ServerConnection
+from raftkv.rpc.counting.address_limit import AddressLimit
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Methods, Run
 from raftkv.rpc.sockets.ports import Audience, Port
@@ -105,11 +106,12 @@ class Listener:
         speak_http2: Callable[[Call], Receiver] | None = None,
         user_of: Callable[[Any], str] | None = None,
         client_address: Callable[[], str] = str,
+        has_users: Callable[[], bool] = bool,
     ) -> None:
         """`fail` has to stop the node. It gets an exception after which the node's responses could be wrong. A loop
         calls `run_queued` after it has read all data that had arrived. The next two arguments handle the requests that
-        are not gRPC, `user_of` is as in `Calls`, and `client_address` is told to a client at the port for members. None
-        of these five is called before `start`."""
+        are not gRPC, `user_of` is as in `Calls`, and `client_address` is told to a client at the port for members.
+        `has_users` says whether authentication is on. None of these six is called before `start`."""
         self.member_tls = None if tls is None else tls.members
         """How to connect to other members."""
         self.has_tls = tls is not None and tls.needs_clients
@@ -139,6 +141,8 @@ class Listener:
         self.methods = Methods(self._note_bug)
         descriptors = _raise_descriptor_limit()
         connections = self._max_connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
+        per_address = min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1))
+        self._per_address = AddressLimit(per_address, connections, has_users)
         self._rpc = _server_type(limits)(
             self.methods.find,
             fail,
@@ -148,7 +152,7 @@ class Listener:
             connections,
             self._begin_http,
             tls,
-            min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1)),
+            self._per_address,
             limits.share_per_address,
             self._is_member,
             partial(refusal_at, client_address=client_address),
@@ -167,7 +171,7 @@ class Listener:
         share = limits.share_per_address
         self.calls = Calls(calls, too_many, more, submit, share, limits.call_timeout)
         self.statuses = Calls(calls, too_many, more, submit, share, limits.call_timeout)
-        lasting = partial(Calls, share=share, user_of=user_of)
+        lasting = partial(Calls, share=share, user_of=user_of, connections=self._per_address)
         self.long_calls = lasting(calls, f"{calls} calls are in progress already (MAX_WAITING_CALLS)")
         """Calls without a time limit. They are counted separately, so that no other call has to wait for their end."""
         waiting = _LOGINS - _LOGINS_AT_ONCE
@@ -202,7 +206,9 @@ class Listener:
     def refusals(self) -> dict[str, int]:
         """How often the limits on connections and streams have refused a client."""
         of_streams = {"client_streams": self.streams.refused, "other_streams": self._other_streams.refused}
-        return self._rpc.refused | of_streams
+        refused = self._rpc.refused | of_streams
+        refused["connections_per_address"] += self._per_address.refused
+        return refused
 
     def needs_proof(self) -> bool:
         """Whether only connections with a member's certificate may make the calls of members."""

@@ -166,6 +166,7 @@ def listener_for(
         (lambda call: node().apis.http.begin_http2(call)) if has_http else None,
         lambda call: node().server.callers.name_for_limits(call),
         lambda: node().server.directory.client_address(node().membership.me),
+        lambda: node().server.host.state.auth.enabled,
     )
 
 

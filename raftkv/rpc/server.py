@@ -23,6 +23,7 @@ from weakref import WeakValueDictionary
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, RpcMethod, ServerConnection
+from raftkv.rpc.counting.address_limit import AddressLimit
 from raftkv.rpc.counting.limits import Arriving, Deadlines, Limits
 from raftkv.rpc.headers import RequestHeaders
 from raftkv.rpc.loop import Loop
@@ -71,7 +72,7 @@ class RpcServer:
         max_connections: int,
         speak_http1: Callable[[ServerConnection], Receiver] | None = None,
         tls: ServerTls | None = None,
-        max_connections_per_address: int = 1 << 20,
+        per_address: AddressLimit | None = None,
         share_per_address: float = 1.0,
         is_member: Callable[[ServerConnection, RequestHeaders], bool] = lambda connection, request: (
             connection.is_member
@@ -91,7 +92,7 @@ class RpcServer:
         self.speak_http1 = speak_http1 or Http1Refusal
         self.tls = tls
         self._max_connections = max_connections
-        self._max_per_address = max_connections_per_address
+        self._per_address = per_address or AddressLimit(1 << 20)
         self._accounts: WeakValueDictionary[str, Account] = WeakValueDictionary()
         """IP address -> the `Account` that counts what the clients at this address use. It exists as long as one of
         their connections or calls refers to it."""
@@ -224,7 +225,7 @@ class RpcServer:
         of_busiest = max((len(connection.origin.connections) for connection in [*self._connections]), default=0)
         return {
             "connections": (len(self._connections), self._max_connections),
-            "connections_per_address": (of_busiest, self._max_per_address),
+            "connections_per_address": (of_busiest, self._per_address.limit),
             "arriving_bytes": self.limits.arriving.usage(),
         }
 
@@ -270,12 +271,14 @@ class RpcServer:
             close_after_fork(connected)
             if self._spare_files.are_released and not self._spare_files.reserve():
                 self._close_idle_connections(_ENDED_AT_ONCE, now - _HANDSHAKE_S, self._connections)
-            host, number = ("unix", 0) if listening.path else (show_host(place), place[1])
+            host, number = ("unix", connected.fileno()) if listening.path else (show_host(place), place[1])
             origin = self.account_of(host)
-            if len(origin.connections) >= self._max_per_address:
+            if len(origin.connections) >= self._per_address.ceiling:
                 self._close_idle_connections(1, now, origin.connections)
             elif len(self._connections) >= self._max_connections:
                 self._close_idle_connections(1, now, self._connections)
+            elif len(origin.connections) >= self._per_address.limit:  # a recent one may be another user's login
+                self._close_idle_connections(1, now - _HANDSHAKE_S, origin.connections)
             try:
                 connected.setblocking(False)
                 if not listening.path:
@@ -316,10 +319,9 @@ class RpcServer:
         connection.account = origin = connection.origin
         if self._spare_files.are_released:
             return self._refuse(connection, "open_files", _NO_FILES)
-        if len(origin.connections) <= self._max_per_address:
+        if len(origin.connections) <= self._per_address.ceiling:
             return ""
-        reason = f"{self._max_per_address} connections from {origin.host} are in use (MAX_CONNECTIONS_PER_ADDRESS)"
-        return self._refuse(connection, "connections_per_address", reason)
+        return self._refuse(connection, "connections_per_address", self._per_address.refusal(origin))
 
     def _refuse(self, connection: ServerConnection, limit: str, reason: str) -> str:
         """Without the exception, the metrics would be missing just now, and a failed probe would restart the node."""

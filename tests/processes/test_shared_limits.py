@@ -10,7 +10,7 @@ import pytest
 from raftkv import Error, NotApplied
 from raftkv.server.leases.limit import MIN_LEASES
 from raftkv.testing import RaftCluster
-from tests.support.long_tests import merge_test, slow_test
+from tests.support.long_tests import merge_test, slow_test, slow_variants
 from tests.support.settings import FAIRLY_STEADY
 
 pytestmark = pytest.mark.builtin_transport
@@ -70,3 +70,31 @@ def test_other_user_gets_streams_and_its_writes_are_forwarded():
         cluster.client(60, "mail").set("k", "v")
         for node in cluster.nodes:
             assert "header" in post(node, "kv/put", {"key": "aw=="}, "mail")
+
+
+@slow_variants
+@pytest.mark.parametrize(("size", "tls", "watches"), [(1, False, False), (3, True, False), (1, True, True)])
+def test_other_users_connect_from_the_address_of_one_that_leaks_clients(size, tls, watches):
+    settings = {**FAIRLY_STEADY, "MAX_CONNECTIONS_PER_ADDRESS": 20}
+    with RaftCluster(size, settings, tls=tls, users={"shop": "secret", "mail": "secret"}) as cluster:
+        leaked = []
+
+        def leak():
+            for _ in range(100):
+                leaked.append(client := cluster.client(3, "shop"))
+                client.get("k")
+                if watches:
+                    leaked.append(client.mirror("k").__enter__())
+
+        cluster.client(60, "shop").set("k", "first")
+        with pytest.raises(NotApplied, match="MAX_CONNECTIONS_PER_ADDRESS"):
+            leak()
+        mail = cluster.client(60, "mail")
+        with mail.watch("k") as watch, mail.lock("nightly"):
+            mail.set("k", "second")
+            assert next(watch).value == b"second"
+        assert cluster.client(60, "root").get("k") == b"second"
+        assert leaked[0].get("k") == b"second"
+        for each in reversed(leaked):
+            each.close()
+        assert cluster.client(60, "shop").get("k") == b"second"

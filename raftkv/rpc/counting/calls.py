@@ -13,8 +13,9 @@ from typing import Final, NamedTuple
 
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, at_end, fail_call
+from raftkv.rpc.counting.address_limit import AddressLimit
 from raftkv.rpc.counting.reserve import UserReserve
-from raftkv.rpc.errors import no_effect
+from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.sockets.accounts import Account
 
 Handler = Callable[[bytes, AnyCall], None]
@@ -46,13 +47,14 @@ class Calls:
         share: float = 1.0,
         queue_timeout_s: float = math.inf,
         user_of: Callable[[AnyCall], str] | None = None,
+        connections: AddressLimit | None = None,
     ) -> None:
         """At most `limit` calls are processed at the same time, and `max_waiting` more may wait. `too_many` is the text
         of a refusal. If calls may wait, `submit` gets the function that starts them, and has to call it in the thread
         of an event loop. The thread that ends a call must not start others itself, because it may be applying entries
         of the Raft log, with the replica's lock held. The clients at one IP address may have at most the fraction
         `share` of the waiting calls, or of all calls if none may wait. In that case, `user_of` gives each user a
-        `UserReserve`."""
+        `UserReserve`, and `connections` counts the connections that the calls occupy."""
         self._limit = limit
         self._too_many = too_many
         self.max_calls = limit + max_waiting
@@ -77,6 +79,7 @@ class Calls:
         """The calls that count towards the limit of their client's address."""
         self._counts: Counter[Account] = Counter()
         self._user_of = user_of
+        self._connections = connections
         self._users: dict[AnyCall, str] = {}
         self._reserve = UserReserve(limit, self._share)
 
@@ -96,6 +99,12 @@ class Calls:
             has_to_wait = not has_reserve and (self._waiting or self.count >= self._limit)
             if has_to_wait or self.are_long:
                 self._count_for_address(call, has_reserve)
+            if self._connections is not None:
+                try:
+                    self._connections.enter(call, user)
+                except RpcError:
+                    self._take_out(call)
+                    raise
             if has_to_wait:
                 self._waiting[call] = None
             if user:
@@ -142,6 +151,8 @@ class Calls:
         """Stop counting a call that has ended, and start waiting ones."""
         with self._lock:
             self.count -= 1
+            if self._connections is not None:
+                self._connections.leave(call)
             if call in self._users:
                 self._reserve.change(self._users.pop(call), -1)
             if self._waiting or self._counted:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 _AT_LEAST: Final = 4
-_FULL_USERS: Final = 5
+FULL_USERS: Final = 5
 """So many users can use all of their parts at the same time."""
 
 
@@ -14,13 +14,13 @@ class UserReserve:
 
     def __init__(self, limit: int, share: int) -> None:
         """`share` is the limit for one address. The reserve applies there too, since users may share a host."""
-        self._per_user = min(max(limit // 10, _AT_LEAST), share)
-        self._ceiling = limit + _FULL_USERS * self._per_user
+        self.per_user = min(max(limit // 10, _AT_LEAST), share)
+        self._ceiling = limit + FULL_USERS * self.per_user
         self._held: dict[str, int] = {}
 
     def admits(self, user: str, used: int, amount: int = 1) -> bool:
         """`used` is what all hold together. A caller without a user has no reserve."""
-        return bool(user) and self._held.get(user, 0) + amount <= self._per_user and used + amount <= self._ceiling
+        return bool(user) and self._held.get(user, 0) + amount <= self.per_user and used + amount <= self._ceiling
 
     def change(self, user: str, by: int) -> None:
         """Count all that a user takes and returns, also below the limit."""

@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.rpc import frames, messages
 from raftkv.rpc.connection import Http1Refusal
+from raftkv.rpc.counting.address_limit import AddressLimit
 from raftkv.rpc.frames import frame
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
@@ -25,7 +26,7 @@ def rpc() -> Iterator[Serving]:
     """A server with a loop for clients, and with two connections for each address."""
     with serving() as rpc, second_loop(rpc) as loop:
         rpc.server.default_loop = loop
-        rpc.server._max_per_address = 2
+        rpc.server._per_address = AddressLimit(2)
         yield rpc
 
 
