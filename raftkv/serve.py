@@ -19,7 +19,7 @@ from typing import Final
 
 from raftkv.cli.arguments import Parser, default_directory, path, program_name
 from raftkv.cli.program import Failed, exit_status
-from raftkv.cli.startup import handle_stop_signals
+from raftkv.cli.startup import flush_or_discard_output, handle_stop_signals
 from raftkv.client import arguments as client_arguments
 from raftkv.config import load_config
 from raftkv.local.forks import Launcher, Program
@@ -44,6 +44,8 @@ def _run(arguments: argparse.Namespace, signals: Sequence[int]) -> int:
             return _serve(launcher, arguments, signals)
     except (OSError, RuntimeError) as error:
         raise Failed(str(error)) from None
+    finally:
+        flush_or_discard_output()
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:

@@ -33,7 +33,7 @@ from raftkv.cli.daemon.check import check_start, identity_at_start
 from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
 from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
-from raftkv.cli.startup import STOP_SIGNALS, missing_package, require_packages_of_node
+from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_package, require_packages_of_node
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_address, find_id
 from raftkv.node.node import NodeRuntime
@@ -207,6 +207,7 @@ def _exit_status(status: int, node_log: TextLog) -> int:
     """If an output of the log is blocked, end the process here: Python's own exit would wait for the output."""
     if not node_log.flush():
         os._exit(status)
+    flush_or_discard_output()
     return status
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 # Import only what is fast to import (not pathlib or typing): until this module has run, Ctrl-C still prints a
 # traceback.
 import gc
+import io
 import os
 import signal
 import sys
@@ -109,7 +110,7 @@ def give_up_output(problem: str, error: OSError) -> bool:
     pipe has closed it, as `head` does, this is no error: print nothing, and return False. Otherwise return True."""
     if not isinstance(error, BrokenPipeError):
         print(f"{problem}: {error.strerror}", file=sys.stderr)
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # otherwise the flush at exit would fail too
+    _discard_output()  # otherwise the flush at exit would fail too
     return not isinstance(error, BrokenPipeError)
 
 
@@ -124,6 +125,40 @@ def _open_closed_streams() -> None:
         sys.stderr = open(os.devnull, "w")  # noqa: SIM115 (open until the program ends)
 
 
+class _LossyFile(io.FileIO):
+    """Discards what can't be written, as on a full disk."""
+
+    def write(self, data: Any, /) -> int:
+        rest = bytes(data)
+        try:
+            while rest and (written := super().write(rest)):
+                rest = rest[written:]
+        except OSError:
+            pass
+        return len(data)
+
+
+def _ignore_errors_of_stderr() -> None:
+    """A message that can't be written must not change the exit status. Python's own stream raises an error, keeps the
+    text, and sets the status to 120 if it still can't write that at the exit."""
+    if sys.stderr is sys.__stderr__ and not sys.stderr.isatty():
+        file = _LossyFile(sys.stderr.fileno(), "w", closefd=False)
+        sys.stderr = io.TextIOWrapper(file, sys.stderr.encoding, sys.stderr.errors, line_buffering=True)
+
+
+def flush_or_discard_output() -> None:
+    """Avoid the exit status 120 in a server, whose standard output has messages and no result."""
+    try:
+        if sys.stdout is not None:
+            sys.stdout.flush()
+    except OSError:
+        _discard_output()
+
+
+def _discard_output() -> None:
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
 def prepare(program: str) -> None:
     """Set up the handling of errors and signals for the program at this path, if it belongs to this package."""
     # On Windows, an installed command is an archive with this module in it.
@@ -132,6 +167,7 @@ def prepare(program: str) -> None:
         return
     sys.excepthook = explain
     _open_closed_streams()
+    _ignore_errors_of_stderr()
     is_node = name in ("raft_node.py", "raftkv-node", "raftkv-etcd")
     if is_node or name in ("admin.py", "storage.py"):
         require_posix()
