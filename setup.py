@@ -67,5 +67,6 @@ with TemporaryDirectory(prefix="raftkv-build-") as directory:
         ext_modules=compiled_modules(directory) if os.environ.get("RAFTKV_COMPILE") == "yes" else [],
         long_description=run_path("scripts/description.py")["describe"](Path()),
         long_description_content_type="text/markdown",
-        options={"build_ext": {"parallel": os.cpu_count()}},
+        # setuptools never cleans its default directory, build/, and would pack the files of earlier builds too.
+        options={"build": {"build_base": f"{directory}/setuptools"}, "build_ext": {"parallel": os.cpu_count()}},
     )

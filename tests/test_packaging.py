@@ -120,6 +120,22 @@ def files_that_docker_gets(tmp_path: Path) -> Path:
 
 
 @slow_test
+def test_wheel_has_nothing_of_an_earlier_build(tmp_path: Path) -> None:
+    source = files_that_docker_gets(tmp_path)
+    stale = source / "build/lib/raftkv"
+    stale.mkdir(parents=True)
+    for name in "removed.py", "version.py":
+        (stale / name).write_text("# of another release\n")
+        os.utime(stale / name, (2**32, 2**32))  # setuptools copies only files that are newer
+    done = run([sys.executable, "-m", "pip", "wheel", "--no-deps", str(source)], tmp_path, SECONDS)
+    assert done.status == 0, done.stderr
+    [built] = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(built) as files:
+        assert "raftkv/removed.py" not in files.namelist()
+        assert files.read("raftkv/version.py") == (ROOT / "raftkv/version.py").read_bytes()
+
+
+@slow_test
 def test_installation_is_plain_python_even_with_a_compiler(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "venv")
     environment.install("--no-deps", str(files_that_docker_gets(tmp_path)))
@@ -265,12 +281,15 @@ def test_the_installed_library_warns_of_nothing(environment: Environment, tmp_pa
 @long_test
 def test_type_checker_of_a_user_sees_the_types(environment: Environment, tmp_path: Path) -> None:
     program = "from raftkv import Client\nclient = Client(['h:1'])\nreveal_type(client.get('k'))\nclient.get(5)\n"
+    program += "with client.queue('q').take(), client.queue_group(['q']).take():\n"
+    program += "    reveal_type(client.queue('q').take(timeout=1))\n"
     (tmp_path / "program.py").write_text(program)
     python = str(environment.programs / "python")
     words = [sys.executable, "-m", "mypy", "--strict", "--python-executable", python, "program.py"]
     done = run(words, tmp_path, SECONDS)
     assert 'Revealed type is "bytes | None"' in done.stdout, done.stdout
     assert 'program.py:4: error: No overload variant of "get"' in done.stdout
+    assert 'Job[Any] | None"' in done.stdout
     assert "Found 1 error" in done.stdout
 
 
