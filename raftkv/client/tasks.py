@@ -114,7 +114,7 @@ class Task:
 def current_scheduler() -> Scheduler:
     """Where the current coroutine runs, which must not be a caller's thread."""
     runner = RUNNER.get()
-    return _LoopScheduler(asyncio.get_running_loop()) if runner is EVENT_LOOP else cast(Scheduler, runner)
+    return _LoopScheduler(asyncio_loop()) if runner is EVENT_LOOP else cast(Scheduler, runner)
 
 
 def spawn(coroutine: Coroutine[Any, Any, Any]) -> Task:
@@ -145,7 +145,7 @@ class _LoopScheduler:
 
 class _EventLoop:
     async def wait(self, signal: Signal, seconds: float) -> None:
-        loop = asyncio.get_running_loop()
+        loop = asyncio_loop()
         future = loop.create_future()
         timer = None if seconds == NEVER else loop.call_later(seconds, _resolve, [future])
         signal.wakers[wake := partial(wake_tasks, [future])] = None
@@ -156,6 +156,16 @@ class _EventLoop:
             del signal.wakers[wake]
             if timer is not None:
                 timer.cancel()
+
+
+def asyncio_loop() -> asyncio.AbstractEventLoop:
+    """Like `asyncio.get_running_loop`, with an error that names the cause."""
+    if (loop := asyncio._get_running_loop()) is None:
+        raise RuntimeError(
+            "AsyncClient needs a running event loop of asyncio, and does not support trio: choose anyio's backend "
+            "asyncio, or call a blocking Client with trio.to_thread.run_sync"
+        )
+    return loop
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

@@ -20,6 +20,7 @@ from raftkv.client.errors import Error, NotHeld
 from raftkv.client.inheritance import keep, renewal_lock
 from raftkv.client.interrupts import call_locked
 from raftkv.client.portal import Blocking, Portal
+from raftkv.client.tasks import asyncio_loop
 from raftkv.rpc.sockets.portable import current_caller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -45,7 +46,7 @@ class AsyncReleasing:
         raise NotImplementedError
 
     def _caller(self) -> object:
-        return current_caller() if self._renewer.for_threads else asyncio.current_task()
+        return current_caller() if self._renewer.for_threads else asyncio.current_task(asyncio_loop())
 
     def _holds(self) -> int:
         """How often the caller has acquired this object, and not released it."""
@@ -62,11 +63,12 @@ class AsyncHolding(AsyncReleasing):
     _is_reentrant = False
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
+        self._renewer = renewer  # first, so that pickling fails with its error
         self._wait_queue, self._epoch = WaitQueue(1), renewer.epoch
         self.lost = cast(asyncio.Event, renewer.new_loss(self._wait_queue.has_run_out))
         """An event. It is set when the lock is lost, because its lease has ended or its key was deleted. It is cleared
         when the lock is held again."""
-        self._renewer, self._name, self._on_lost = renewer, name, on_lost
+        self._name, self._on_lost = name, on_lost
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}, {self._describe()}>"
@@ -170,6 +172,9 @@ class AsyncHolding(AsyncReleasing):
         another client may have held it meanwhile."""
         if self._renewer.for_threads:
             self.check_owner(self._caller())
+        await self._release_level()
+
+    async def _release_level(self) -> None:
         if (ticket := self.holder()).depth > 1:
             ticket.depth -= 1
         else:

@@ -9,12 +9,15 @@ locks, write locks and the permits of semaphores are *shared* locks: they have t
 
 from __future__ import annotations
 
+from collections.abc import Coroutine
 from functools import partial
+from typing import Any
 
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
 from raftkv.client.coordination.holding import AsyncHolding, Holding
 from raftkv.client.coordination.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.tickets import Ticket
+from raftkv.client.errors import NotHeld
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import HOLDERS, key_of
 from raftkv.protocol.operations import TRY_NOW
@@ -70,6 +73,8 @@ class AsyncLock(AsyncHolding):
     ) -> None:
         super().__init__(renewer, name, on_lost)
         self._ttl, self._is_reentrant, self._claim = ttl, reentrant, claim
+        self._open_blocks: list[object] = []
+        """For each `with` block of a reentrant `Lock`, the thread that has entered it."""
 
     async def __aenter__(self) -> AsyncLock:
         await self.acquire()
@@ -85,6 +90,28 @@ class AsyncLock(AsyncHolding):
     def locked(self) -> bool:
         """Whether the lock is held through this object."""
         return self.is_held()
+
+    async def _enter_block(self) -> None:
+        await self.acquire()
+        self._open_blocks.append(self._caller())
+
+    def _end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+        if blocks := self._open_blocks:
+            if (caller := self._caller()) in blocks:
+                blocks.remove(caller)
+            elif (ticket := self._wait_queue.held()) and ticket.owner in blocks:
+                blocks.remove(ticket.owner)
+                return self._end_block_of_other_thread()
+        return self.release()
+
+    async def _end_block_of_other_thread(self) -> None:
+        """The owner will never release this level. The program still has to learn that the lock does not protect it:
+        meanwhile the owning thread may have entered the lock again for unrelated work."""
+        await self._release_level()
+        raise NotHeld(
+            "a block of a reentrant lock began on one thread and ended on another, as in a dependency of FastAPI; "
+            "its hold was released, but such blocks do not exclude each other: use a plain lock, without reentrant=True"
+        )
 
     def _new_ticket(self, value: bytes) -> Ticket:
         return LockTicket(self._renewer, self._name, self._ttl, self._claim or value, is_shared=bool(self._claim))
@@ -111,7 +138,10 @@ class Lock(Holding[AsyncLock]):
     """
 
     def __enter__(self) -> Lock:
-        self.acquire()
+        if self._twin._is_reentrant:
+            self._acquiring(self._twin._enter_block())
+        else:
+            self.acquire()
         return self
 
     # Generated from AsyncLock by scripts/generate_blocking.py, up to the end of the class:

@@ -6,13 +6,17 @@ protocol/lock_keys.py describes the keys.
 
 from __future__ import annotations
 
+import inspect
 from functools import partial
+from typing import NamedTuple
 
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
 from raftkv.client.coordination.holding import AsyncReleasing, Releasing
 from raftkv.client.coordination.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.locks import AsyncLock, Lock
 from raftkv.client.errors import NotHeld
+from raftkv.client.inheritance import renewal_lock
+from raftkv.client.interrupts import call_locked
 from raftkv.client.keys.entries import checked_number
 from raftkv.protocol.lock_keys import PERMIT, Claim
 
@@ -21,6 +25,15 @@ def shared_lock(
     renewer: LeaseRenewer, name: str | bytes, ttl: Seconds, on_lost: OnLost | None, kind: bytes, count: int = 1
 ) -> AsyncLock:
     return AsyncLock(renewer, checked_name(name), checked_ttl(ttl), on_lost, False, Claim(kind, count).encode())
+
+
+class _Owner(NamedTuple):
+    """Who has acquired a permit."""
+
+    caller: object
+    """The thread or task."""
+    scope: object
+    """See `AsyncSemaphore._scope`."""
 
 
 class AsyncSemaphore(AsyncReleasing):
@@ -35,8 +48,10 @@ class AsyncSemaphore(AsyncReleasing):
     ) -> None:
         count, self._name, ttl = checked_number("count", count), checked_name(name), checked_ttl(ttl)
         self._new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
-        self._permits: dict[AsyncLock, object] = {}
-        """Permit -> the thread or task that has acquired it. Removing an item is atomic."""
+        self._permits: dict[AsyncLock, _Owner] = {}
+        """The oldest first. Removing an item is atomic."""
+        self._deferred: list[set[AsyncLock]] = []
+        """For each block that has ended without a known permit, all permits at that time. One of them was its own."""
         self._renewer = renewer
 
     def __repr__(self) -> str:
@@ -54,9 +69,49 @@ class AsyncSemaphore(AsyncReleasing):
 
     async def release(self) -> None:
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
-        for permit in (*reversed(self._own_permits()), *self._permits.copy()):  # without its own, the oldest
+        caller, permits = self._caller(), self._permits.copy()
+        own = [permit for permit, owner in permits.items() if owner.caller == caller]
+        await self._release_first([*reversed(own), *permits])  # without its own, the oldest
+
+    async def _end_block(self, has_failed: bool) -> None:
+        """Release the block's permit. If that is unknown, a guess could take the permit of a block that is open."""
+        if own := self._own_permits():
+            return await self._release_first([*reversed(own), *self._permits.copy()])
+        self._renewer.store.renew()
+        if len(candidates := call_locked(renewal_lock(), self._defer_if_ambiguous)) > 1:
+            return self._release_deferred()
+        return await self._release_first([*(candidates or self._permits.copy())])
+
+    def _defer_if_ambiguous(self) -> set[AsyncLock]:
+        """Return the permits that the ending block may have. The permits and blocks of a parent process don't count."""
+        candidates = {permit for permit in self._permits.copy() if permit._epoch == self._renewer.epoch}
+        if len(candidates) > 1:
+            self._deferred = [*(earlier for earlier in self._deferred if earlier & candidates), candidates]
+        return candidates
+
+    def _release_deferred(self) -> None:
+        """Release the permits that no open block can be using, without waiting for the cluster."""
+
+        def release_unused() -> None:
+            # A later set has all remaining permits of the earlier ones. If these are no more than the blocks that have
+            # ended up to then, each belongs to one of those blocks.
+            for ended in range(len(self._deferred), 0, -1):
+                if len(unused := self._deferred[ended - 1].intersection(self._permits.copy())) <= ended:
+                    del self._deferred[:ended]
+                    for permit in unused:
+                        if self._permits.pop(permit, None) is not None:
+                            permit.give_back()
+                    return
+
+        if self._deferred:
+            call_locked(renewal_lock(), release_unused)
+
+    async def _release_first(self, permits: list[AsyncLock]) -> None:
+        """Release the first of these permits that no other thread has released."""
+        for permit in permits:
             try:
                 if self._permits.pop(permit, None) is not None:
+                    self._release_deferred()
                     return await permit.release()
             except BaseException:
                 permit.give_back()
@@ -66,15 +121,24 @@ class AsyncSemaphore(AsyncReleasing):
     async def _acquire(self, permit: AsyncLock, blocking: bool, timeout: Seconds | None) -> bool:
         try:
             if is_held := await permit.acquire(blocking, timeout):
-                self._permits[permit] = self._caller()
+                self._permits[permit] = _Owner(self._caller(), self._scope())
             return is_held
         except BaseException:
             permit.give_back()
             raise
 
+    def _scope(self) -> object:
+        """Identify the innermost generator that runs the caller, or else its thread or task. Blocks end in reverse
+        order only within such a scope: FastAPI runs the halves of a dependency with `yield` on any of its threads."""
+        flag = inspect.CO_GENERATOR if self._renewer.for_threads else inspect.CO_ASYNC_GENERATOR
+        frame = inspect.currentframe()
+        while frame is not None and not frame.f_code.co_flags & flag:
+            frame = frame.f_back
+        return self._caller() if frame is None else id(frame)  # the frame itself would keep its variables alive
+
     def _own_permits(self) -> list[AsyncLock]:
-        caller = self._caller()
-        return [permit for permit, owner in self._permits.copy().items() if owner == caller]
+        scope = self._scope()
+        return [permit for permit, owner in self._permits.copy().items() if owner.scope == scope]
 
     def _holds(self) -> int:
         return len(self._own_permits())
@@ -83,6 +147,7 @@ class AsyncSemaphore(AsyncReleasing):
         for permit in self._own_permits()[max(holds, 0) :]:
             self._permits.pop(permit, None)
             permit.give_back()
+        self._release_deferred()
 
 
 class Semaphore(Releasing[AsyncSemaphore]):

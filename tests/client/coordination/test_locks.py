@@ -455,6 +455,34 @@ def test_reentrant_lock_is_released_only_by_the_thread_that_holds_it(client):
     assert not lock.locked()
 
 
+def test_block_of_a_reentrant_lock_that_ends_on_another_thread_releases_one_level(client, tickets):
+    lock = client.lock("moved", reentrant=True)
+
+    def dependency():
+        with lock:
+            yield
+
+    requests = [dependency(), dependency()]
+    for request in requests:
+        next(request)
+    with ThreadPoolExecutor(1) as thread:
+        for request in requests:
+            assert len(tickets("moved")) == 1
+            with pytest.raises(NotHeld, match="use a plain lock"):
+                thread.submit(next, request, None).result()
+    assert tickets("moved") == []
+
+
+def test_block_that_has_released_its_reentrant_lock_leaves_the_next_holder_alone(client):
+    lock = client.lock("left-early", reentrant=True)
+    with ThreadPoolExecutor(1) as thread:
+        with pytest.raises(NotHeld, match="not held by this thread"), lock:  # noqa: PT012
+            lock.release()
+            thread.submit(lock.__enter__).result()
+        assert lock.locked()
+        thread.submit(lock.__exit__, None).result()
+
+
 async def test_reentrant_lock_refuses_its_last_owner_as_soon_as_another_task_has_it(addresses):
     async with AsyncClient(addresses) as client:
         lock = client.lock("owners", reentrant=True)

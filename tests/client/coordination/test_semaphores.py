@@ -1,11 +1,14 @@
 """Semaphores, with real nodes."""
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import permutations
 
 import pytest
 
-from raftkv import NotHeld
+from raftkv import AsyncClient, NotHeld
 from tests.support.processes import wait_until
 
 
@@ -71,3 +74,62 @@ def test_release_lets_the_next_one_in(client):
 def test_wrong_count_is_refused(client, count):
     with pytest.raises((ValueError, TypeError)):
         client.semaphore("wrong", count)
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))])
+def test_generator_releases_its_own_permit_on_any_thread(client, order):
+    semaphore = client.semaphore("dependency", 3)
+
+    def dependency():
+        with semaphore as permit:
+            yield permit
+
+    requests = [dependency() for _ in range(3)]
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as another:
+        permits = [
+            thread.submit(next, each).result() for thread, each in zip((one, one, another), requests, strict=True)
+        ]
+        for ended, number in enumerate(order, start=1):
+            one.submit(next, requests[number], None).result()
+            assert [permit.locked() for permit in permits] == [each in order[ended:] for each in range(3)]
+    assert client.keys("dependency/") == []
+
+
+async def test_asynchronous_generator_releases_its_own_permit_in_any_task(addresses):
+    async def dependency():
+        async with semaphore as permit:
+            yield permit
+
+    async with AsyncClient(addresses) as client:
+        semaphore = client.semaphore("async-dependency", 2)
+        requests = [dependency(), dependency()]
+        permits = [await anext(request) for request in requests]
+        await asyncio.ensure_future(requests[1].aclose())
+        assert [permit.locked() for permit in permits] == [True, False]
+        await requests[0].aclose()
+        assert await client.keys("async-dependency/") == []
+
+
+def test_unknown_permit_is_released_when_the_blocks_that_were_open_have_ended(client):
+    semaphore = client.semaphore("deferred", 4)
+    first, second, third, later = (ExitStack() for _ in range(4))
+    with ThreadPoolExecutor(1) as entering, ThreadPoolExecutor(1) as leaving:
+        permits = [first.enter_context(semaphore)]
+        permits += [entering.submit(stack.enter_context, semaphore).result() for stack in (second, third)]
+        for stack in third, second:
+            leaving.submit(stack.close).result()
+            assert all(permit.locked() for permit in permits)
+        permits.append(entering.submit(later.enter_context, semaphore).result())
+        first.close()
+        assert [permit.locked() for permit in permits] == [False, False, False, True]
+        leaving.submit(later.close).result()
+    wait_until(lambda: not client.keys("deferred/"), "all permits are free")
+
+
+def test_explicit_release_on_another_thread_frees_the_oldest_permit_at_once(client):
+    semaphore = client.semaphore("explicit", 2)
+    semaphore.acquire()
+    with semaphore as permit, ThreadPoolExecutor(1) as thread:
+        thread.submit(semaphore.release).result()
+        assert permit.locked()
+        assert len(client.keys("explicit/holders/")) == 1
