@@ -65,6 +65,7 @@ from raftkv.client.keys.views import AsyncView
 from raftkv.client.pipeline.awaiting import LoopDriver
 from raftkv.client.pipeline.calls import EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
 from raftkv.client.store import StoreCall
+from raftkv.client.tasks import asyncio_loop
 from raftkv.client.threads import in_thread
 from raftkv.client.users import AsyncUsers
 from raftkv.client.watches.feed import feed_opener
@@ -598,6 +599,7 @@ class AsyncClient(BaseClient):
         super()._open(access, before)
 
     async def __aenter__(self) -> AsyncClient:
+        asyncio_loop()  # under trio, fail here and not at the end of the block
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -635,7 +637,7 @@ class AsyncClient(BaseClient):
         return await self._send(kind(code, key, value, expected, monotonic() + self._timeout))
 
     async def _send(self, call: PendingCall) -> Any:
-        if self._loop is not (loop := asyncio.get_running_loop()) or TEST_ADDRESSES:
+        if self._loop is not (loop := asyncio._get_running_loop() or asyncio_loop()) or TEST_ADDRESSES:
             self._renew()
             self._loop = self._loop or loop
             if self._loop is not loop:
@@ -689,7 +691,7 @@ class AsyncClient(BaseClient):
     async def _backup(self, path: FilePath, progress: Progress, saving: Progress) -> BackupInfo:
         from raftkv.client.backup_file import make_backup  # here, because most programs do not need it
 
-        loop = asyncio.get_running_loop()
+        loop = asyncio_loop()
         is_wanted = True
 
         def report_progress(done: int, size: int) -> None:

@@ -15,7 +15,7 @@ import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 from weakref import WeakMethod
 
 from google.protobuf.message import DecodeError, Message
@@ -23,7 +23,16 @@ from google.protobuf.message import DecodeError, Message
 from raftkv.client.arguments import Seconds, checked_ttl
 from raftkv.client.background import Background
 from raftkv.client.cluster import Cluster
-from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.errors import (
+    NOT_DONE,
+    NOT_READ,
+    Error,
+    NotApplied,
+    NotHeld,
+    OutcomeUnknown,
+    WrongType,
+    WrongValue,
+)
 from raftkv.client.failures import received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
@@ -79,6 +88,13 @@ class RemoteStore:
         self.at_start_over: list[Callable[[], None]] = []
         """Functions that forget what belonged to the former cluster."""
         self.reset(cluster, driver)
+
+    def __reduce__(self) -> NoReturn:
+        """All these objects refer to the store. The same method in their own classes would break `copy.copy`."""
+        raise WrongType(
+            "a queue, job, lock, semaphore, election, lease or watch of raftkv cannot be pickled, since it belongs to "
+            "one process: pass the client and the name instead, and call client.queue(name) or client.lock(name) there"
+        )
 
     @property
     def timeout(self) -> float:

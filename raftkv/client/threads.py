@@ -46,8 +46,15 @@ async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
     """Like `asyncio.to_thread`, but always in a new thread. If the caller is cancelled, the function still runs to its
     end. With `to_thread`, it would occupy a thread of the event loop's pool until then. Raises NotApplied if the system
     cannot start a thread. `to_thread` would fail too, but only after queueing the function, which might run later."""
-    from raftkv.client.tasks import Signal  # here, because a node does not need asyncio
+    from raftkv.client.tasks import (
+        EVENT_LOOP,
+        RUNNER,
+        Signal,
+        asyncio_loop,
+    )  # here, because a node does not need asyncio
 
+    if RUNNER.get() is EVENT_LOOP:
+        asyncio_loop()  # raises before the function has any effect
     outcome = start(function, *arguments)
     outcome.add_done_callback((ended := Signal()).set)
     await ended.wait()

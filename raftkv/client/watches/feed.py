@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Final, Literal, NamedTuple
 
 from raftkv.client.clock import now
@@ -185,7 +186,13 @@ def feed_opener(
     """Return a function that begins a watch. The hub's `Scheduler` has to call it."""
     if revision is not None:
         checked_number("revision", revision)
-    return lambda: Feed(hub_of(store), *keys, revision, previous, state)
+    return partial(_open_feed, store, keys, revision, previous, state)  # pickling then fails with the store's error
+
+
+def _open_feed(
+    store: RemoteStore, keys: tuple[bytes, bytes], revision: int | None, previous: bool, state: bool
+) -> Feed:
+    return Feed(hub_of(store), *keys, revision, previous, state)
 
 
 def _size(event: Event) -> int:
