@@ -105,6 +105,9 @@ class FaultInjector:
 
     def _crash_at_boundary(self) -> None:
         member, trap = self._context.victim(), self._draw_trap()
+        if member.has_slow_syncs and self._rng.random() < 0.7:
+            boundary = self._rng.choice([Boundary.MESSAGE, Boundary.WRITE, Boundary.APPLY, Boundary.RESPONSE])
+            trap = Trap(boundary, trap.countdown, trap.power_lost, needs_deferred_sync=True)
         if trap.boundary in _AT_A_START or self._rng.random() < 0.2:
             member.crash(power_lost=self._rng.random() < 0.3)
         member.trap = trap

@@ -101,6 +101,8 @@ class Trap:
     """A part of the file's name."""
     then: Trap | None = None
     """For the next process."""
+    needs_deferred_sync: bool = False
+    """Only boundaries count that a leader passes before a sync that it has deferred."""
 
 
 @dataclass(eq=False, slots=True)
@@ -635,6 +637,8 @@ class Member:
             self._let_readers_go()
         trap = self.trap
         if trap is None or trap.boundary is not boundary or trap.file not in file:
+            return
+        if trap.needs_deferred_sync and not (self.replica and self.replica.raft.is_sync_deferred):
             return
         trap.countdown -= 1
         if trap.countdown < 0:

@@ -255,6 +255,7 @@ def _with_slow_syncs(plan: Plan, rng: random.Random) -> Plan:
     return replace(
         plan,
         has_slow_syncs=True,
+        faults=plan.faults | {Fault.CRASH_AT_BOUNDARY},
         sync_time=sync_time,
         configs={member: replace(config, slow_sync=slow_sync) for member, config in plan.configs.items()},
     )
