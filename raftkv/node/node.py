@@ -33,6 +33,7 @@ from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.clock_steps import log_steps
 from raftkv.node.founding import DEFAULT_START, Founding, StartMode
 from raftkv.node.member_addresses import MemberAddresses
+from raftkv.node.message_log import MessageLog
 from raftkv.node.monitor import Monitor
 from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
@@ -119,6 +120,7 @@ class NodeRuntime:
         self._round_began_at = self._grace_period_end = self._ping_at = 0.0
         self._pause_at = math.inf
         """From when on the current round of the replica pauses for heartbeats."""
+        self._messages = MessageLog(self.now())
         self._build_replica(progress)
         if mode.is_new:
             self._replica.raft.expect_no_leader(self.now())
@@ -384,6 +386,8 @@ class NodeRuntime:
         role = raft.role
         if isinstance(role, Leader) and now > role.heartbeat_due + self._config.heartbeat_interval:
             monitor.delays.late_heartbeats += 1
+        if self._messages.is_enabled:
+            self._messages.received(inputs)
         more = self._run_replica(inputs, now)
         while raft.is_sync_deferred:
             if reads := self._replica_lock.take(is_read):
@@ -397,6 +401,7 @@ class NodeRuntime:
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S
             peers.keep_connected()
+            self._messages.tick(now)
         return more or self._pause_at != first_pause  # a heartbeat during a pause may have committed entries
 
     def _run_replica(self, inputs: list[Input], now: float) -> bool:
@@ -435,9 +440,13 @@ class NodeRuntime:
         return is_accepted
 
     def step(self, inputs: list[Input], now: float) -> None:
+        if self._messages.is_enabled:
+            self._messages.received(inputs)
         self._replica.step(filter(self._peers.accepts, inputs), now)
 
     def _send(self, message: Message) -> None:
+        if self._messages.is_enabled:
+            self._messages.sent(message)
         if self.monitor.recorder.is_counting:
             self.monitor.recorder.count(message)
         if isinstance(message, InstallSnapshot):
@@ -474,6 +483,8 @@ class NodeRuntime:
         let_others_run()  # other threads read the heartbeats
         raft = self._replica.raft
         heartbeats: list[Any] = [*filter(self._accepts, self._replica_lock.take(raft.is_heartbeat))]
+        if self._messages.is_enabled:
+            self._messages.received(heartbeats)
         for message in raft.heartbeat_during_apply(heartbeats, self.now()):
             self._replica.send(message)
         self._pause_at = self.now() + _BETWEEN_PAUSES

@@ -34,6 +34,7 @@ class MalformedMessage(ValueError):
 
 
 _MAX_COUNT: Final = 1 << 62
+_MAX_REFUSAL_LENGTH: Final = 200
 MAX_LEASE_MS: Final = 3_600_000
 """The longest lease that a leader asks for: the largest allowed value of the setting LEASE_DURATION."""
 MAX_REMAINING_LEASE_MS: Final = 5_400_001
@@ -185,6 +186,7 @@ def reply_to_wire(
     return wire.RequestVoteReply(
         term=reply.term,
         vote_granted=reply.granted,
+        refusal=reply.refusal,
         remaining_lease=reply.remaining_lease_ms,
         wall_clock_ms=wall_clock_ms,
         pre_vote=reply.pre_vote,
@@ -225,6 +227,7 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
         recipient=me,
         term=reply.term,
         granted=reply.vote_granted,
+        refusal=reply.refusal[:_MAX_REFUSAL_LENGTH] if reply.refusal.isprintable() else "",
         pre_vote=reply.pre_vote,
         remaining_lease_ms=reply.remaining_lease,
         incarnation=reply.incarnation,

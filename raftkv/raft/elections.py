@@ -202,22 +202,28 @@ def _start_election_early(member: Member, follower: Follower) -> None:
 
 
 def reply_to_request(member: Member, request: RequestVote, granted: bool) -> None:
+    refusal = "" if granted else _reason_to_refuse(member, request)
     if not granted and not request.pre_vote:
-        member.report("no vote", request.sender, reason=_reason_to_refuse(member, request))
+        member.report("no vote", request.sender, reason=refusal)
     term = request.term if granted else member.current_term  # if granted, the two differ only for a pre-vote
     remaining_ms = member.promises.remaining_ms(member.now, request.released)
     member.send(
-        RequestVoteReply(member.id, request.sender, term, granted, request.pre_vote, remaining_ms, call=request.call)
+        RequestVoteReply(
+            member.id, request.sender, term, granted, request.pre_vote, remaining_ms, refusal, call=request.call
+        )
     )
 
 
 def _reason_to_refuse(member: Member, request: RequestVote) -> str:
     if request.term < member.current_term:
         return f"term {request.term} is over"
+    if request.pre_vote and request.term == member.current_term:
+        return f"term {request.term} has begun already"
     if request.term > member.current_term:
-        # A member adopts a later term before it responds, unless the request is disruptive (`is_disruptive`).
-        return "the voter leads, or hears the leader"
-    if member.voted_for not in (0, request.sender):
+        # A member adopts the later term of a vote before it responds, unless the request `is_disruptive`.
+        if not request.pre_vote or (request.last >= member.log.last and _has_vote_for(member, request)):
+            return "the voter leads, or hears the leader"
+    elif member.voted_for not in (0, request.sender):
         return f"the voter has voted for {member.voted_for}"
     return "the voter's log is more up-to-date" if request.last < member.log.last else "the member asked may not vote"
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 
 from raftkv.raft.types import Entry, Leadership, LogPosition, SnapshotMeta
 
@@ -130,6 +130,8 @@ class RequestVoteReply(Envelope):
     pre_vote: bool = False
     remaining_lease_ms: int = 0
     """How long the voter's promises to earlier leaders still hold; milliseconds, rounded up."""
+    refusal: str = field(default="", compare=False)
+    """Why the vote is not granted. Only for logs; releases up to 1.5.0 do not say."""
 
 
 @dataclass(frozen=True, slots=True)

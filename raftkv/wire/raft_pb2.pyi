@@ -188,7 +188,7 @@ class Introduction(_message.Message):
     def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ...) -> None: ...
 
 class RequestVoteReply(_message.Message):
-    __slots__ = ("term", "vote_granted", "remaining_lease", "pre_vote", "incarnation", "joined", "wall_clock_ms")
+    __slots__ = ("term", "vote_granted", "remaining_lease", "pre_vote", "incarnation", "joined", "wall_clock_ms", "refusal")
     TERM_FIELD_NUMBER: _ClassVar[int]
     VOTE_GRANTED_FIELD_NUMBER: _ClassVar[int]
     REMAINING_LEASE_FIELD_NUMBER: _ClassVar[int]
@@ -196,6 +196,7 @@ class RequestVoteReply(_message.Message):
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
     WALL_CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
     term: int
     vote_granted: bool
     remaining_lease: int
@@ -203,7 +204,8 @@ class RequestVoteReply(_message.Message):
     incarnation: bytes
     joined: int
     wall_clock_ms: int
-    def __init__(self, term: _Optional[int] = ..., vote_granted: bool = ..., remaining_lease: _Optional[int] = ..., pre_vote: bool = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ...) -> None: ...
+    refusal: str
+    def __init__(self, term: _Optional[int] = ..., vote_granted: bool = ..., remaining_lease: _Optional[int] = ..., pre_vote: bool = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class ServeClientRequest(_message.Message):
     __slots__ = ("request", "batch", "get", "keys")
