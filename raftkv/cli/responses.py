@@ -23,7 +23,8 @@ from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknow
 from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage
 from raftkv.client.watches.feed import Event
-from raftkv.doctor.applications import ClientRow, show_age, show_hold
+from raftkv.doctor.applications import show_age, show_hold
+from raftkv.doctor.client_load import ClientRow, ProgramRow
 from raftkv.doctor.report import Report, lease_wait_text
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.protocol.packages import falls_back
@@ -101,10 +102,16 @@ class ClientList(NamedTuple):
     """The result of CLIENTS."""
 
     clients: list[ClientRow]
+    """The busiest processes of all programs, and denied ones. Only the JSON output has this list."""
     more_clients: int
     keys: list[BusyKey]
     missing: list[str]
     """The members whose clients are not known, each with the reason."""
+    programs: list[ProgramRow]
+    more_programs: int
+    uncounted: int
+    """The number of processes that the members have left out, and that are in no program's totals."""
+    denials: list[str]
 
 
 class ExitStatus(int):
@@ -219,15 +226,11 @@ class TextPrinter:
 
     def _clients(self, found: ClientList) -> None:
         self._write(b"".join(to_bytes(f"incomplete, without the clients of {each}\n") for each in found.missing))
-        table: list[tuple[list[str], str | None]] = []
-        for row in found.clients:
-            names = printable(row.user.encode()), row.address, row.host, row.pid, row.program, row.library
-            rates = [f"{rate:.1f}" for rate in (row.reads, row.writes, row.errors)]
-            table.append(([*(str(name or "-") for name in names), *rates], "red" if row.denied else None))
-        self._table(("user", "address", "host", "pid", "program", "library", "reads/s", "writes/s", "errors/s"), table)
-        lines = [] if found.clients else ["no clients"]
-        lines += [f"and {found.more_clients} more, which --limit N shows"] * bool(found.more_clients)
-        lines += [row.denials for row in found.clients if row.denied]
+        self._table(_CLIENT_COLUMNS, [line for program in found.programs for line in _program_lines(program)])
+        lines = [] if found.programs or found.more_programs else ["no clients"]
+        lines += [f"and {found.more_programs} more, which --limit N shows"] * bool(found.more_programs)
+        lines += [f"the totals leave out the {found.uncounted} least busy processes"] * bool(found.uncounted)
+        lines += found.denials
         lines += ["the busiest keys, from a sample:" if found.keys else "no key is frequent in the sample"]
         for key, rate, client in found.keys:
             lines.append(f"{rate:8.1f}/s  {printable(key)}{client and '  mostly by '}{client}")
@@ -261,6 +264,28 @@ class TextPrinter:
 
 
 _TEXT_COLUMNS: Final = ("address", "client address", "member address", "role", "user", "host", "program", "library")
+_CLIENT_COLUMNS: Final = (
+    *("user", "address", "host", "pid", "program", "library"),
+    *("reads/s", "writes/s", "errors/s", "sent/s", "received/s"),
+)
+
+
+def _program_lines(program: ProgramRow) -> list[tuple[list[str], str | None]]:
+    """The rows of CLIENTS for a program: its totals, and its processes below them. A single process needs one row."""
+
+    def line(row: ClientRow | ProgramRow, *names: str) -> tuple[list[str], str | None]:
+        rates = [f"{rate:.1f}" for rate in (row.reads, row.writes, row.errors)]
+        sizes = [show_bytes(round(size)) for size in (row.request_bytes, row.response_bytes)]
+        return [*names, *rates, *sizes], "red" if row.denied else None
+
+    def place(row: ClientRow) -> list[str]:
+        return [str(name or "-") for name in (row.address, row.host, row.pid)]
+
+    user, processes = printable(program.user.encode()) or "-", program.processes
+    if program.process_count == 1:
+        return [line(row, user, *place(row), row.program or "-", row.library or "-") for row in processes]
+    total = line(program, user, f"{program.process_count} processes", "", "", program.program, "")
+    return [total, *(line(row, "", *place(row), "", row.library or "-") for row in processes)]
 
 
 def _plain_table(rows: Sequence[Sequence[str]]) -> str:

@@ -8,21 +8,25 @@ from raftkv.cli.responses import BusyKey, ClientList
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied
 from raftkv.client.failures import is_token_refused
-from raftkv.doctor.applications import merge_clients
+from raftkv.doctor.client_load import describe_denials, merge_clients, merge_programs
 from raftkv.doctor.view import CallStatus, ExaminedMember, ask_members
 from raftkv.rpc.errors import RpcError
 from raftkv.wire import raft_pb2 as wire
 
 CLIENTS_SHOWN: Final = 20
+PROCESSES_SHOWN: Final = 3
 _KEYS_SHOWN: Final = 10
 _MAX_ASKED: Final = 1 << 20
+"""The totals of a program need all its processes, so each member is asked for as many as it will list."""
 _ATTEMPTS: Final = 3
 """An overloaded leader responds late, and it has most clients."""
 
 
-def clients(client: Client, limit: int = CLIENTS_SHOWN) -> ClientList:
+def clients(client: Client, limit: int | None = None) -> ClientList:
+    """List the busiest programs and keys. `limit` applies to the programs, and to the processes of each."""
+
     def ask(id: int, address: str, call: CallStatus) -> ExaminedMember:
-        request = wire.StatusRequest(clients=min(limit + CLIENTS_SHOWN, _MAX_ASKED))
+        request = wire.StatusRequest(clients=_MAX_ASKED)
         try:
             reply = wire.StatusReply.FromString(call(id, request))
         except RpcError as error:
@@ -45,9 +49,20 @@ def clients(client: Client, limit: int = CLIENTS_SHOWN) -> ClientList:
         code = "UNAUTHENTICATED" if any(is_token_refused(member.error) for member in members) else "UNAVAILABLE"
         raise NotApplied(f"no member has listed its clients: {'; '.join(missing)}{advice}", code)
     rows = merge_clients(loads)
+    programs = merge_programs(rows, PROCESSES_SHOWN if limit is None else limit)
+    limit = CLIENTS_SHOWN if limit is None else limit
     shown = rows[:limit] + [row for row in rows[limit:] if row.denied][:limit]
-    more = len(rows) - len(shown) + sum(load.more_clients for load in loads)
-    return ClientList(shown, more, _merge_keys(loads)[:_KEYS_SHOWN], missing)
+    uncounted = sum(load.more_clients for load in loads)
+    return ClientList(
+        clients=shown,
+        more_clients=len(rows) - len(shown) + uncounted,
+        keys=_merge_keys(loads)[:_KEYS_SHOWN],
+        missing=missing,
+        programs=programs[:limit],
+        more_programs=len(programs[limit:]),
+        uncounted=uncounted,
+        denials=describe_denials(rows)[: max(limit, CLIENTS_SHOWN)],
+    )
 
 
 def _merge_keys(loads: list[wire.Load]) -> list[BusyKey]:

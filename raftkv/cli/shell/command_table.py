@@ -18,7 +18,7 @@ from raftkv.cli import words
 from raftkv.cli.arguments import LIKE_AN_ADDRESS, program_name
 from raftkv.cli.commands import backups
 from raftkv.cli.commands.alarms import ALARM_ACTIONS, alarm
-from raftkv.cli.commands.clients import CLIENTS_SHOWN, clients
+from raftkv.cli.commands.clients import CLIENTS_SHOWN, PROCESSES_SHOWN, clients
 from raftkv.cli.commands.exports import EXPORT_DETAILS, export_keys, import_keys
 from raftkv.cli.commands.interventions import CANCEL_DETAILS, RELEASE_DETAILS, release
 from raftkv.cli.commands.keys import get, read_range, watch
@@ -346,11 +346,12 @@ COMMANDS: Final = {
         ),
         Command(
             "CLIENTS [--limit N]",
-            "the busiest processes and keys, and who is denied",
+            "the busiest programs and keys, and who is denied",
             clients,
             (0, 0),
             options={"limit": number},
-            details=f"It lists {CLIENTS_SHOWN} processes, or N. Only root sees those of all users.",
+            details=f"It lists {CLIENTS_SHOWN} programs with up to {PROCESSES_SHOWN} processes each, or N of both.\n"
+            "Only root sees those of all users.",
         ),
         Command(
             "ALARM action",
