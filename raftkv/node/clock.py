@@ -7,11 +7,10 @@ machine is suspended: after that, a leader would still trust a lease that has lo
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from functools import partial
 
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
-now: Callable[[], float] = partial(time.clock_gettime, _CLOCK)
-"""Returns the seconds since a fixed moment. Only differences have a meaning. Each request reads the clock several
-times, so this is no function in Python."""
+
+def now() -> float:
+    """Seconds since a fixed moment. Only differences have a meaning."""
+    return time.clock_gettime(_CLOCK)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import runpy
 import time
 
 import pytest
 
+from raftkv.node import clock
 from raftkv.raft.types import Config
 from tests.support.lone_member import DEFAULTS
-from tests.support.processes import ROOT
 
 HEARTBEAT = DEFAULTS.heartbeat_interval
 
@@ -23,4 +22,4 @@ LONG = Config(lease_duration=2.0)
 def test_clock_also_runs_during_suspend(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time, "clock_gettime", {time.CLOCK_BOOTTIME: 1234.5}.__getitem__)
 
-    assert runpy.run_path(str(ROOT / "raftkv/node/clock.py"))["now"]() == 1234.5
+    assert clock.now() == 1234.5
