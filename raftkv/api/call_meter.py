@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from raftkv.protocol.client_identity import HEADER, MAX_HEADER_BYTES
 from raftkv.protocol.operations import Result, Status, codes_of, decode_batch, has_any
+from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, at_end
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
@@ -19,6 +20,7 @@ from raftkv.server.observation.subjects import ADMINISTRATIVE, DENIED, FAILED, O
 from raftkv.server.observation.traffic import SAMPLED, Traffic
 
 _HEADER: Final = HEADER.encode()
+_OUTCOMES: Final = {code: OUTCOMES.get(code.value[0], FAILED) for code in StatusCode}
 _NEVER_SLOW: Final = ADMINISTRATIVE | {"lock", "campaign", "authenticate"}
 """These wait for other clients or members, or hash a password."""
 
@@ -62,7 +64,7 @@ class CallMeter:
             at_end(self._call, self._call_ended)
 
     def _call_ended(self) -> None:
-        self.end(OUTCOMES.get(self._call.code.value[0], FAILED))
+        self.end(_OUTCOMES[self._call.code])
 
     def end(self, outcome: str = OK) -> None:
         """`error` takes precedence over `outcome`."""

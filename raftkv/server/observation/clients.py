@@ -22,6 +22,8 @@ WINDOW_S: Final = 10.0
 MAX_UNCONNECTED: Final = 1000
 MAX_KEYS: Final = 1000
 _IDLE_S: Final = 2 * WINDOW_S
+_SEEN_INTERVAL_S: Final = 0.1
+"""A busy client is marked as seen only this often, since etcd's API looks it up for every call."""
 _DENIED_S: Final = 900.0
 """A program that lacks a right often exits at once. It is listed until somebody has had time to follow the alert."""
 _MAX_LISTED: Final = 5000
@@ -95,6 +97,9 @@ class ClientTable:
     def find(self, origin: Origin, streams: int = 0) -> ClientRecord:
         """Return a client's record, which is created if necessary, and mark the client as seen. `streams` is added to
         its number of open streams; the record is kept while it has any."""
+        client = self._records.get(origin)
+        if client is not None and not streams and self._clock() - client.seen_at < _SEEN_INTERVAL_S:
+            return client
         with self._lock:
             if (client := self._records.get(origin)) is None:
                 client = self._records[origin] = ClientRecord(origin)
