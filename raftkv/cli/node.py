@@ -40,8 +40,9 @@ from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, check_fallbacks, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
 from raftkv.peers.belonging.start import is_former_list
-from raftkv.peers.belonging.types import CannotJoin, Misplaced, NotAMember, State
+from raftkv.peers.belonging.types import CannotJoin, Misplaced, NoMajority, NotAMember, State
 from raftkv.peers.membership import digest_of
+from raftkv.protocol import node_status
 from raftkv.protocol.addresses import (
     AddressError,
     are_same,
@@ -50,6 +51,7 @@ from raftkv.protocol.addresses import (
     is_wildcard,
     parse_members,
 )
+from raftkv.protocol.founding import AWAITS_INIT
 from raftkv.protocol.packages import refuse_fallbacks
 from raftkv.raft.log import InvariantBroken
 from raftkv.rpc.sockets.listening import CannotListen
@@ -169,10 +171,10 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         # In any other list after --join, the position of an address says nothing about its member.
         is_listed = arguments.id in given and (members or digest_of(given) in error.status.former_lists)
         address = find_address(arguments.id, words, given) if is_auto or is_listed else ""
-        node_log.refuse(program.name, program.reword(NotAMember(arguments.id, error.status, address)))
+        node_log.refuse(program.name, _refusal(program, NotAMember(arguments.id, error.status, address)))
         return _exit_status(1, node_log)
     except (ConfigError, CannotJoin, StorageError) as error:
-        node_log.refuse(program.name, program.reword(error))
+        node_log.refuse(program.name, _refusal(program, error))
         return _exit_status(2 if isinstance(error, ConfigError) else 1, node_log)
     except Exception as error:
         fail(error)
@@ -220,6 +222,12 @@ def _check(program: NodeProgram, start: Start) -> int:
     return 0
 
 
+def _refusal(program: NodeProgram, error: Exception) -> str:
+    """Say why the node cannot start, with a status code if a later start may succeed by itself."""
+    codes = {NotAMember: node_status.NOT_ADDED, NoMajority: node_status.NO_MAJORITY}
+    return " ".join([program.reword(error), *(code for kind, code in codes.items() if isinstance(error, kind))])
+
+
 def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | None, is_auto: bool) -> int:
     """Handle --health or --live. This asks no other member, and needs no valid TLS files: the node runs on without
     either. Raises WrongUsage or AddressError."""
@@ -232,6 +240,8 @@ def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | 
         ("/livez", "is alive", "is not alive") if arguments.live else ("/readyz", "serves", "does not serve")
     )
     problem = check_health(address, config, page)
+    if AWAITS_INIT in problem:
+        problem += f" {node_status.AWAITS_INIT}"
     print(f"node {arguments.id} {f'{no}: {problem}' if problem else yes}")
     return int(bool(problem))
 
@@ -365,7 +375,7 @@ class _ReplayProgress:
     def __call__(self, done: int, total: int) -> None:
         if done % 1024 == 0 and time.monotonic() >= self._next_line_at:
             self._next_line_at += self._INTERVAL
-            self._log.note(f"replays {total:,} entries: {100 * done // total}%")
+            self._log.note(f"replays {total:,} entries: {100 * done // total}% {node_status.REPLAYING}")
 
 
 def _own_command_line() -> list[str]:

@@ -17,7 +17,7 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.known_member import KnownMember
 from raftkv.client.search import Backoff
-from raftkv.peers.belonging.types import CannotJoin, NoLeader, Search
+from raftkv.peers.belonging.types import NoLeader, NoMajority, Search
 from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER, entry_of
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.tls.client import Connector
@@ -125,7 +125,7 @@ def _as_committed(member: int, cluster: Cluster, deadline: float) -> tuple[str, 
             if place is None or place.joined <= status.commit_index:
                 return leader.address, status
             what = f"the entry that adds node {member} has not been committed yet"
-            error = CannotJoin(f"cannot join the cluster: {what}; start a majority of the members")
+            error = NoMajority(f"cannot join the cluster: {what}; start a majority of the members")
         if not cluster.pause(backoff, deadline):
             raise error
 

@@ -259,7 +259,7 @@ def test_long_replay_prints_its_progress(capsys: pytest.CaptureFixture[str]):
     assert not capsys.readouterr().err, "a short one says nothing"
     progress._next_line_at = 0
     progress(1_000_448, 2_000_000)
-    assert capsys.readouterr().err == "node 1 replays 2,000,000 entries: 50%\n"
+    assert capsys.readouterr().err == "node 1 replays 2,000,000 entries: 50% [status=replaying]\n"
 
 
 @pytest.mark.parametrize(

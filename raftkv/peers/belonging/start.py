@@ -15,6 +15,7 @@ from raftkv.peers.belonging.types import (
     CannotJoin,
     CommandLine,
     NoLeader,
+    NoMajority,
     NotAMember,
     Peers,
     Place,
@@ -156,7 +157,7 @@ def _join(stored: Identity | None, is_empty: bool, command: CommandLine, peers: 
     except NoLeader as error:
         if stored is not None and own:
             return Place(own, stored.cluster_id, others=tuple(command.addresses))
-        raise CannotJoin(f"cannot join the cluster: {error}; name members that are running") from None
+        raise NoMajority(f"cannot join the cluster: {error}; name members that are running") from None
     if stored is not None and not is_empty and stored.cluster_id not in (b"", status.cluster_id):
         problem = f"the cluster at {address}: this node's directory belongs to another cluster"
         check_not_replaced(stored, address, status)

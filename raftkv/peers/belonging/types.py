@@ -47,6 +47,10 @@ class CannotJoin(Stop):
     """The cluster was not found, or refuses this node."""
 
 
+class NoMajority(CannotJoin):
+    """The node can join once a majority of the members runs."""
+
+
 class NotAMember(CannotJoin):
     """The cluster has no member with this node's id."""
 
