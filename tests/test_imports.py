@@ -28,7 +28,7 @@ LAYERS = {
     ),
     "api": ("http", "standard", "relay", "native", "etcd"),
     "cli": ("cluster", "shell", "top", "commands", "etcd", "daemon"),
-    "cli/cluster": ("rollout", "members", "editing", "planning", "texts"),
+    "cli/cluster": ("rollout", "ssh", "members", "editing", "planning", "rendering"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),

@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from shlex import quote
 from typing import Any, Final, NoReturn
 
 from raftkv.compiling import IS_COMPILED
@@ -88,6 +89,25 @@ def check_is_member(member: int, members: Mapping[int, str]) -> None:
     if member not in members:
         ids = ", ".join(map(str, sorted(members)))
         raise WrongUsage(f"node {member} is not one of the members that are given ({ids})")
+
+
+# ---- ssh -------------------------------------------------------------------------------------------------------------
+
+
+def add_ssh(parser: argparse.ArgumentParser) -> None:
+    """Add the options with which a command reaches the members through ssh (cluster/ssh/tunnels.py)."""
+    group = parser.add_argument_group("if only ssh reaches the machines")
+    group.add_argument("--ssh", action="store_true", help="connect to each member through ssh to its machine")
+    group.add_argument(
+        "--ssh-user",
+        metavar="NAME",
+        help="the same, as this user (default: the User in your ssh configuration, or else root)",
+    )
+
+
+def ssh_options(is_on: bool, user: str | None) -> list[str]:
+    """Return those options as words of a shell command."""
+    return ["--ssh-user", quote(user)] if user else ["--ssh"] * is_on
 
 
 # ---- TLS and users ---------------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ import os
 import select
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from subprocess import DEVNULL
 from typing import Final, TextIO
 
@@ -22,6 +22,7 @@ from raftkv.cli.arguments import (
     WrongUsage,
     access_in,
     add_access,
+    add_ssh,
     program_name,
     seconds,
     version,
@@ -29,6 +30,7 @@ from raftkv.cli.arguments import (
 from raftkv.cli.commands.options import is_option
 from raftkv.cli.commands.programs import Terminated, disable_fork_handlers
 from raftkv.cli.commands.users import ask_password
+from raftkv.cli.program import Failed
 from raftkv.cli.responses import Value
 from raftkv.cli.shell.command_line import HELP, is_address, may_be_address, split_freely, split_literally
 from raftkv.cli.shell.command_table import (
@@ -45,6 +47,7 @@ from raftkv.cli.shell.command_table import (
 from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.client import arguments as client_arguments
+from raftkv.client.access.profile import choose_target
 from raftkv.client.client import Client, Error, NodeStatus
 from raftkv.protocol.lab import LAB_VERSION
 from raftkv.protocol.packages import describe_fallbacks, falls_back
@@ -76,7 +79,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 2
     try:
         leave_ctrl_c()
-        with closing(shell):
+        with _route(program, arguments), closing(shell):
             if arguments.commands:
                 lines = (words.to_text(os.fsencode(command)) for command in arguments.commands)
                 _run_lines(shell, lines, arguments.stop_at_error)
@@ -90,6 +93,9 @@ def main(argv: Sequence[str] | None = None) -> int:
                 _run_lines(shell, _lines_of(sys.stdin, program), arguments.stop_at_error, program_input=DEVNULL)
     except KeyboardInterrupt as interruption:
         return interruption.args[0] if interruption.args else INTERRUPTED
+    except (Failed, WrongUsage) as error:
+        print(f"{program}: {error}", file=sys.stderr)
+        return 1 if isinstance(error, Failed) else 2
     except NotText as error:
         print(f"{program}: standard input {error}", file=sys.stderr)
         return 1
@@ -97,6 +103,16 @@ def main(argv: Sequence[str] | None = None) -> int:
         give_up_output(f"{program}: cannot write the responses", error)
         return 1
     return shell.status
+
+
+def _route(program: str, arguments: argparse.Namespace) -> AbstractContextManager[None]:
+    """Return a context in which the client connects through ssh, if the arguments ask for that."""
+    if not (arguments.ssh or arguments.ssh_user):
+        return nullcontext()
+    from raftkv.cli.cluster.ssh.tunnels import through_ssh  # here, because most commands do not need it
+
+    options = {"profile": arguments.profile, "ca": None, "cert": None, "key": None}
+    return through_ssh(program, arguments, choose_target(arguments.addresses or None, options).addresses)
 
 
 # ---- the command line ------------------------------------------------------------------------------------------------
@@ -132,6 +148,9 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--version", action="version", version=version())
     add_access(parser)
+    add_ssh(parser)
+    # This abbreviation was unambiguous before --ssh existed.
+    parser.add_argument("--s", dest="stop_at_error", action="store_true", help=argparse.SUPPRESS)
     options, command = _split(parser, argv)
     arguments, unexpected = parser.parse_known_args(options)
     if command:

@@ -1,7 +1,7 @@
-"""The program `raftkv apply`, which brings the machines and the membership to what the folder of `raftkv setup` says.
+"""The program `raftkv apply`, which installs the folder of `raftkv setup` on the machines, and updates the membership.
 
-Exit status 0: they are there, or with --dry-run would be. 1: they are not, or DOCTOR finds something critical; the
-command can be repeated. 2: wrong arguments.
+Exit status 0: the cluster matches the folder, or with --dry-run would after the plan. 1: it does not, or DOCTOR finds
+something critical; the command can be repeated. 2: wrong arguments.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
-from raftkv.cli.cluster.folder import AT_ONCE, Description, file_errors, locked, read_description
+from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, ssh_options
+from raftkv.cli.cluster.folder import AT_ONCE, Description, exposed_keys, file_errors, locked, read_description
 from raftkv.cli.cluster.rollout.loop import Rollout
 from raftkv.cli.cluster.rollout.package import read_package
 from raftkv.cli.cluster.rollout.site import Options, SshSite
@@ -31,9 +31,9 @@ from raftkv.doctor.finding_table import CRITICAL
 
 _PROGRAM: Final = "raftkv apply"
 _ABOUT: Final = """\
-Brings the machines to what the folder says, over your ssh: it installs files, starts nodes, adds and removes members,
-and restarts outdated nodes one at a time. It shows its plan and asks first. If it is interrupted, repeat it. It never
-founds or recovers a cluster, and deletes no data."""
+Installs the folder's configuration on each machine over ssh, starts stopped nodes, adds and removes members, and
+restarts the nodes that need it, one at a time. It shows its plan and asks before it changes anything. If it is
+interrupted, run it again to continue. It never founds or recovers a cluster, and never deletes data."""
 _RELOAD_S: Final = 10.0
 """How long the nodes get to read the certificates that were just installed."""
 _UNTIL_RELOAD: Final = ("revocation_list", "certificate", "refused_files")
@@ -41,6 +41,7 @@ _DAY_S: Final = 86400
 
 
 def main(argv: Sequence[str]) -> int:
+    """Run `raftkv apply`, and return its exit status."""
     return exit_status(_PROGRAM, lambda: _run(_parser().parse_intermixed_args(argv)))
 
 
@@ -52,16 +53,31 @@ def _parser() -> Parser:
         "--package",
         type=path,
         metavar="PATH",
-        help="install this wheel of raftkv; for machines without a network, a directory with its dependencies too",
+        help="install this wheel of raftkv, or a directory that also has the wheels of its dependencies, for machines "
+        "without Internet access; also rebuilds an installation that no longer runs",
     )
-    add("--ssh-user", default="root", metavar="NAME", help="any but root needs sudo without a password (default: root)")
-    add("--dry-run", action="store_true", help="only show the plan")
-    add("--yes", action="store_true", help="do not ask")
     add(
-        "--overwrite", action="store_true", help="replace settings that the folder has never had, or newer certificates"
+        "--ssh-user",
+        metavar="NAME",
+        help="log in as this user, who must be root or be allowed to use sudo (default: the User in your ssh "
+        "configuration, or else root)",
     )
-    add("--no-backup", action="store_true", help="change the version without a backup")
-    add("--timeout", type=seconds, default=60.0, metavar="SECONDS", help="for a node without progress (default: 60)")
+    add("--dry-run", action="store_true", help="show the plan, but change nothing")
+    add("--yes", action="store_true", help="carry out the plan without asking for confirmation")
+    add("--verbose", action="store_true", help="print each remote command and its output to standard error")
+    add(
+        "--overwrite",
+        action="store_true",
+        help="also replace settings that were edited on a machine, and certificates that are newer than the folder's",
+    )
+    add("--no-backup", action="store_true", help="skip the backup before an upgrade or a downgrade")
+    add(
+        "--timeout",
+        type=seconds,
+        default=60.0,
+        metavar="SECONDS",
+        help="give up if a starting node makes no progress for this long (default: 60)",
+    )
     return parser
 
 
@@ -74,20 +90,17 @@ def _run(arguments: argparse.Namespace) -> int:
         raise WrongUsage(f"--timeout must be a positive number of seconds, up to {_DAY_S}")
     with file_errors(directory), locked(directory / ADMIN, lambda: _say("waiting for another command on this folder")):
         _check_folder(arguments, cluster := read_description(directory / ADMIN))
+        for warning in exposed_keys(directory / ADMIN):
+            _say(f"Warning: {warning}")
         try:
-            _roll_out(arguments)
-            if arguments.dry_run:
-                return 0
-            if cluster.cluster_id:
-                return _examine(directory.absolute() / ADMIN)
+            return _roll_out(arguments, cluster)
         except Error as error:
             raise Failed(str(error)) from None
         except KeyboardInterrupt:
             with suppress(OSError):  # Ctrl-C also ends the reader of a pipe
-                print(f"\n{_PROGRAM}: interrupted; a started step may go on. Repeat the command", file=sys.stderr)
+                advice = "a step that has started will finish on its machine. Repeat the command to continue"
+                print(f"\n{_PROGRAM}: interrupted; {advice}", file=sys.stderr)
             raise
-    _say(f"The nodes wait until you found the cluster:\n  raftkv init --profile {quote(str(directory / ADMIN))}")
-    return 0
 
 
 def _suggestion(directory: Path) -> str:
@@ -102,23 +115,36 @@ def _check_folder(arguments: argparse.Namespace, cluster: Description) -> None:
     if cluster.form == "kubernetes":
         raise WrongUsage(f"for Kubernetes, run: kubectl apply -f {quote(str(arguments.dir / KUBERNETES))}")
     if cluster.form == "compose" and arguments.package:
-        raise WrongUsage(f"Compose runs an image; in place of --package, first run: {setup} --image IMAGE")
+        raise WrongUsage(f"--package does not apply to Compose; to change the version, run: {setup} --image IMAGE")
     if not cluster.days or not cluster.issued or cluster.ca_step in ("drop", AT_ONCE):
-        raise Failed(f"the folder is from raftkv 1.3.0, or a change of it was interrupted; first run: {setup}")
+        raise Failed(f"the folder is from raftkv 1.3.0, or `raftkv setup` was interrupted; first run: {setup}")
     if cluster.form == "systemd" and len({each.host for each in cluster.members}) < len(cluster.members):
         raise Failed("under systemd, a machine runs only one member; for more, start over with --for compose")
 
 
-def _roll_out(arguments: argparse.Namespace) -> None:
+def _roll_out(arguments: argparse.Namespace, cluster: Description) -> int:
     package = arguments.package and read_package(arguments.package)
-    options = Options(arguments.ssh_user, package, arguments.overwrite, not arguments.no_backup, arguments.timeout)
+    options = Options(
+        arguments.ssh_user, package, arguments.overwrite, not arguments.no_backup, arguments.timeout, arguments.verbose
+    )
     with closing(SshSite(arguments.dir.absolute(), options, _say)) as site:
         rollout = Rollout(site, _say, (lambda: None) if arguments.yes else _confirm)
         last = rollout.show() if arguments.dry_run else rollout.run()
         if not arguments.dry_run and not last.is_refused:
             site.finish()
-    if last.problems:
-        raise Failed("the problems above keep the cluster from matching the folder; correct them, and repeat this")
+        # Before `init`, no member can report that it does not reach another.
+        needs_probe = last.problems or not (cluster.cluster_id or arguments.dry_run)
+        has_blocked_port = needs_probe and not last.is_refused and site.report_blocked_ports()
+        if last.problems or has_blocked_port:
+            raise Failed("the cluster does not match the folder; fix the problems above, and repeat the command")
+        if arguments.dry_run:
+            return 0
+        if cluster.cluster_id:
+            return _examine(arguments.dir.absolute() / ADMIN)
+        ssh = ssh_options(True, arguments.ssh_user) if site.needs_tunnels else []
+    init = " ".join(["raftkv init --profile", quote(str(arguments.dir / ADMIN)), *ssh])
+    _say(f"The nodes wait until you found the cluster:\n  {init}")
+    return 0
 
 
 def _say(text: str) -> None:
@@ -128,10 +154,10 @@ def _say(text: str) -> None:
 
 def _confirm() -> None:
     if sys.stdin is None or not sys.stdin.isatty():
-        raise WrongUsage("there is no terminal at which to ask; add --yes to take these steps")
+        raise WrongUsage("cannot ask for confirmation without a terminal; add --yes to carry out this plan")
     print("Take these steps? [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
-        raise Failed("these steps were not taken")
+        raise Failed("cancelled; the steps above were not taken")
 
 
 def _examine(admin: Path) -> int:

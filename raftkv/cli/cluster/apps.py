@@ -13,21 +13,23 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
-from raftkv.cli.cluster.editing.inventory import profile_leaf, remembered
+from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds
+from raftkv.cli.cluster.editing.inventory import profile_leaf, with_inventory
 from raftkv.cli.cluster.editing.issuing import Issuer
 from raftkv.cli.cluster.folder import (
     ADMIN_USER,
     AT_ONCE,
     Description,
     app_folder,
+    exposed_keys,
     locked,
     other_owner,
     read_description,
     read_key,
     write_description,
 )
-from raftkv.cli.cluster.texts.app_settings import prefixes_of, settings_for
+from raftkv.cli.cluster.rendering.app_settings import prefixes_of, settings_for
+from raftkv.cli.cluster.ssh.tunnels import through_ssh
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.layout import ADMIN, PROFILE_KEY, is_app_name
 from raftkv.client.access.profile import VARIABLE
@@ -52,7 +54,7 @@ _NEEDS_INIT: Final = "run `raftkv init` first"
 
 
 def main(argv: Sequence[str]) -> int:
-    """Returns the exit status: 0 done, 1 refused or failed, 2 wrong arguments."""
+    """Run `raftkv app`. Returns the exit status: 0 done, 1 refused or failed, 2 wrong arguments."""
     return exit_status(PROGRAM, lambda: print_result(_run(_parse(argv)), f"{PROGRAM}: cannot write the settings"))
 
 
@@ -66,6 +68,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     add("--profile", type=path, default=os.environ.get(VARIABLE) or None, metavar="FOLDER", help=f"DIR/{ADMIN}")
     add("--address", metavar="HOST:PORT", help="of any member, such as a forwarded port (default: the profile's)")
     add("--timeout", type=seconds, default=10.0, metavar="SECONDS", help="for each step (default: 10)")
+    add_ssh(parser)
     arguments = parser.parse_args(argv)
     if not is_app_name(arguments.name):
         raise WrongUsage(f"{arguments.name!r} is no application's name: use 1 to 64 of the characters a-z, 0-9 and -")
@@ -89,7 +92,7 @@ def _run(arguments: argparse.Namespace) -> str:
 
 
 def _add(arguments: argparse.Namespace, admin: Path, name: str) -> str:
-    cluster, folder = remembered(admin, read_description(admin)), app_folder(admin, name)
+    cluster, folder = with_inventory(admin, read_description(admin)), app_folder(admin, name)
     if cluster.ca_step in ("drop", AT_ONCE):
         raise Failed(f"`raftkv setup DIR --replace-cas {cluster.ca_step}` was interrupted; repeat it first")
     issuer = Issuer(admin, cluster)
@@ -101,17 +104,17 @@ def _add(arguments: argparse.Namespace, admin: Path, name: str) -> str:
         client = Client(arguments.address, arguments.timeout, profile=admin.absolute())
     except WrongValue as error:
         raise WrongUsage(str(error)) from None
-    with client:
+    with through_ssh(PROGRAM, arguments, cluster.admin_addresses), client:
         try:
             application = _Application(client, name, arguments.quota, arguments.cache_quota)
             application.check()
-            warnings = [*application.warnings()]
+            warnings = [*exposed_keys(admin), *application.warnings()]
             application.create()
         except Error as error:
             raise Failed(f"{parts_of(error).reason}; correct that, and repeat the command") from None
     write_description(admin, cluster)
     issuer.write_profile(profile_leaf(folder, name), cluster.client_addresses)
-    write_description(admin, remembered(admin, cluster))
+    write_description(admin, with_inventory(admin, cluster))
     for warning in warnings:
         print(f"{PROGRAM}: warning: {warning}", file=sys.stderr)
     return settings_for(name, folder, *application.sizes.values())

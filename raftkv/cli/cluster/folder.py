@@ -9,11 +9,13 @@ from __future__ import annotations
 import json
 import os
 import re
+import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, fields
 from hashlib import sha256
 from pathlib import Path
+from shlex import quote
 from typing import Any, Final
 
 from cryptography import x509
@@ -60,6 +62,8 @@ _RESTORE: Final = "restore it from your copy of this folder"
 
 @dataclass(frozen=True, slots=True)
 class Machine:
+    """A machine or pod that runs one member, with its addresses."""
+
     id: int
     name: str
     host: str
@@ -69,7 +73,7 @@ class Machine:
     monitoring_address: str
     admin_address: str
     """Where the administrator's commands, such as `init`, reach its port for clients. In Kubernetes that is a forwarded
-    port, and elsewhere `client_address`."""
+    port, and elsewhere `client_address`. It is empty for a removed machine whose successor is known to vote."""
     is_founder: bool
     moving_from: tuple[str, ...] = ()
     """Its earlier addresses for clients, until its move is complete."""
@@ -78,15 +82,18 @@ class Machine:
 
     @property
     def hosts(self) -> list[str]:
+        """Its host, followed by its earlier ones during a move."""
         return [self.host, *(each.rpartition(":")[0].strip("[]") for each in self.moving_from)]
 
     @property
     def peer_addresses(self) -> list[str]:
+        """Its address for members, followed by its earlier ones during a move."""
         former = (each.rpartition(":") for each in self.moving_from)
         return [self.peer_address, *(f"{host}:{int(port) + 1}" for host, _, port in former)]
 
     @property
     def holder(self) -> str:
+        """The name under which its certificates are recorded."""
         return member_holder(self.id)
 
 
@@ -109,6 +116,8 @@ class Issued:
 
 @dataclass(frozen=True, slots=True)
 class Description:
+    """The contents of admin/cluster.json, from which the folder's other files are generated."""
+
     members: tuple[Machine, ...]
     form: str
     memory_bytes: int
@@ -136,12 +145,15 @@ class Description:
 
     @property
     def has_moved(self) -> bool:
-        """If so, the data directories may differ in the list of founders that they accept."""
+        """Whether any machine has ever changed its address.
+
+        If so, the data directories may differ in the list of founders that they accept.
+        """
         return any(each.first_name for each in (*self.members, *self.removed))
 
     @property
     def founders(self) -> list[Machine]:
-        """Including removed ones: a data directory accepts only the list with which it was created."""
+        """The founding machines, including removed ones: a data directory accepts only its original list."""
         return sorted((each for each in (*self.members, *self.removed) if each.is_founder), key=lambda each: each.id)
 
     @property
@@ -151,15 +163,18 @@ class Description:
             return []
         holders = {each.holder for each in self.issued if not each.revoked_at}
         names = {each.name for each in self.members}
-        return [each for each in self.removed if each.holder in holders and each.name not in names]
+        return [
+            each for each in self.removed if each.holder in holders and each.name not in names and each.admin_address
+        ]
 
     @property
     def client_addresses(self) -> list[str]:
-        """For the profiles of applications."""
+        """The addresses for the profiles of applications and backups."""
         return [each.client_address for each in self.members] + self._former_addresses
 
     @property
     def admin_addresses(self) -> list[str]:
+        """The addresses for the administrator's profile."""
         return [each.admin_address for each in self.members] + self._former_addresses
 
     @property
@@ -169,6 +184,7 @@ class Description:
 
 
 def read_description(admin: Path) -> Description:
+    """Read and validate the description in the administrator's folder."""
     path = admin / DESCRIPTION
     with file_errors(path, f"name the folder DIR/{ADMIN} that `raftkv setup DIR` has written"):
         content = path.read_bytes()
@@ -213,10 +229,12 @@ def _has_type(value: object, annotation: object) -> bool:
 
 
 def write_description(admin: Path, description: Description) -> None:
+    """Write the description to the administrator's folder, in the current format."""
     write_file(admin / DESCRIPTION, json.dumps({"format": _FORMAT, **asdict(description)}, indent=2).encode() + b"\n")
 
 
 def app_folder(admin: Path, name: str) -> Path:
+    """Return the path of an application's profile."""
     return admin.resolve().parent / APPS / name
 
 
@@ -224,6 +242,7 @@ def app_folder(admin: Path, name: str) -> Path:
 
 
 def read_ca(admin: Path, name: str = CLIENT_CA) -> CertifiedKey:
+    """Read a CA's certificate and key. It fails if the CA has expired."""
     certificate, key = admin / f"{name}.pem", admin / f"{name}.key"
     try:
         return load_ca(read_file(certificate), read_file(key))
@@ -237,7 +256,7 @@ def read_ca(admin: Path, name: str = CLIENT_CA) -> CertifiedKey:
 
 
 def read_key(path: Path) -> PrivateKey | None:
-    """None if there is no such file."""
+    """Read a private key, or return None if there is no such file."""
     try:
         return load_key(read_file(path)) if os.path.lexists(path) else None
     except ValueError as error:
@@ -245,7 +264,7 @@ def read_key(path: Path) -> PrivateKey | None:
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    """Empty if the file is missing or damaged."""
+    """Read the certificates of a PEM file. Returns none if the file is missing or damaged."""
     try:
         return x509.load_pem_x509_certificates(read_file(path)) if path.exists() else []
     except (ValueError, x509.InvalidVersion):
@@ -253,7 +272,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def read_revocation_lists(path: Path) -> list[x509.CertificateRevocationList]:
-    """Empty if the file is missing or damaged."""
+    """Read the revocation lists of a PEM or DER file. Returns none if the file is missing or damaged."""
     content = read_file(path) if path.exists() else b""
     blocks = re.findall(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", content, re.DOTALL)
     try:
@@ -263,6 +282,7 @@ def read_revocation_lists(path: Path) -> list[x509.CertificateRevocationList]:
 
 
 def known_cas(cluster: Description, kind: str) -> list[x509.Certificate]:
+    """Return all CAs of this kind that the folder has ever trusted."""
     texts = cluster.cas if kind == CLIENT_CA else cluster.peer_cas
     return [x509.load_pem_x509_certificate(each.encode()) for each in texts]
 
@@ -278,6 +298,7 @@ def other_owner(folder: Path, cluster: Description) -> str:
 
 
 def write_addresses(profile: Path, addresses: Sequence[str]) -> None:
+    """Write the members' addresses to a profile."""
     write_file(profile / PROFILE_ADDRESSES, "".join(f"{address}\n" for address in addresses).encode())
 
 
@@ -289,7 +310,10 @@ def write_certificate(path: Path, name: str, hosts: Sequence[str], ca: Certified
 
 
 def replace_key(admin: Path, path: Path, content: bytes) -> None:
-    """The former key is kept in the administrator's folder, since all others are copied to their machines."""
+    """Write a new private key.
+
+    The former key is kept in the administrator's folder, since all others are copied to their machines.
+    """
     if path.exists() and (former := read_file(path)) != content:
         name = f"{path.parent.name}-{path.stem}-{sha256(former).hexdigest()[:12]}.key.old"
         write_file(admin / REPLACED / name, former, SECRET)
@@ -297,6 +321,7 @@ def replace_key(admin: Path, path: Path, content: bytes) -> None:
 
 
 def write_pair(certificate: Path, pair: CertifiedKey) -> None:
+    """Write a certificate, and first its key unless that file exists."""
     if not os.path.lexists(key := certificate.with_suffix(".key")):
         with file_errors(certificate):
             certificate.unlink(missing_ok=True)  # it is that of a lost key
@@ -307,7 +332,20 @@ def write_pair(certificate: Path, pair: CertifiedKey) -> None:
 # ---- files -----------------------------------------------------------------------------------------------------------
 
 
+def exposed_keys(admin: Path) -> list[str]:
+    """Return a warning if other users can read the administrator's keys, as after `git clone`."""
+    with suppress(OSError):
+        folder = admin.resolve().parent if admin.resolve().name == ADMIN else admin
+        may_enter = admin.stat().st_mode & folder.stat().st_mode
+        for enter, read in (stat.S_IXGRP, stat.S_IRGRP), (stat.S_IXOTH, stat.S_IROTH):
+            if may_enter & enter and any(key.stat().st_mode & read for key in admin.glob("*.key")):
+                fix = f"chmod -R go-rwx {quote(str(folder))}"
+                return [f"the keys in {admin} give access to all data, and are readable by other users; run: {fix}"]
+    return []
+
+
 def read_file(path: Path) -> bytes:
+    """Return the contents of a file of the folder."""
     with file_errors(path, f"correct that, or {_RESTORE}"):
         return path.read_bytes()
 
@@ -362,6 +400,7 @@ def _make_folder(folder: Path) -> None:
 
 @contextmanager
 def file_errors(path: Path, advice: str = "correct that, and repeat the command") -> Iterator[None]:
+    """Turn an OSError into Failed, with the file's name and this advice."""
     try:
         yield
     except OSError as error:

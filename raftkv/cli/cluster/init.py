@@ -18,9 +18,10 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
-from raftkv.cli.cluster.folder import ADMIN_USER, locked, read_description, write_description
+from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds
+from raftkv.cli.cluster.folder import ADMIN_USER, exposed_keys, locked, read_description, write_description
 from raftkv.cli.cluster.members.survey import NoResponse, Survey, Surveyor
+from raftkv.cli.cluster.ssh.tunnels import through_ssh
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.access import make_access
 from raftkv.client.access.layout import ADMIN, BACKUP_USER, DESCRIPTION
@@ -53,7 +54,10 @@ class _NotYet(Exception):
 
 
 def main(argv: Sequence[str]) -> int:
-    """Returns the exit status: 0 the cluster serves with users, 1 refused or failed, 2 wrong arguments."""
+    """Run `raftkv init`.
+
+    Returns the exit status: 0 the cluster serves with users, 1 refused or failed, 2 wrong arguments.
+    """
     return exit_status(PROGRAM, lambda: print_result("\n".join(_run(argv)), f"{PROGRAM}: cannot write its result"))
 
 
@@ -64,6 +68,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     add("--profile", type=path, metavar="FOLDER", help=f"DIR/{ADMIN} (default: ${VARIABLE})")
     add("--timeout", type=seconds, default=30.0, metavar="SECONDS", help="to wait for the members (default: 30)")
     add("--abandon", default="", metavar="ID", help="give up the recorded cluster with this id, and all its data")
+    add_ssh(parser)
     arguments = parser.parse_intermixed_args(argv)
     arguments.profile = arguments.profile or os.environ.get(VARIABLE)
     if not arguments.profile:
@@ -84,11 +89,11 @@ def _run(argv: Sequence[str]) -> list[str]:
         addresses, access = arguments.addresses or target.addresses, make_access(**target.options)
     except WrongValue as error:
         raise Failed(str(error)) from None
-    with locked(admin), closing(Surveyor(addresses, access)) as surveyor:
+    with locked(admin), through_ssh(PROGRAM, arguments, addresses), closing(Surveyor(addresses, access)) as surveyor:
         founding, deadline = _Founding(admin, surveyor, arguments.abandon), time.monotonic() + arguments.timeout
         while True:
             try:
-                return founding.advance()
+                return [*founding.advance(), *(f"warning: {each}" for each in exposed_keys(admin))]
             except _NotYet as reason:
                 if time.monotonic() >= deadline:
                     raise Failed(f"{reason} (gave up after {arguments.timeout:g} s)") from None
@@ -118,7 +123,8 @@ class _Founding:
         except NoResponse as error:
             if error.is_final:
                 raise Failed(f"no member accepts this command: {error}") from None
-            raise _NotYet(f"no member responds at {error}; start the nodes, or give a forwarded port") from None
+            fix = "start the nodes; if this computer cannot reach their port, add --ssh or give a forwarded port"
+            raise _NotYet(f"no member responds at {error}; {fix}") from None
         leader = self._leader(found)
         if leader is None:
             self._permit(found)

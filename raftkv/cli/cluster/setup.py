@@ -14,8 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, whole_number
-from raftkv.cli.cluster.editing.inventory import remembered, unrevoked_machines, with_revoked
+from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds, ssh_options, whole_number
+from raftkv.cli.cluster.editing.inventory import unrevoked_machines, with_inventory, with_revoked
 from raftkv.cli.cluster.editing.issuing import KINDS
 from raftkv.cli.cluster.editing.next_steps import Report
 from raftkv.cli.cluster.editing.options import DEFAULT_MEMORY, LABEL, find_machine, find_removed, plan, taken_back
@@ -29,13 +29,15 @@ from raftkv.cli.cluster.folder import (
     DAYS,
     FORMS,
     Description,
+    exposed_keys,
     file_errors,
     locked,
     read_certificates,
     read_description,
 )
 from raftkv.cli.cluster.members import safety
-from raftkv.cli.cluster.texts.node_settings import MAX_MEMORY, MIN_MEMORY
+from raftkv.cli.cluster.rendering.node_settings import MAX_MEMORY, MIN_MEMORY
+from raftkv.cli.cluster.ssh.tunnels import through_ssh
 from raftkv.cli.program import exit_status, print_result
 from raftkv.client.access.layout import ADMIN, DESCRIPTION
 from raftkv.protocol.units import parse_bytes, show_bytes
@@ -48,6 +50,7 @@ administrator. It remembers your options, deletes no key, and can be repeated. I
 
 
 def main(argv: Sequence[str]) -> int:
+    """Run `raftkv setup`, and return its exit status."""
     return exit_status(_PROGRAM, lambda: _run(_parser().parse_intermixed_args(argv)))
 
 
@@ -107,6 +110,7 @@ def _parser() -> Parser:
     later.add_argument(
         "--timeout", type=seconds, default=5.0, metavar="SECONDS", help="to wait until the step is safe (default: 5)"
     )
+    add_ssh(parser)
     return parser
 
 
@@ -146,14 +150,23 @@ def _run(arguments: argparse.Namespace) -> int:
         with locked(directory / ADMIN):
             before = _described_in(directory)
             cluster, obstacles = plan(arguments, before), list[str]()
-            if before and arguments.add:
-                cluster, obstacles = _with_former_id(arguments, cluster, before)
-            elif before:
-                cluster, obstacles = _narrowed(arguments, cluster, before)
+            if before:
+                with through_ssh(_PROGRAM, arguments, _addresses_to_ask(arguments, before)):
+                    cluster, obstacles = (_with_former_id if arguments.add else _narrowed)(arguments, cluster, before)
             renews = arguments.renew or bool(arguments.days and not arguments.replace_cas)
             cluster, notes = write_folder(directory, cluster, before, renews)
-            lines = [*notes, *obstacles, *Report(directory, cluster, before or cluster).lines(arguments)]
+            notes += [f"Warning: {each}" for each in exposed_keys(directory / ADMIN)]
+            report = Report(directory, cluster, before or cluster, ssh_options(arguments.ssh, arguments.ssh_user))
+            lines = [*notes, *obstacles, *report.lines(arguments)]
     return print_result("\n".join(lines), f"{_PROGRAM}: done, but cannot say so")
+
+
+def _addresses_to_ask(arguments: argparse.Namespace, cluster: Description) -> list[str]:
+    """Return the members' addresses, or none if this change does not depend on the members."""
+    completes_move = arguments.move and any(each.moving_from for each in cluster.members)
+    may_undo_removal = arguments.add and unrevoked_machines(cluster)
+    asks = arguments.remove or arguments.replace_cas in CA_STEPS or completes_move or may_undo_removal
+    return cluster.admin_addresses if asks and not arguments.force else []
 
 
 def _with_former_id(
@@ -190,6 +203,11 @@ def _narrowed(
         named = find_removed(cluster, arguments.remove)
         reasons = {each: "" for each in waiting if each == named} if arguments.force else members.why_not_gone(waiting)
         cluster = with_revoked(cluster, {each.holder for each, reason in reasons.items() if not reason})
+        is_led = safety.STILL_A_MEMBER in reasons.values()
+        if is_led and (former := cluster.predecessors) and members.has_voter_among(cluster.members):
+            # Clients find the cluster through that voter, so the profiles no longer need the removed machines.
+            removed = (replace(each, admin_address="") if each in former else each for each in cluster.removed)
+            cluster = replace(cluster, removed=tuple(removed))
         return cluster, [f"The certificates of {each.name} stay valid: {why}." for each, why in reasons.items() if why]
     repeated = [find_machine(before.members, new) for _, new in arguments.move or ()]
     if moving := [each for each in repeated if each and each.moving_from]:
@@ -217,7 +235,7 @@ def _user(cluster: Description, name: str) -> str:
 def _described_in(directory: Path) -> Description | None:
     admin = directory / ADMIN
     if os.path.lexists(admin / DESCRIPTION):
-        return remembered(admin, read_description(admin))
+        return with_inventory(admin, read_description(admin))
     if (directory / DESCRIPTION).exists():
         raise WrongUsage(f"{directory} is the administrator's folder; name the one above it")
     # A run that was interrupted at once leaves only the administrator's folder and a hidden file.

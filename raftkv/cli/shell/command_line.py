@@ -19,7 +19,7 @@ from raftkv.cli.words import UsageError
 from raftkv.client.url import is_url
 
 HELP: Final = ["--help"], ["-h"]
-_SWITCHES: Final = ("--json", "--stop-at-error", "--help", "--version")
+_SWITCHES: Final = ("--json", "--stop-at-error", "--ssh", "--help", "--version")
 _OPTIONS_WITH_VALUES: Final = (
     "--timeout",
     "--profile",
@@ -29,6 +29,7 @@ _OPTIONS_WITH_VALUES: Final = (
     "--user",
     "--password",
     "--password-file",
+    "--ssh-user",
 )
 _TOOLS_OPTIONS_WITH_LISTS: Final = ("--join", "--move")
 
@@ -98,7 +99,8 @@ def _begins_command(word: str, before: str) -> bool:
     """Whether a command begins with this word, or with the next one (-c)."""
     if word.startswith("--"):
         return "--command".startswith(word.partition("=")[0])
-    return word.startswith("-c") or (is_command(word) and not _abbreviates(before, _OPTIONS_WITH_VALUES))
+    is_value = _abbreviates(before, _OPTIONS_WITH_VALUES) and not _abbreviates(before, _SWITCHES)
+    return word.startswith("-c") or (is_command(word) and not is_value)
 
 
 def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:

@@ -19,8 +19,10 @@ from raftkv.cli.cluster.planning.steps import Action, Step
 from raftkv.cli.cluster.rollout import loop, site
 from raftkv.cli.cluster.rollout.membership import lockouts
 from raftkv.cli.cluster.rollout.package import read_package
+from raftkv.cli.cluster.rollout.remote import Remote
 from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES
-from raftkv.cli.cluster.rollout.ssh import Remote, Unreachable
+from raftkv.cli.cluster.ssh.connections import Unreachable
+from raftkv.cli.cluster.ssh.root_shell import RootShell
 from raftkv.doctor.certificates import MemberCertificates, SeenClient, TlsInUse
 from tests.cli.cluster.test_released_folders import SAMPLES, unpack
 from tests.cli.cluster.test_setup import ADMIN, DIR, set_up_with_app
@@ -38,7 +40,7 @@ def installed(monkeypatch):
         if verb == "install_outdated":
             files.update({f"{remote._machine.name}/{name}": content for name, content in sent.items()})
             return ""
-        assert verb == "check" or (verb == "report" and remote.is_locked)
+        assert verb in ("check", "probe") or (verb == "report" and remote.is_locked)
         assert not any(b"PRIVATE KEY" in each for each in sent.values())
         lines = ["Welcome!", "fact running"]
         for name in INSTALLED_FILES:
@@ -49,7 +51,7 @@ def installed(monkeypatch):
 
     files = {}
     monkeypatch.setattr(Remote, "run", report)
-    monkeypatch.delattr(Remote, "_start")
+    monkeypatch.delattr(RootShell, "start")
     monkeypatch.setattr(site, "with_members", lambda now, _: now)
     return files
 
@@ -279,3 +281,36 @@ def test_removed_machine_is_told_its_way_back(tmp_path):
     next((tmp_path / "root").rglob("system/raftkv.service")).unlink()
     said = str(machine.install(folder).stderr)
     assert ("uninstall" in said, "/var/lib/raftkv" in said) == (False, True)
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_removal_of_the_only_founder_prints_all_steps_and_can_be_undone(has_successor, replacing, monkeypatch):
+    monkeypatch.setattr(Members, "why_not_gone", lambda _, machines: dict.fromkeys(machines, STILL_A_MEMBER))
+    monkeypatch.setattr(Members, "has_voter_among", lambda *_: has_successor)
+    said = set_up(DIR, "--remove", "old")
+    assert f" MEMBER REMOVE 1\n  raftkv setup {DIR} --remove old\n" in said
+    assert "as a voter: new" in said
+    assert "It may still be member 1" in set_up(DIR)
+    assert ("old:" in (ADMIN / "addresses").read_text()) != has_successor
+    assert "old is member 1 again" in set_up(DIR, "--add", "old")
+    assert (ADMIN / "addresses").read_text() == "old:2379\nnew:2379\n"
+
+
+def test_crlf_changes_nothing_on_the_machines_and_setup_repairs_the_scripts(installed, tmp_path):
+    set_up(DIR, "a")
+    installed |= contents(DIR)
+    for name, content in installed.items():
+        (DIR / name).write_bytes(content.replace(b"\n", b"\r\n"))
+    assert "nothing to do" in apply(DIR, "--dry-run")[1]
+    assert ".old" not in set_up(DIR)
+    assert FakeMachine(tmp_path / "root").install(tmp_path / DIR / "a").returncode == 0
+
+
+def test_keys_that_others_can_read_get_a_warning_with_the_fix():
+    set_up(DIR, "a")
+    (ADMIN / "ca.key").chmod(0o644)
+    assert "chmod" not in set_up(DIR)
+    for folder in DIR, ADMIN:
+        folder.chmod(0o755)
+    for said in set_up(DIR), apply(DIR, "--dry-run")[1]:
+        assert f"run: chmod -R go-rwx {DIR.resolve()}\n" in said

@@ -7,8 +7,8 @@ from itertools import count, product
 import pytest
 
 from raftkv.cli.cluster.folder import Description, Machine
+from raftkv.cli.cluster.planning.observed import MachineState, MemberState, ObservedState
 from raftkv.cli.cluster.planning.plan import plan
-from raftkv.cli.cluster.planning.situation import MachineState, MemberState, Situation
 from raftkv.cli.cluster.planning.steps import Action
 from raftkv.cli.cluster.rollout.loop import Rollout
 from raftkv.cli.program import Failed
@@ -41,7 +41,7 @@ class Model:
     def serves(self, without=0):
         return len(self.voters & self.running - {without}) > len(self.voters) // 2
 
-    def look(self):
+    def gather_facts(self):
         self.clock += 1
         machines = {
             id: MachineState(
@@ -57,7 +57,7 @@ class Model:
             )
             for id in self.ids - self.no_ssh - self.uninstalled
         }
-        now = Situation(self.cluster, machines, dict.fromkeys(self.no_ssh, "timeout"), **self.options)
+        now = ObservedState(self.cluster, machines, dict.fromkeys(self.no_ssh, "timeout"), **self.options)
         if not self.serves():
             return now
         if self.leader not in self.voters & self.running:
@@ -258,9 +258,9 @@ def test_no_step_is_unsafe_if_a_machine_dies_during_the_run(victim):
         ({"removed": [2], "running": set(), "data": {1: ID, 2: "cd" * 16, 3: ID}}, "", "recovery"),
         ({"removed": [2], "data": {1: ID, 2: "cd" * 16, 3: ID}}, "", "recovery"),
         ({"stale": {1, 2}, "overrides": {3: {"obstacle": "older"}}}, "", "kv3: older"),
-        ({"added": [4], "removed": [2], "no_ssh": {4}}, "", "kv4 is no voter"),
-        ({"added": [4], "removed": [2], "never_votes": {4}}, "add 4, start 4, await_vote 4", "kv4 is no voter"),
-        ({"added": [4], "removed": [2], "behind": {4}}, "add 4, start 4, await_vote 4", "4 is down or behind"),
+        ({"added": [4], "removed": [2], "no_ssh": {4}}, "", "kv4 is not a voter"),
+        ({"added": [4], "removed": [2], "never_votes": {4}}, "add 4, start 4, await_vote 4", "kv4 is not a voter"),
+        ({"added": [4], "removed": [2], "behind": {4}}, "add 4, start 4, await_vote 4", "4 is down or lags behind"),
         ({"removed": [2], "running": {1, 2}, "no_ssh": {3}}, "", "3 is down"),
         ({"removed": [2], "no_ssh": {1, 2, 3}}, "", "can't lock a majority"),
         ({"added": [4], "overrides": {4: {"version": "2"}}}, "", "the same version"),
@@ -317,26 +317,26 @@ def test_node_that_cannot_start_with_a_new_setting_leaves_the_others_with_only_t
 def test_upgrade_counts_as_resumed_only_once_a_member_runs_the_new_version():
     model = Model(upgrade=True)
     resumed = []
-    model.after_step = lambda: resumed.append(model.look().has_upgraded_member)
+    model.after_step = lambda: resumed.append(model.gather_facts().has_upgraded_member)
     model.apply()
     assert resumed == ["restart" in step for step in model.taken]
 
 
 @pytest.mark.parametrize("is_outdated", [False, True])
 def test_installation_waits_only_for_a_node_that_needs_no_restart(is_outdated):
-    now = Model(running={1, 2}, no_ssh={3}).look().with_machine(1, has_files=False, is_outdated=is_outdated)
+    now = Model(running={1, 2}, no_ssh={3}).gather_facts().with_machine(1, has_files=False, is_outdated=is_outdated)
     assert [(step.action, step.leaves_outdated_node) for step in plan(now).steps] == [(Action.INSTALL, is_outdated)]
 
 
 def test_voter_that_only_seems_down_is_not_removed_while_the_leader_needs_it():
-    now = Model(removed=[2], running={1, 2}, no_ssh={3}).look().with_member(2, is_up=False)
+    now = Model(removed=[2], running={1, 2}, no_ssh={3}).gather_facts().with_member(2, is_up=False)
     assert plan(now).steps == []
 
 
 def test_restart_without_effect_is_not_repeated():
     model = Model(outdated={2})
     model.after_step = lambda: model.outdated.add(2)
-    with pytest.raises(Failed, match="needed again"):
+    with pytest.raises(Failed, match="still differs from the plan"):
         model.apply()
     assert model.taken == ["restart 2"]
 
@@ -347,5 +347,27 @@ def test_restart_that_was_not_shown_needs_another_confirmation():
 
 
 def test_plan_says_that_a_removed_member_is_down():
-    assert plan(Model(removed=[2], running={1, 3}).look()).steps[0].changes == ("it seems to be down",)
-    assert plan(Model(removed=[2]).look()).steps[0].changes == ()
+    assert plan(Model(removed=[2], running={1, 3}).gather_facts()).steps[0].changes == ("it seems to be down",)
+    assert plan(Model(removed=[2]).gather_facts()).steps[0].changes == ()
+
+
+@pytest.mark.parametrize("running", [{1, 2, 3}, {2, 3}])
+def test_broken_program_is_reported_and_keeps_no_renewal_from_the_others(running):
+    taken, problems = Model(running=running, stale={1, 2, 3}, overrides={1: {"why_broken": "no Python"}}).apply()
+    assert taken == "install 2, install 3"
+    assert "kv1: the installed raftkv no longer runs (no Python)" in problems
+
+
+@pytest.mark.parametrize(
+    ("sets", "is_repair", "steps"),
+    [
+        ({}, True, "PREPARE 1, RESTART 1"),
+        ({}, False, "PREPARE 1, BACK_UP 2, RESTART 1"),
+        ({"size": 1, "running": set()}, True, "PREPARE 1, START 1"),
+        ({"running": {1, 2}, "no_ssh": {3}}, True, "PREPARE 1"),
+    ],
+)
+def test_broken_program_is_rebuilt_under_the_rules_of_any_restart(sets, is_repair, steps):
+    now = Model(old_program={1}, unprepared={1}, **sets).gather_facts()
+    planned = plan(now.with_machine(1, why_broken="no Python", is_repair=is_repair))
+    assert ", ".join(f"{each.action.name} {each.machine.id}" for each in planned.steps) == steps

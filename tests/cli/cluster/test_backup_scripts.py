@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from raftkv.cli.cluster.texts.templates import script
+from raftkv.cli.cluster.rendering.templates import script
 
 
 def shell(folder, *lines):

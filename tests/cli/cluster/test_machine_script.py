@@ -4,18 +4,20 @@ import io
 import json
 import socket
 import subprocess
+from itertools import product
 
 import pytest
 
+from raftkv.cli.cluster.rendering.templates import script
 from raftkv.cli.cluster.scripts.ask_cluster import refusing_address, survey
-from raftkv.cli.cluster.texts.templates import script
 from raftkv.cli.daemon.node_log import JsonLog, TextLog
-from raftkv.cli.node import _ReplayProgress
+from raftkv.cli.node import NodeProgram, _refusal, _ReplayProgress
 from raftkv.cli.responses import JsonPrinter
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.failures import CONNECTION_REFUSED
 from raftkv.node import joining
 from raftkv.peers.belonging.types import CannotJoin
+from raftkv.protocol import node_status
 from raftkv.protocol.founding import AWAITS_INIT
 from tests.support.fake_cluster import FakeCluster
 from tests.support.long_tests import slow_test
@@ -131,7 +133,12 @@ def test_mistyped_port_for_clients_is_told_from_a_forwarded_one():
 
 @pytest.mark.parametrize(
     ("cluster", "problem", "missing"),
-    [("", AWAITS_INIT, "init"), (" Lf", "", "MEMBER ADD 1=kv:2380"), ("c--", "", "majority")],
+    [
+        ("", AWAITS_INIT, "init"),
+        ("", repr(node_status.AWAITS_INIT), "init"),
+        (" Lf", "", "MEMBER ADD 1=kv:2380"),
+        ("c--", "", "majority"),
+    ],
 )
 def test_live_node_is_enough_if_something_else_is_missing(cluster, problem, missing, run):
     status, said = run("restart", cluster, changes=f"health() {{ echo {problem}; false; }}")
@@ -177,8 +184,9 @@ def test_nodes_own_words_tell_why_it_cannot_join_yet(member, state, missing, run
         vars(cluster).update(state or {})
         with pytest.raises(CannotJoin) as refusal:
             find_place(member, None, cluster.addresses)
-    for log in TextLog, JsonLog:
-        log(member).refuse("raftkv-node", str(refusal.value))
+    reworded = _refusal(NodeProgram("raftkv-node", (), (), reword=lambda _: "other words"), refusal.value)
+    for log, text in product((TextLog, JsonLog), (str(refusal.value), reworded)):
+        log(member).refuse("raftkv-node", text)
         (tmp_path / "log").write_text(capsys.readouterr().err)
         status, said = run("start", " c-", changes="node_state() { echo restarting; }; last_lines() { cat log; }")
         assert (status, missing in said) == (0, True), said

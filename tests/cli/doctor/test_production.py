@@ -10,7 +10,7 @@ import pytest
 from raftkv import Client
 from raftkv.__main__ import main
 from raftkv.cli.cluster import folder
-from raftkv.cli.cluster.texts.node_settings import MIN_MEMORY, limits_for
+from raftkv.cli.cluster.rendering.node_settings import MIN_MEMORY, limits_for
 from raftkv.client.backup_file import confirm_backup
 from raftkv.client.internal import cluster_of
 from raftkv.doctor.diagnosis import production_report_on, report_on

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.cluster.folder import Description, read_file, write_file
-from raftkv.cli.cluster.texts.variables import effective_lines
+from raftkv.cli.cluster.rendering.variables import effective_lines
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 
@@ -24,6 +24,8 @@ _FORMAT: Final = 1
 
 
 class History:
+    """The contents of admin/history.json: each machine's earlier settings, and the retired machines."""
+
     def __init__(self, directory: Path) -> None:
         self._directory, self._path = directory, directory / ADMIN / "history.json"
         self._digests: dict[str, set[str]] = {}
@@ -40,9 +42,11 @@ class History:
         raise Failed(f"{self._path}: it is damaged, or from a later version; restore it from your copy of this folder")
 
     def knows(self, id: int, name: str, content: bytes) -> bool:
+        """Return whether the folder has ever had this content in this file of the machine."""
         return _digest(content) in self._digests.get(f"{id}/{name}", ())
 
     def add(self, id: int, files: Mapping[str, bytes]) -> None:
+        """Record the settings among these files of a machine."""
         for name in files.keys() & SETTINGS:
             self._digests.setdefault(f"{id}/{name}", set()).add(_digest(files[name]))
 
@@ -58,6 +62,7 @@ class History:
                         self.add(machine.id, {name: text.encode()})
 
     def save(self) -> None:
+        """Write the history to the folder."""
         settings = {key: sorted(each) for key, each in sorted(self._digests.items())}
         content = {"format": _FORMAT, "settings": settings, "retired": sorted(self.retired)}
         write_file(self._path, json.dumps(content, indent=2).encode() + b"\n")

@@ -30,8 +30,8 @@ from raftkv.cli.cluster.folder import (
     read_file,
     read_revocation_lists,
 )
-from raftkv.cli.cluster.texts import kubernetes
-from raftkv.cli.cluster.texts.node_settings import TLS_FILES
+from raftkv.cli.cluster.rendering import kubernetes
+from raftkv.cli.cluster.rendering.node_settings import TLS_FILES
 from raftkv.client.access.layout import ADMIN, BACKUP_PROFILE, BACKUP_USER, KUBERNETES, PROFILE_CERT, app_profiles
 from raftkv.doctor.certificates import is_issued_by
 from raftkv.node.certificates import as_pem, hosts_of, key_id
@@ -41,7 +41,7 @@ _DAYS_OF_FORMAT_1: Final = 365
 
 
 class Leaf(NamedTuple):
-    """The place of a certificate that is not a CA's."""
+    """A leaf certificate that the folder should have: its file, its holder, its names and the kind of its CA."""
 
     path: Path
     holder: str
@@ -51,20 +51,26 @@ class Leaf(NamedTuple):
 
 
 class NodeLeaves(NamedTuple):
+    """The three certificates of a node: for its clients, for the other members, and for its backups."""
+
     server: Leaf
     peer: Leaf
     backup: Leaf
 
     @property
     def folder(self) -> Path:
+        """The machine's folder, which contains them."""
         return self.server.path.parent
 
 
 def profile_leaf(folder: Path, user: str) -> Leaf:
+    """Return the client certificate that a user's profile should have."""
     return Leaf(folder / PROFILE_CERT, user, user)
 
 
 def node_leaves(directory: Path, cluster: Description) -> list[NodeLeaves]:
+    """Return the certificates that each machine should have. All pods share one set."""
+
     def leaves(folder: Path, holder: str, server: list[str], peer: list[str]) -> NodeLeaves:
         server, peer = [*dict.fromkeys([*server, *cluster.names])], [*dict.fromkeys([*peer, *cluster.peer_names])]
         return NodeLeaves(
@@ -80,14 +86,17 @@ def node_leaves(directory: Path, cluster: Description) -> list[NodeLeaves]:
 
 
 def app_folders(directory: Path, cluster: Description) -> list[Path]:
+    """Return the application profiles that belong to this cluster."""
     return [folder for folder, owner in other_owners(directory, cluster).items() if not owner]
 
 
 def other_owners(directory: Path, cluster: Description) -> dict[Path, str]:
+    """Map each folder in apps/ to its `other_owner`."""
     return {each: other_owner(each, cluster) for each in app_profiles(directory)}
 
 
 def all_leaves(admin: Path, cluster: Description) -> Iterator[Leaf]:
+    """Yield the certificates of the administrator, the nodes and the applications."""
     directory = _directory_of(admin)
     yield profile_leaf(admin, ADMIN_USER)
     for node in node_leaves(directory, cluster):
@@ -101,13 +110,14 @@ def _directory_of(admin: Path) -> Path:
 
 
 def with_revoked(cluster: Description, holders: Collection[str]) -> Description:
+    """Return the description with all certificates of these holders marked as revoked."""
     now = int(time.time())
     issued = [replace(e, revoked_at=e.revoked_at or now) if e.holder in holders else e for e in cluster.issued]
     return replace(cluster, issued=tuple(issued))
 
 
 def unrevoked_machines(cluster: Description) -> list[Machine]:
-    """Among the removed ones. No pod has certificates of its own."""
+    """Return the removed machines that still have valid certificates. Pods have none of their own."""
     holders = {each.holder for each in cluster.issued if not each.revoked_at}
     return [each for each in cluster.removed if each.holder in holders]
 
@@ -115,7 +125,9 @@ def unrevoked_machines(cluster: Description) -> list[Machine]:
 # ---- what the files add to the description ---------------------------------------------------------------------------
 
 
-def remembered(admin: Path, cluster: Description) -> Description:
+def with_inventory(admin: Path, cluster: Description) -> Description:
+    """Return the description, extended by the CAs, certificates and names that are found in the folder's files."""
+
     def cas(kind: str) -> tuple[str, ...]:
         found = dict.fromkeys([*known_cas(cluster, kind), *read_certificates(admin / f"{kind}.pem")])
         return tuple(as_pem(each).decode() for each in found)

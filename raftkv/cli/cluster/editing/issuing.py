@@ -53,6 +53,7 @@ _WITH_BOTH: Final = ("trust", "clients", "servers")
 
 
 def read_next_ca(admin: Path, kind: str) -> CertifiedKey:
+    """Read the CA of this kind that is replacing the present one."""
     return read_ca(admin, f"next-{kind}")
 
 
@@ -69,6 +70,7 @@ def prepare_cas(admin: Path, step: str, former_step: str) -> None:
 
 
 def write_cas(admin: Path, step: str) -> None:
+    """Write the CAs that are trusted at this step of their replacement."""
     for kind in KINDS if step else ():
         # After a leak, the next CAs of an unfinished replacement have leaked too.
         path, new = admin / f"{kind}.pem", _new_ca(kind) if step == AT_ONCE else read_next_ca(admin, kind)
@@ -79,6 +81,7 @@ def write_cas(admin: Path, step: str) -> None:
 
 
 def clear_next_cas(admin: Path) -> None:
+    """Delete the files of the next CAs after a replacement. An unused key is kept among the replaced ones."""
     for kind in KINDS:
         if (key := admin / f"next-{kind}.key").exists():
             replace_key(admin, key, read_file(admin / f"{kind}.key"))  # keeps it, unless it is the present key
@@ -106,6 +109,8 @@ def _replace_pair(admin: Path, path: Path, pair: CertifiedKey) -> None:
 
 
 class Issuer:
+    """Signs certificates and revocation lists, with the CAs that the description's step calls for."""
+
     def __init__(self, admin: Path, cluster: Description, renews: bool = False) -> None:
         """`cluster` must have recorded the folder's certificates."""
         self._admin, self._cluster, self._renews = admin, cluster, renews
@@ -121,7 +126,10 @@ class Issuer:
         return found
 
     def write_profile(self, leaf: Leaf, addresses: Sequence[str]) -> None:
-        """A CA that the operator has added to the profile, such as a proxy's, stays until the CAs are replaced."""
+        """Write a profile's CAs, certificate and addresses.
+
+        A CA that the operator has added to the profile, such as a proxy's, stays until the CAs are replaced.
+        """
         path, known = leaf.path.with_name(PROFILE_CA), known_cas(self._cluster, CLIENT_CA)
         found = [] if self._cluster.ca_step in ("drop", AT_ONCE) else read_certificates(path)
         write_file(path, as_pem(*self._trusted(CLIENT_CA), *(each for each in found if each not in known)))
@@ -163,7 +171,10 @@ class Issuer:
         )
 
     def write_revocation_lists(self) -> None:
-        """The present CA also lists the certificates of earlier ones, so a later list never lacks a serial number."""
+        """Write the revocation lists whose contents have changed.
+
+        The present CA also lists the certificates of earlier ones, so a later list never lacks a serial number.
+        """
         for kind, name in REVOCATION_LISTS.items():
             cas = {key_id(ca.key): ca for ca in (self._present[kind], self._next[kind])}
             revoked: dict[str, dict[int, datetime]] = {id: {} for id in cas}

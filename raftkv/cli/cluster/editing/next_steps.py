@@ -22,9 +22,9 @@ from raftkv.cli.cluster.folder import (
 )
 from raftkv.cli.cluster.planning import assumed
 from raftkv.cli.cluster.planning.steps import Action, Step
-from raftkv.cli.cluster.texts.machines import KEPT_BACKUPS
-from raftkv.cli.cluster.texts.node_settings import limits_for
-from raftkv.cli.cluster.texts.variables import missing_settings, mistaken_settings
+from raftkv.cli.cluster.rendering.machines import KEPT_BACKUPS
+from raftkv.cli.cluster.rendering.node_settings import limits_for
+from raftkv.cli.cluster.rendering.variables import missing_settings, mistaken_settings
 from raftkv.client.access.layout import ADMIN, APPS, KUBERNETES
 from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.units import show_bytes
@@ -39,20 +39,27 @@ _AFTER_STEP: Final = {
 
 
 class Report:
-    def __init__(self, directory: Path, cluster: Description, before: Description) -> None:
+    """The output of `raftkv setup` after it has changed the folder."""
+
+    def __init__(self, directory: Path, cluster: Description, before: Description, ssh: Sequence[str] = ()) -> None:
+        """`ssh` has the options with which the printed commands reach the members."""
         self._directory, self._cluster, self._before = directory, cluster, before
-        self._profile = f"--profile {_word(directory / ADMIN)}"
-        self._setup = f"raftkv setup {_word(directory)}"
+        self._profile = " ".join(["--profile", _word(directory / ADMIN), *ssh])
+        self._setup = " ".join(["raftkv setup", _word(directory), *ssh])
 
     def lines(self, arguments: argparse.Namespace) -> Iterator[str]:
+        """Yield the warnings, the result and the next steps for the command with these arguments."""
         cluster = self._cluster
         yield from (f"Warning: {each}" for each in mistaken_settings(self._directory, cluster))
         for each in unrevoked_machines(cluster) if not arguments.remove else ():
-            yield f"Warning: the former member {each.id} has valid certificates. Revoke them: {self._removal(each)}"
+            yield (
+                f"Warning: the removal of {each.name} is not complete. It may still be member {each.id}, and has valid "
+                f"certificates. Continue with: {self._removal(each)}"
+            )
         if arguments.name or arguments.drop_name or (cluster.names and arguments.renew):
             yield f"The nodes' further names: {' '.join(cluster.names) or 'none'}"
         added = find_machine(cluster.members, arguments.add) if arguments.add else None
-        if added and added in self._before.removed and added not in cluster.removed:
+        if added and added.id in {each.id for each in self._before.removed} - {each.id for each in cluster.removed}:
             yield f"{added.name} is member {added.id} again. Install the folders."
             yield from self._install()
             yield from self._copy_profiles()
@@ -104,6 +111,8 @@ class Report:
         cluster = self._cluster
         if machine in unrevoked_machines(cluster):
             yield f"{machine.name} has left the folder. Next, remove member {machine.id}, and revoke its certificates."
+            if added := [each.name for each in cluster.members if not each.is_founder]:
+                yield f"These steps have to wait until MEMBER LIST shows as a voter: {', '.join(added)}."
             yield from self._steps(assumed.to_remove(cluster, machine, revokes=True))
             if cluster.form == "systemd" and not all(each.is_founder for each in cluster.members):
                 yield "If an added machine has no raftkv yet, `apply` needs --package WHEELS."
@@ -164,7 +173,7 @@ class Report:
         yield from self._install()
         yield from self._copy_profiles()
         if end < datetime.now(timezone.utc) + timedelta(cluster.days - 1) and not cluster.ca_step:
-            yield f"Warning: a CA ends on that day. Replace both before then: {self._setup} --replace-cas trust"
+            yield f"Warning: a CA expires on that day. Replace both before then: {self._setup} --replace-cas trust"
 
     def _revoked(self, user: str) -> Iterator[str]:
         yield f"The earlier certificates of {user} are revoked."

@@ -15,7 +15,7 @@ from typing import Final
 
 from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.cluster.folder import AT_ONCE, CA_STEPS, CLIENT_PORT, DAYS, Description, Machine
-from raftkv.cli.cluster.texts.node_settings import limits_for
+from raftkv.cli.cluster.rendering.node_settings import limits_for
 from raftkv.client.access.layout import ADMIN, APPS
 from raftkv.protocol.addresses import canonical, is_loopback
 
@@ -27,6 +27,7 @@ _MAX_HOST_LENGTH: Final = 240
 
 
 def plan(arguments: argparse.Namespace, before: Description | None) -> Description:
+    """Return the description that the arguments ask for. `before` is None for a new folder."""
     cluster = _new(arguments) if before is None else _same(arguments, before)
     if arguments.namespace and cluster.form != "kubernetes":
         raise WrongUsage("--namespace needs --for kubernetes")
@@ -93,7 +94,10 @@ def find_machine(machines: Sequence[Machine], text: str) -> Machine | None:
 
 
 def find_removed(cluster: Description, text: str) -> Machine | None:
-    """Also by its id, since a member may have got its host. Only pods use an id again."""
+    """Return the removed machine with this name, host or id.
+
+    The id is needed if a member has taken over the host. Only pods use an id again.
+    """
     by_id = {str(each.id): each for each in cluster.removed if cluster.form != "kubernetes"}
     return by_id.get(text) or (None if find_machine(cluster.members, text) else find_machine(cluster.removed, text))
 
@@ -110,7 +114,8 @@ def _with(cluster: Description, text: str) -> Description:
 
 def taken_back(cluster: Description, added: Machine, former: Machine) -> Description:
     """Puts a removed machine in the place of the one that `plan` has added."""
-    members = sorted((former if each == added else each for each in cluster.members), key=lambda each: each.id)
+    restored = replace(former, admin_address=former.admin_address or former.client_address)
+    members = sorted((restored if each == added else each for each in cluster.members), key=lambda each: each.id)
     return replace(cluster, members=tuple(members), removed=tuple(each for each in cluster.removed if each != former))
 
 
@@ -172,6 +177,7 @@ def _with_domain(cluster: Description, text: str) -> Description:
 
 
 def in_domain(cluster: Description, domain: str) -> Description:
+    """Return the description with its pods in this DNS domain."""
     if domain == cluster.domain:
         return cluster
     cluster = replace(cluster, domain=domain)
@@ -208,6 +214,7 @@ def _at_step(cluster: Description, step: str) -> Description:
 
 
 def next_step(cluster: Description) -> str:
+    """Return the step of `--replace-cas` that has to follow."""
     return dict(zip(("", *CA_STEPS), CA_STEPS, strict=False)).get(cluster.ca_step, cluster.ca_step)
 
 

@@ -19,7 +19,7 @@ from raftkv.cli.cluster.editing.inventory import (
     node_leaves,
     other_owners,
     profile_leaf,
-    remembered,
+    with_inventory,
 )
 from raftkv.cli.cluster.editing.issuing import KINDS, Issuer, clear_next_cas, prepare_cas, write_cas
 from raftkv.cli.cluster.folder import (
@@ -35,8 +35,8 @@ from raftkv.cli.cluster.folder import (
     write_description,
     write_file,
 )
-from raftkv.cli.cluster.texts import kubernetes
-from raftkv.cli.cluster.texts.updating import Texts, read_record
+from raftkv.cli.cluster.rendering import kubernetes
+from raftkv.cli.cluster.rendering.updating import Texts, read_record
 from raftkv.client.access.layout import ADMIN
 from raftkv.node.certificates import as_pem, hosts_of
 from raftkv.storage.disk import OS_DISK
@@ -47,7 +47,10 @@ DROPPED_CAS: Final = "dropped-cas.pem"
 def write_folder(
     directory: Path, cluster: Description, before: Description | None, renews: bool
 ) -> tuple[Description, list[str]]:
-    """Returns the description as it is recorded, and notes for the user."""
+    """Write all files that the description calls for.
+
+    Returns the description as it is recorded, and notes for the user.
+    """
     admin = directory / ADMIN
     # The recorded description lacks what only the certificates have told.
     texts = Texts(directory, cluster, before and read_description(admin))
@@ -64,7 +67,7 @@ def write_folder(
         _rename_folders(directory, read_description(admin), cluster)
         raise
     write_cas(admin, cluster.ca_step)
-    cluster = remembered(admin, cluster)
+    cluster = with_inventory(admin, cluster)
     issuer = Issuer(admin, cluster, renews)
     # A profile has its new key before any list revokes the old one.
     issuer.write_profile(profile_leaf(admin, ADMIN_USER), cluster.admin_addresses)
@@ -82,7 +85,7 @@ def write_folder(
     notes += _missing_names(directory, cluster)
     if cluster.ca_step in ("drop", AT_ONCE):
         cluster = replace(cluster, ca_step="", has_unknown_serials=False)
-    write_description(admin, cluster := remembered(admin, cluster))
+    write_description(admin, cluster := with_inventory(admin, cluster))
     if not cluster.ca_step:
         clear_next_cas(admin)
     return cluster, notes

@@ -31,12 +31,14 @@ _Check = Callable[[Machine, StatusReply, Survey], str]
 
 
 class Members:
+    """Asks the running members whether a change of the folder is safe."""
+
     def __init__(self, admin: Path, cluster: Description, timeout: float) -> None:
         """`timeout`: how long to wait for an election, or for the nodes to read files that were just installed."""
         self._admin, self._cluster, self._deadline = admin, cluster, time.monotonic() + timeout
 
     def require_ready_for(self, step: str) -> None:
-        """`step` is the next one in the replacement of the CAs. Raises Failed."""
+        """Wait until this step of the CAs' replacement would lock nobody out. Raises Failed after the timeout."""
         admin, cluster = self._admin, self._cluster
         if step != "drop":
             prepare_cas(admin, cluster.ca_step, cluster.ca_step)  # an expired CA would show only as a failed handshake
@@ -58,12 +60,16 @@ class Members:
             raise Failed(f"the step {step} is not safe yet: {'; '.join(missing)}. Repeat it later, or add --force")
 
     def why_not_gone(self, machines: Sequence[Machine]) -> dict[Machine, str]:
-        """Empty for each of which the cluster confirms that it is no member."""
+        """Return for each machine why it may still be a member; an empty text if the leader confirms that it is not."""
         return self._ask(machines, _why_not_gone, waits=False)
 
     def why_not_arrived(self, machines: Sequence[Machine]) -> dict[Machine, str]:
-        """Empty for each that members and clients reach at its new address."""
+        """Return for each machine why its move is not complete; an empty text if it is reached at its new address."""
         return self._ask(machines, _why_not_arrived, waits=True)
+
+    def has_voter_among(self, machines: Sequence[Machine]) -> bool:
+        """Return whether the leader confirms that one of these machines is a voter, and that one responds."""
+        return not all(self._ask(machines, _why_no_voter, waits=False).values())
 
     def _ask(self, machines: Sequence[Machine], check: _Check, waits: bool) -> dict[Machine, str]:
         while True:
@@ -107,6 +113,11 @@ def _why_not_gone(machine: Machine, leader: StatusReply, found: Survey) -> str:
     return STILL_A_MEMBER if is_member else ""
 
 
+def _why_no_voter(machine: Machine, leader: StatusReply, found: Survey) -> str:
+    is_voter = any(each.id == machine.id and not (each.is_learner or each.is_wiped) for each in leader.members)
+    return _why_not_arrived(machine, leader, found) if is_voter else "it is not a voter"
+
+
 def _why_not_arrived(machine: Machine, leader: StatusReply, found: Survey) -> str:
     entry = next((each for each in leader.members if each.id == machine.id), None)
     if entry is None or canonical(entry.address) != canonical(machine.peer_address):
@@ -119,7 +130,10 @@ def _why_not_arrived(machine: Machine, leader: StatusReply, found: Survey) -> st
 def missing_for(
     step: str, cluster: Description, cas: dict[str, list[x509.Certificate]], members: Sequence[MemberCertificates]
 ) -> Iterator[str]:
-    """`cas` are the new ones of each kind, or before the first step the present ones."""
+    """Describe each member or client that is not ready for this step of the CAs' replacement.
+
+    `cas` are the new ones of each kind, or before the first step the present ones.
+    """
     names = {each.id: f"member {each.id} ({each.name})" for each in cluster.members}
     for member in members:
         name = names.get(member.id, member.name)

@@ -24,6 +24,8 @@ _CALL_S: Final = 6.0
 
 @dataclass(frozen=True, slots=True)
 class Survey:
+    """The members' responses to one round of requests."""
+
     replies: dict[int, wire.FoundReply] = field(default_factory=dict)
     direct: dict[int, str] = field(default_factory=dict)
     """Member -> the address at which it has responded itself."""
@@ -32,6 +34,8 @@ class Survey:
 
 
 class NoResponse(Exception):
+    """No member has responded. The text has the error for each address."""
+
     def __init__(self, errors: dict[str, RpcError]) -> None:
         super().__init__(", ".join(f"{address} ({_reason(address, error)})" for address, error in errors.items()))
         self.is_final = all(map(_is_refusal, errors.values()))
@@ -39,6 +43,8 @@ class NoResponse(Exception):
 
 
 class Surveyor:
+    """Calls individual members, also before they have a leader."""
+
     def __init__(self, addresses: Sequence[str], access: Access) -> None:
         self._all = self._addresses = addresses
         self._cluster = Cluster(addresses, _CALL_S, access)
@@ -75,13 +81,16 @@ class Surveyor:
         return found
 
     def permit(self, found: Survey, founders: Iterable[int]) -> None:
-        """Only the processes that the survey has seen accept this. The next survey shows the outcome."""
+        """Allow the founders to found the cluster.
+
+        Only the processes that the survey has seen accept this. The next survey shows the outcome.
+        """
         routes = {member: found.direct.get(member) or _relay(found) for member in founders}
         for call in [start(self._ask, routes[each], each, found.replies[each].process) for each in routes]:
             call.result()
 
     def call(self, address: str, method: str, request: Message) -> bytes:
-        """Raises RpcError."""
+        """Call a method at one address, and return the encoded response. Raises RpcError."""
         return self._cluster.call(KnownMember(address), method, request, monotonic() + _CALL_S)
 
     def _ask(self, address: str, member: int = 0, process: bytes = b"") -> wire.FoundReply | RpcError:

@@ -5,30 +5,34 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raftkv.cli.cluster.folder import Description, Machine
+from raftkv.cli.cluster.planning.observed import MachineState, MemberState, ObservedState
 from raftkv.cli.cluster.planning.plan import plan
-from raftkv.cli.cluster.planning.situation import MachineState, MemberState, Situation
-from raftkv.cli.cluster.planning.steps import Step
+from raftkv.cli.cluster.planning.steps import Action, Step
 
 
 def to_install(cluster: Description) -> list[Step]:
+    """Return the steps that install changed files on all machines."""
     return plan(_serving(cluster, MachineState(has_files=False))).steps
 
 
 def to_add(cluster: Description, machine: Machine) -> list[Step]:
+    """Return the steps that make a new machine a voter."""
     now = _serving(cluster, MachineState()).with_machine(machine.id, is_running=False)
     return plan(replace(now, members={id: each for id, each in now.members.items() if id != machine.id})).steps
 
 
 def to_remove(cluster: Description, machine: Machine, revokes: bool) -> list[Step]:
+    """Return the steps that remove a machine's member, and update the other machines."""
     now = _serving(cluster, MachineState(has_files=False), machine)
-    return plan(replace(now, unrevoked=frozenset([machine.id] if revokes else []))).steps
+    steps = plan(replace(now, unrevoked=frozenset([machine.id] if revokes else []))).steps
+    return [each for each in steps if each.action is not Action.UNINSTALL]  # the machine may be lost
 
 
-def _serving(cluster: Description, state: MachineState, *removed: Machine) -> Situation:
+def _serving(cluster: Description, state: MachineState, *removed: Machine) -> ObservedState:
     members = tuple(replace(each, moving_from=()) for each in cluster.members)
-    return Situation(
+    return ObservedState(
         replace(cluster, members=members, removed=removed),
-        machines={each.id: state for each in members},
+        machines={each.id: state for each in (*members, *removed)},
         leader=members[0].id,
         members={each.id: MemberState() for each in (*members, *removed)},
     )

@@ -1,6 +1,6 @@
-"""Finds the next step in a situation. A plan is the chain of these steps, if each has its expected effect.
+"""Finds the next step for an observed state. A plan is the chain of these steps, if each has its expected effect.
 
-`raftkv apply` takes only a plan's first step, and then looks again. So nothing that is merely expected decides a step,
+`raftkv apply` takes only a plan's first step, and then gathers the facts again. So no step relies on an expectation,
 and a repeated run goes on where an interrupted one has ended.
 """
 
@@ -11,15 +11,18 @@ from dataclasses import asdict, replace
 from typing import Final, NamedTuple
 
 from raftkv.cli.cluster.folder import Machine
-from raftkv.cli.cluster.planning.situation import MachineState, Situation
+from raftkv.cli.cluster.planning.observed import MachineState, ObservedState
 from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
+from raftkv.cli.cluster.scripts.ask_cluster import restart_risk
 from raftkv.doctor.folder_checks import differences
 
-NO_LEADER: Final = "no leader responds; a majority must run, and this computer must reach their port for clients"
+NO_LEADER: Final = "no leader responds; a majority of the members must be running, and must be able to reach each other"
 _NO_LOCKS: Final = "this run can't lock a majority of the machines"
 
 
 class Plan(NamedTuple):
+    """The steps that are safe to take, in order, and what the operator should know about them."""
+
     steps: list[Step]
     warnings: list[str]
     problems: list[str]
@@ -28,13 +31,14 @@ class Plan(NamedTuple):
     """Whether the problems forbid all steps."""
 
 
-def plan(now: Situation) -> Plan:
+def plan(now: ObservedState) -> Plan:
+    """Return the plan that brings the cluster from this state as close to its folder as is safe."""
     if refusals := [*_refusals(now)]:
         return Plan([], [], refusals, is_refused=True)
     steps, warnings, then = [], [*now.notes], now
     while step := next(_possible_steps(then), None):
         steps.append(step)
-        if step.action is Action.RESTART and _is_needed(then, step.machine):
+        if step.action is Action.RESTART and restart_risk(step.machine.id, then.voters, then.voting).causes_outage:
             warnings.append("with fewer than three voters, the cluster does not serve during a restart")
         if step.action in INSTALLING:
             warnings += now.lockouts
@@ -48,7 +52,7 @@ def plan(now: Situation) -> Plan:
     return Plan(steps, [*dict.fromkeys(warnings)], [*_problems(then)])
 
 
-def _refusals(now: Situation) -> Iterator[str]:
+def _refusals(now: ObservedState) -> Iterator[str]:
     for machine in now.cluster.members:
         if machine.moving_from:
             yield f"{machine.name} is being moved; first complete the steps that `raftkv setup DIR --move` prints"
@@ -61,33 +65,34 @@ def _refusals(now: Situation) -> Iterator[str]:
     if others := [f"{name} has cluster {id[:8]}" for name, id in ids.items() if id not in ("", now.cluster.cluster_id)]:
         yield (
             f"{', '.join(others)}, but the folder records {(now.cluster.cluster_id or 'none')[:8]}. If a recovery is "
-            'under way, finish it ("Loss of a majority" in the manual). Else use the latest copy, or run `raftkv init`'
+            'under way, finish it ("Loss of a majority" in the manual). Otherwise use the latest copy of the folder, '
+            "or run `raftkv init` to record the running cluster"
         )
     elif _may_hide_recovery(now):
         names = [each.name for each in (*now.cluster.members, *now.cluster.removed) if each.id in now.unreachable]
         yield (
             f"the nodes are stopped, and a recovery may be under way on {' or '.join(names)}, which can't be reached. "
-            "If none is, start one node by hand, with `raftkv-machine start` or its install.sh"
+            "If you are sure that there is no recovery, start one node with `raftkv-machine start` or its install.sh"
         )
 
 
-def _may_hide_recovery(now: Situation) -> bool:
+def _may_hide_recovery(now: ObservedState) -> bool:
     """A recovery begins by stopping all nodes. If they ran again, they would acknowledge writes that it discards."""
     with_data = [state for state in now.machines.values() if state.cluster_id]
     return bool(now.unreachable and with_data) and not now.leader and not any(each.is_running for each in with_data)
 
 
-def _possible_steps(now: Situation) -> Iterator[Step]:
+def _possible_steps(now: ObservedState) -> Iterator[Step]:
     """The most urgent one first. Changes of the membership precede restarts, which a dead member would block."""
-    usable = [(machine, state) for machine, state in now.reached if _may_run(now, machine)]
+    usable = [(machine, state) for machine, state in now.reached if _may_run(now, machine) and not state.stays_broken]
     for machine, state in now.reached:
         if not state.is_prepared:
-            yield Step(Action.PREPARE, machine)
+            yield Step(Action.PREPARE, machine, state.program_changes)
     if _lacks_backup(now) and now.leader:
-        upgraded = [(machine, state) for machine, state in usable if state.changes_program and state.cluster_id]
+        upgraded = [(machine, state) for machine, state in usable if _awaits_backup(now, state)]
         if any(not state.is_running or not _why_no_restart(now, machine) for machine, state in upgraded):
-            for machine, _ in usable:
-                if machine.id in now.voting:
+            for machine, state in usable:
+                if machine.id in now.voting and not state.why_broken:
                     yield Step(Action.BACK_UP, machine, resumes_upgrade=now.has_upgraded_member)
     usable = [(machine, state) for machine, state in usable if not _awaits_backup(now, state)]
     if any(not state.is_running and (state.cluster_id or machine.id in now.voters) for machine, state in usable):
@@ -107,24 +112,24 @@ def _possible_steps(now: Situation) -> Iterator[Step]:
             yield Step(Action.UNINSTALL, machine)
 
 
-def _installations(now: Situation) -> Iterator[Step]:
+def _installations(now: ObservedState) -> Iterator[Step]:
     """New settings come only with a restart, which can be rolled back. Otherwise a reboot would take them untried."""
     for machine, state in now.reached:
-        if state.is_running and not state.has_files:
+        if state.is_running and not state.has_files and not state.why_broken:
             if not state.changes_settings:
                 yield Step(Action.INSTALL, machine, state.changes, leaves_outdated_node=state.is_outdated)
             elif not state.lacks_only_settings:
                 yield Step(Action.INSTALL_PARTLY, machine, state.other_changes, leaves_outdated_node=True)
 
 
-def _changes_of_members(now: Situation) -> Iterator[Step]:
+def _changes_of_members(now: ObservedState) -> Iterator[Step]:
     for machine, state in now.reached:
         step, member = Step(Action.AWAIT_VOTE, machine), now.members.get(machine.id)
         lacks_vote = member is not None and (member.is_learner or not member.has_vote)
         if lacks_vote and now.is_member(machine) and state.is_running and step not in now.done:
             yield step
     for machine, state in now.reached:
-        if machine.id not in now.members and not _why_no_addition(now, state):
+        if machine.id not in now.members and not state.stays_broken and not _why_no_addition(now, state):
             yield Step(Action.ADD, machine)
     for machine in sorted(now.cluster.removed, key=lambda each: each.id in now.voting):
         if machine.id in now.members and not _why_no_removal(now, machine):
@@ -133,89 +138,95 @@ def _changes_of_members(now: Situation) -> Iterator[Step]:
             yield Step(Action.REVOKE, machine)
 
 
-def _may_run(now: Situation, machine: Machine) -> bool:
+def _may_run(now: ObservedState, machine: Machine) -> bool:
     """Without a leader, a start may be the repair. But a new machine has nothing to offer then."""
     if now.leader:
         return now.is_member(machine)
     return machine.is_founder or bool(now.machines[machine.id].cluster_id)
 
 
-def _lacks_backup(now: Situation) -> bool:
+def _lacks_backup(now: ObservedState) -> bool:
     return now.wants_backup and all(step.action is not Action.BACK_UP for step in now.done)
 
 
-def _awaits_backup(now: Situation, state: MachineState) -> bool:
-    return state.changes_program and bool(state.cluster_id) and _lacks_backup(now)
+def _awaits_backup(now: ObservedState, state: MachineState) -> bool:
+    return state.changes_program and not state.is_repair and bool(state.cluster_id) and _lacks_backup(now)
 
 
-def _is_needed(now: Situation, machine: Machine) -> bool:
-    return machine.id in now.voting and len(now.voting) - 1 <= len(now.voters) // 2
-
-
-def _has_locks(now: Situation) -> bool:
+def _has_locks(now: ObservedState) -> bool:
     lockable = now.voters or {each.id for each in now.cluster.members}
     return len(lockable & now.machines.keys()) > len(lockable) // 2
 
 
-def _why_no_restart(now: Situation, machine: Machine) -> str:
+def _why_no_restart(now: ObservedState, machine: Machine) -> str:
     if not _has_locks(now):
         return _NO_LOCKS
     if not now.leader and not now.awaits_init:
-        return "the members can't be asked; if a restart is the repair, run its install.sh and `raftkv-machine restart`"
-    if _is_needed(now, machine) and (absent := now.voters - now.voting):
-        return f"the cluster would have no majority; first bring back member {min(absent)}"
+        return (
+            "no leader can confirm that this is safe; if the restart would repair the cluster, run the machine's "
+            "install.sh and then `raftkv-machine restart`"
+        )
+    if awaited := restart_risk(machine.id, now.voters, now.voting).awaited:
+        return f"the cluster would have no majority; first bring back member {awaited[0]}"
     return ""
 
 
-def _why_no_addition(now: Situation, state: MachineState) -> str:
+def _why_no_addition(now: ObservedState, state: MachineState) -> str:
     if state.cluster_id:
-        return "it has data; stop its node, and run `raftkv-machine recover --set-aside` there"
+        return (
+            "it has data from an earlier membership; stop its node, and run `raftkv-machine recover --set-aside` there"
+        )
     versions = {each.version for each in now.members.values()} - {""}
     if state.version and versions and state.version not in versions:
-        return f"it has raftkv {state.version}, and the members have {max(versions)}; give all the same version"
+        return f"it has raftkv {state.version}, and the members have {max(versions)}; install the same version on all"
     return ""
 
 
-def _why_no_removal(now: Situation, machine: Machine) -> str:
+def _why_no_removal(now: ObservedState, machine: Machine) -> str:
     if not now.is_member(machine):
-        return f"member {machine.id} has another address"
+        return f"member {machine.id} has another address in the cluster than in the folder"
     if now.members[machine.id].is_learner:
         return ""
     for other in now.cluster.members:
         if not now.is_member(other) or other.id not in now.voters:
-            return f"{other.name} is no voter yet"
+            return f"{other.name} is not a voter yet"
     remaining = now.voters - {machine.id}
     # One that refuses this computer seems down. But if the others are no majority, the leader has its vote.
     if machine.id not in now.voting and len(now.voting) > len(remaining) // 2:
         return ""
     for id in sorted(remaining):
         if id not in now.voting or now.members[id].has_backlog:
-            return f"member {id} is down or behind"
+            return f"member {id} is down or lags behind the leader"
     return "" if _has_locks(now) else _NO_LOCKS  # another run may be about to restart one of the others
 
 
-def _problems(now: Situation) -> Iterator[str]:
+def _problems(now: ObservedState) -> Iterator[str]:
     for machine in now.cluster.members:
         if machine.id in now.unreachable:
             yield f"{machine.name} can't be reached: {now.unreachable[machine.id]}"
     if not now.leader and not now.awaits_init:
         yield NO_LEADER
     for machine, state in now.reached:
-        if now.leader and not now.is_member(machine):
+        if state.stays_broken:
+            yield (
+                f"{machine.name}: the installed raftkv no longer runs ({state.why_broken}), so its backups fail and "
+                "its node cannot start again. Add --package WHEELS to rebuild it"
+            )
+        elif now.leader and not now.is_member(machine):
             why = "another machine has its id" if machine.id in now.members else _why_no_addition(now, state)
             yield f"{machine.name} is not added, since {why}"
         elif state.is_running and state.is_outdated and (why := _why_no_restart(now, machine)):
             yield f"{machine.name} is not restarted, since {why}"
         elif _awaits_backup(now, state):
-            yield f"{machine.name} does not get the new version, since no backup can be made; --no-backup goes on"
+            yield f"{machine.name} keeps its version, since no backup can be made; add --no-backup to go on without one"
         elif now.leader and machine.id not in now.voting:
-            yield f"{machine.name} runs, but does not vote; look at `raftkv-machine logs` there"
+            yield f"{machine.name} is running, but does not vote; check `raftkv-machine logs` on that machine"
     for machine in now.cluster.removed:
         if machine.id in now.members:
             yield f"{machine.name} is not removed, since {_why_no_removal(now, machine)}"
 
 
-def _after(now: Situation, step: Step) -> Situation:
+def _after(now: ObservedState, step: Step) -> ObservedState:
     id, now = step.machine.id, replace(now, done=(*now.done, step))
     match step.action:
         case Action.PREPARE:
@@ -225,7 +236,7 @@ def _after(now: Situation, step: Step) -> Situation:
         case Action.INSTALL_PARTLY:
             return now.with_machine(id, lacks_only_settings=True)
         case Action.START | Action.RESTART:
-            now = now.with_machine(id, is_running=True, is_outdated=False, changes_program=False)
+            now = now.with_machine(id, is_running=True, is_outdated=False, changes_program=False, why_broken="")
             now = now.with_machine(id, has_files=True, changes=(), changes_settings=False)
             return now.with_member(id, is_up=True, version=now.machines[id].version) if now.leader else now
         case Action.ADD:

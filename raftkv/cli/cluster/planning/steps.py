@@ -10,8 +10,10 @@ from raftkv.cli.cluster.folder import Machine
 
 
 class Action(Enum):
-    PREPARE = "install the new version, without starting it"
-    BACK_UP = "make a backup; the one from before the upgrade is never rotated out"
+    """A kind of step. Its value is its text in the plan."""
+
+    PREPARE = "install the wanted version, without starting it"
+    BACK_UP = "make a backup, which is kept until you delete it"
     START = "install its folder, and start the node"
     INSTALL = "install its folder"
     INSTALL_PARTLY = "install its folder, except the node's settings"
@@ -28,6 +30,8 @@ INSTALLING: Final = (Action.START, Action.INSTALL, Action.INSTALL_PARTLY, Action
 
 @dataclass(frozen=True, slots=True)
 class Step:
+    """An action for one machine, with the changes that the plan shows below it."""
+
     action: Action
     machine: Machine
     changes: tuple[str, ...] = field(default=(), compare=False)

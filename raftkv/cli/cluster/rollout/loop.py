@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
+from raftkv.cli.cluster.planning.observed import ObservedState
 from raftkv.cli.cluster.planning.plan import NO_LEADER, Plan, plan
-from raftkv.cli.cluster.planning.situation import Situation
 from raftkv.cli.cluster.planning.steps import Action, Step
 from raftkv.cli.program import Failed
 
@@ -21,19 +21,24 @@ _DISRUPTIVE: Final = (Action.START, Action.RESTART, Action.ADD, Action.REMOVE, A
 class Site(Protocol):
     """The folder, its machines and their cluster. All methods raise Failed."""
 
-    def look(self) -> Situation: ...
+    def gather_facts(self) -> ObservedState:
+        """Ask the machines and the members for their present state."""
 
     def begin(self) -> None:
         """Lock the machines. From now on, one whose lock is not held counts as unreachable."""
 
-    def take(self, step: Step) -> None: ...
+    def take(self, step: Step) -> None:
+        """Carry out a step, and wait until it is complete."""
 
-    def time(self) -> float: ...
+    def time(self) -> float:
+        """Return the seconds of a monotonic clock."""
 
-    def sleep(self, seconds: float) -> None: ...
+    def sleep(self, seconds: float) -> None:
+        """Wait for this long on that clock."""
 
 
 def lines_of(planned: Plan) -> Iterator[str]:
+    """Yield the lines that show a plan to the operator."""
     if planned.steps:
         yield "The plan:"
     for number, step in enumerate(planned.steps, 1):
@@ -44,6 +49,8 @@ def lines_of(planned: Plan) -> Iterator[str]:
 
 
 class Rollout:
+    """One run of `raftkv apply` on a site."""
+
     def __init__(self, site: Site, say: Callable[[str], None], confirm: Callable[[], None]) -> None:
         """`confirm` raises an exception unless the operator agrees."""
         self._site, self._say, self._confirm = site, say, confirm
@@ -52,13 +59,14 @@ class Rollout:
         self._last_start = site.time()  # an interrupted run may just have restarted a node
 
     def show(self) -> Plan:
+        """Print and return the plan, without changing anything."""
         planned = self._shown(self._plan())
         if not planned.steps and not planned.problems:
             self._say("The machines match the folder, so there is nothing to do.")
         return planned
 
     def run(self) -> Plan:
-        """Returns the last plan, which has no steps."""
+        """Show the plan, ask for confirmation, and take the steps. Returns the last plan, which has no steps."""
         agreed = planned = self.show()
         if not agreed.steps:
             return agreed
@@ -67,13 +75,16 @@ class Rollout:
         while (planned := self._settled_plan(planned)).steps:
             step = planned.steps[0]
             if self._done[-1:] == [step] or self._done.count(step) > (step.action is not Action.RESTART):
-                raise Failed(f"{step}: that is done, but is needed again; look at `raftkv-machine logs` there")
+                raise Failed(
+                    f"{step}: the step completed, but the machine still differs from the plan; check "
+                    "`raftkv-machine logs` on that machine"
+                )
             if _goes_beyond(planned, agreed):
-                self._say("The situation has changed.")
+                self._say("The state of the cluster has changed, so there is a new plan.")
                 agreed = self._shown(planned)
                 self._confirm()
             elif step.action is Action.RESTART and (rest := self._rest_of_lease()) > 0:
-                self._say(f"waiting {rest:.1f} s, until the leases of restarted members have ended")
+                self._say(f"waiting {rest:.1f} s for the leases of restarted members to expire")
                 self._site.sleep(rest)
             else:
                 self._take(step)
@@ -92,7 +103,7 @@ class Rollout:
         return self._last_start + self._lease_s * _LEASE_MARGIN - self._site.time()
 
     def _plan(self) -> Plan:
-        now = replace(self._site.look(), done=tuple(self._done))
+        now = replace(self._site.gather_facts(), done=tuple(self._done))
         self._lease_s = max(self._lease_s, now.lease_s)
         return plan(now)
 

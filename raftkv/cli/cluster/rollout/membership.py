@@ -1,4 +1,4 @@
-"""Adds to a situation what the members report."""
+"""Adds to the observed state what the members report."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from cryptography import x509
 
 from raftkv.cli.cluster.folder import CLIENT_CA, Description, read_certificates
-from raftkv.cli.cluster.planning.situation import MemberState, Situation
+from raftkv.cli.cluster.planning.observed import MemberState, ObservedState
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, WrongValue
 from raftkv.client.failures import CONNECTION_REFUSED
@@ -18,7 +18,8 @@ from raftkv.doctor.folder_checks import peer_addresses
 from raftkv.doctor.view import ExaminedCluster, look
 
 
-def with_members(now: Situation, admin: Path) -> Situation:
+def with_members(now: ObservedState, admin: Path) -> ObservedState:
+    """Ask the members, and return the state with the leader, the membership and the endangered clients."""
     try:
         with Client(profile=admin) as client:
             committed = max(row.commit_index for row in client.status())
@@ -62,7 +63,10 @@ def with_members(now: Situation, admin: Path) -> Situation:
 def lockouts(
     cluster: Description, cas: Sequence[x509.Certificate], members: Sequence[MemberCertificates]
 ) -> Iterator[str]:
-    """`cas` are the folder's, the latest last. A client's certificate also stands for the CAs that it trusts."""
+    """Yield a warning for each recent client that the folder's certificates would lock out.
+
+    `cas` are the folder's, the latest last. A client's certificate also stands for the CAs that it trusts.
+    """
     removed = {each.holder for each in cluster.removed}
     revoked = {int(each.serial, 16) for each in cluster.issued if each.revoked_at or each.holder in removed}
     # These get their new files in the same step.

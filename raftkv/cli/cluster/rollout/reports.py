@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 from base64 import b64decode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from typing import Any, Final
@@ -12,9 +12,10 @@ from typing import Any, Final
 import yaml
 
 from raftkv.cli.cluster.editing.history import NODE_SETTINGS, SETTINGS
-from raftkv.cli.cluster.planning.situation import MachineState
-from raftkv.cli.cluster.rollout.package import Package
-from raftkv.cli.cluster.texts.variables import PEER_LISTS, decoded, effective_lines
+from raftkv.cli.cluster.folder import Machine
+from raftkv.cli.cluster.planning.observed import MachineState
+from raftkv.cli.cluster.rendering.variables import PEER_LISTS, decoded, effective_lines
+from raftkv.cli.cluster.rollout.environments import Target
 
 Files = Mapping[str, bytes]
 Facts = Mapping[str, str]
@@ -27,25 +28,30 @@ INSTALLED_FILES: Final = (
 
 
 def facts_in(output: str) -> Facts:
+    """Parse the lines `fact KEY VALUE` in the agent's output."""
     lines = (line.removeprefix("fact ").partition(" ") for line in output.splitlines() if line.startswith("fact "))
     return {key: value.strip() for key, _, value in lines}
 
 
 def settings_in(facts: Facts, kind: str, names: Sequence[str] = SETTINGS) -> Files:
+    """Return the contents of the reported settings files. `kind` is "installed" or "running"."""
     return {name: b64decode(facts[f"{kind}:{name}"]) for name in names if f"{kind}:{name}" in facts}
 
 
 def node_service(compose: bytes) -> dict[str, Any]:
-    """Empty if the file has a mistake, which Compose then explains."""
+    """Return the node's service in compose.yaml. It is empty if the file is invalid, which Compose then explains."""
     with suppress(yaml.YAMLError, TypeError, KeyError):
         return {**yaml.safe_load(decoded(compose))["services"]["node"]}
     return {}
 
 
 def compare(
-    facts: Facts, files: Files, package: Package | None, is_known: Callable[[str, bytes], bool], overwrites: bool
+    facts: Facts, files: Files, target: Target | None, is_known: Callable[[str, bytes], bool], overwrites: bool
 ) -> MachineState:
-    """`is_known` tells whether the folder has ever had this content in the file with this name."""
+    """Return the state of a machine that has reported these facts, and should have these files.
+
+    `is_known` tells whether the folder has ever had this content in the file with this name.
+    """
     installed, running = settings_in(facts, "installed"), settings_in(facts, "running")
     digests = {name: sha256(content).hexdigest() for name, content in files.items()}
     stale = [name for name in INSTALLED_FILES if facts.get(f"digest:{name}") != digests.get(name)]
@@ -54,6 +60,7 @@ def compare(
         changes.append(f"new: {' '.join(others)}")
     other_changes = tuple(each for each in changes if not each.startswith(NODE_SETTINGS))
     changes_program = "changes_program" in facts
+    program_changes = target.changes if target and changes_program else ()
     has_other_settings = any(_for_node(name, running) != _for_node(name, files) for name in NODE_SETTINGS)
     if "running" in facts and (has_other_settings or "outdated" in facts) and not changes:
         changes.append("its process was started with other settings")
@@ -67,14 +74,29 @@ def compare(
         cluster_id=facts.get("cluster", ""),
         has_files=not stale,
         lacks_only_settings={*stale} <= {*NODE_SETTINGS},
-        changes=(*([f"raftkv {package.name}"] if package and changes_program else []), *changes),
+        changes=(*program_changes[: 1 if "unprepared" in facts else None], *changes),
         other_changes=other_changes,
         is_outdated="running" in facts and (has_other_settings or changes_program or "outdated" in facts),
         is_prepared="unprepared" not in facts,
         changes_settings="running" in facts and has_other_settings,
         changes_program=changes_program,
-        version=package.version if package else facts.get("version", ""),
+        program_changes=program_changes,
+        why_broken=facts.get("broken", ""),
+        is_repair=bool(target and target.is_repair),
+        version=target.version if target else facts.get("version", ""),
     )
+
+
+def blocked_ports(probes: Mapping[Machine, Facts]) -> Iterator[str]:
+    """Describe each member port that its own machine can connect to, but others cannot."""
+    for machine, own in probes.items():
+        key, port = f"port:{machine.peer_address}", machine.peer_address.rpartition(":")[2]
+        blocked = [other.name for other, facts in probes.items() if facts.get(key) == "closed"]
+        if blocked and own.get(key) == "open":
+            yield (
+                f"{', '.join(blocked)} cannot connect to {machine.peer_address}, although the node listens there; open "
+                f"port {port} to the other members in the firewall of {machine.name}, and check the route to it"
+            )
 
 
 def _why_not_overwritten(unknown: Files, files: Files, older: str) -> str:

@@ -1,16 +1,18 @@
-"""Looks at the folder, the machines and the members, and carries out steps. All methods raise Failed."""
+"""Gathers facts from the folder, the machines and the members, and takes steps. All methods raise Failed."""
 
 from __future__ import annotations
 
 import math
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from raftkv.cli.cluster.editing.history import NODE_SETTINGS, SETTINGS, History
-from raftkv.cli.cluster.editing.inventory import remembered, with_revoked
+from raftkv.cli.cluster.editing.inventory import with_inventory, with_revoked
 from raftkv.cli.cluster.editing.writing import write_folder
 from raftkv.cli.cluster.folder import (
     REVOCATION_LISTS,
@@ -20,14 +22,28 @@ from raftkv.cli.cluster.folder import (
     read_revocation_lists,
 )
 from raftkv.cli.cluster.members.safety import STILL_A_MEMBER, Members
-from raftkv.cli.cluster.planning.situation import MachineState, Situation
+from raftkv.cli.cluster.planning.observed import MachineState, ObservedState
 from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
+from raftkv.cli.cluster.rendering.templates import script
+from raftkv.cli.cluster.rendering.updating import Texts, read_record
+from raftkv.cli.cluster.rendering.variables import missing_settings, mistaken_settings, with_unix_line_ends
+from raftkv.cli.cluster.rollout.environments import Target, choose_environment
 from raftkv.cli.cluster.rollout.membership import with_members
 from raftkv.cli.cluster.rollout.package import Package
-from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES, Files, compare, facts_in, node_service, settings_in
-from raftkv.cli.cluster.rollout.ssh import Remote, Unreachable
-from raftkv.cli.cluster.texts.updating import Texts, read_record
-from raftkv.cli.cluster.texts.variables import missing_settings, mistaken_settings
+from raftkv.cli.cluster.rollout.remote import Remote
+from raftkv.cli.cluster.rollout.reports import (
+    INSTALLED_FILES,
+    Facts,
+    Files,
+    blocked_ports,
+    compare,
+    facts_in,
+    node_service,
+    settings_in,
+)
+from raftkv.cli.cluster.ssh.connections import Connections, Unreachable
+from raftkv.cli.cluster.ssh.root_shell import SudoPasswords
+from raftkv.cli.cluster.ssh.tunnels import Tunnels
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 from raftkv.client.client import Client
@@ -35,18 +51,26 @@ from raftkv.client.errors import Error
 from raftkv.client.internal import add_new_member
 from raftkv.client.threads import start
 
+_INSPECTOR: Final = "inspect_python.py"
+
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    ssh_user: str
+    """The command-line options that affect how the steps are taken."""
+
+    ssh_user: str | None
     package: Package | None
     overwrites: bool
     wants_backup: bool
     timeout_s: float
+    is_verbose: bool = False
 
 
 class SshSite:
-    """The caller holds the folder's lock. Until `begin`, neither the folder nor a machine is changed."""
+    """The `Site` of real machines, which are reached through ssh.
+
+    The caller holds the folder's lock. Until `begin`, neither the folder nor a machine is changed.
+    """
 
     def __init__(self, directory: Path, options: Options, say: Callable[[str], None]) -> None:
         self._directory, self._admin, self._options, self._say = directory, directory / ADMIN, options, say
@@ -54,11 +78,15 @@ class SshSite:
         cluster = self._cluster
         leaving = [each for each in cluster.removed if each.id not in self._history.retired]
         machines = sorted((*cluster.members, *leaving), key=lambda each: each.id)
-        self._remotes = {each: Remote(each, options.ssh_user) for each in machines}
+        self._connections, passwords = Connections(options.ssh_user, options.is_verbose), SudoPasswords()
+        self._remotes = {each: Remote(each, self._connections, passwords) for each in machines}
+        self._tunnels: Tunnels | None = None
+        self._targets: dict[Machine, Target] = {}
+        self._broken: set[Machine] = set()
         self._unreachable: dict[int, str] = {}
         self._installed_settings: dict[Machine, Files] = {}
         self._has_begun = self._has_taken_step = False
-        self._latest: Situation | None = None
+        self._latest: ObservedState | None = None
 
     def _read_folder(self) -> None:
         """As it is once its texts are up to date. Edits during the run are left to the next one."""
@@ -69,7 +97,8 @@ class SshSite:
 
         def files_of(machine: Machine) -> Files:
             paths = {name: directory / machine.name / name for name in (*INSTALLED_FILES, "install.sh")}
-            return {name: updated.get(p) or read_file(p) for name, p in paths.items() if p in updated or p.exists()}
+            found = {name: updated.get(p) or read_file(p) for name, p in paths.items() if p in updated or p.exists()}
+            return {name: with_unix_line_ends(content) for name, content in found.items()}
 
         self._cluster = cluster = read_description(self._admin)
         self._texts = Texts(directory, cluster, cluster)
@@ -81,10 +110,12 @@ class SshSite:
         for each in cluster.members:
             self._history.add(each.id, self._files[each])
 
-    def look(self) -> Situation:
+    def gather_facts(self) -> ObservedState:
+        """Ask the machines and the members for their present state. The first call logs in."""
         cluster, machines = self._cluster, [each for each in self._remotes if each.id not in self._unreachable]
-        if self._latest is None:  # one at a time, since ssh may ask about a host's key
+        if self._latest is None:  # one at a time, since ssh and sudo may ask questions
             states = [*map(self._state_of, machines)]
+            self._open_tunnels()
         else:
             states = [each.result() for each in [start(self._state_of, machine) for machine in machines]]
         found = {machine.id: state for machine, state in zip(machines, states, strict=True) if state}
@@ -92,7 +123,8 @@ class SshSite:
         new = [each for each in new if not found[each.id].cluster_id]
         notes = [f"once these steps or `raftkv setup` have updated the folder: {each}" for each in self._merge_notes]
         notes += [note for each in new for note in missing_settings(self._directory, cluster, each)]
-        now = Situation(
+        notes += [f"{each.name} {warning}" for each, target in self._targets.items() for warning in target.warnings]
+        now = ObservedState(
             cluster,
             found,
             {**self._unreachable},
@@ -103,10 +135,26 @@ class SshSite:
         self._latest = with_members(now, self._admin)
         return self._latest
 
+    def _open_tunnels(self) -> None:
+        machines = {each.client_address: remote.connection for each, remote in self._remotes.items()}
+        if any(machines.values()):
+            self._tunnels = Tunnels(machines, lambda text: self._say(f"Warning: {text}"))
+            self._tunnels.prefer_direct_routes()
+
+    @property
+    def needs_tunnels(self) -> bool:
+        """Whether a member was reached only through ssh, so that the administrator's other commands need --ssh."""
+        return self._tunnels is not None and self._tunnels.is_used
+
     def _state_of(self, machine: Machine) -> MachineState | None:
         is_removed, files, options = machine in self._cluster.removed, self._files[machine], self._options
-        verb = "report" if self._has_taken_step or is_removed else "check"
+        verb = "report" if is_removed or (self._has_taken_step and machine not in self._broken) else "check"
         try:
+            if options.package and not is_removed and machine not in self._targets:
+                report = self._run(
+                    machine, "inspect", {**self._public_files(machine), _INSPECTOR: script(_INSPECTOR).encode()}
+                )
+                self._targets[machine] = choose_environment(options.package, facts_in(report))
             facts = facts_in(self._run(machine, verb, self._public_files(machine), *INSTALLED_FILES))
         except Failed as error:
             if isinstance(error, Unreachable) or is_removed:
@@ -117,7 +165,26 @@ class SshSite:
             state = MachineState(is_running="running" in facts, cluster_id=facts.get("cluster", ""))
             return state if facts.get("member") == str(machine.id) else None
         self._installed_settings[machine] = settings_in(facts, "installed", NODE_SETTINGS)
-        return compare(facts, files, options.package, partial(self._history.knows, machine.id), options.overwrites)
+        if facts.get("broken"):
+            self._broken.add(machine)
+        is_known = partial(self._history.knows, machine.id)
+        return compare(facts, files, self._targets.get(machine), is_known, options.overwrites)
+
+    def report_blocked_ports(self) -> bool:
+        """Print each member port that the other machines cannot connect to. Returns whether there is one."""
+        machines = [each for each in self._cluster.members if each.id not in self._unreachable]
+
+        def probe(machine: Machine) -> Facts:
+            with suppress(Failed):
+                addresses = (each.peer_address for each in machines)
+                return facts_in(self._run(machine, "probe", self._public_files(machine), *addresses))
+            return {}
+
+        probes = {each: start(probe, each) for each in machines if len(machines) > 1}
+        problems = [*blocked_ports({machine: each.result() for machine, each in probes.items()})]
+        for problem in problems:
+            self._say(f"Problem: {problem}")
+        return bool(problems)
 
     def _unrevoked(self) -> frozenset[int]:
         """By the lists, since an interrupted revocation may have reached only the description."""
@@ -129,6 +196,7 @@ class SshSite:
         return frozenset(each.id for each in cluster.removed if each.holder in holders)
 
     def begin(self) -> None:
+        """Lock the reachable machines, and update the folder's generated files."""
         for machine, remote in self._remotes.items():  # in the order of their ids, so one of two runs gets all
             if machine.id not in self._unreachable:
                 remote.lock()
@@ -139,12 +207,17 @@ class SshSite:
                 self._say(note)
 
     def take(self, step: Step) -> None:
+        """Carry out a step. If it fails, print the machine's output."""
         self._has_taken_step = True
         try:
             self._take(step)
         except (Failed, Error) as error:
             self._say("\n".join(f"    {line}" for line in str(error).splitlines()))
-            raise Failed(f"the step on {step.machine.name} has failed; correct that, and repeat the command") from None
+            if step.action in (*INSTALLING, Action.AWAIT_VOTE):
+                self.report_blocked_ports()
+            raise Failed(
+                f"the step on {step.machine.name} failed; fix the error above, and repeat the command"
+            ) from None
 
     def _take(self, step: Step) -> None:
         action, machine = step.action, step.machine
@@ -167,9 +240,9 @@ class SshSite:
                     files = {**files, **self._installed_settings[machine]}
             elif step.resumes_upgrade:
                 words = ["--resumed"]
-            elif action is Action.PREPARE and package:
-                files = {**files, **{f"wheels/{name}": content for name, content in package.wheels.items()}}
-                words = ["--no-index"] * package.is_complete
+            elif action is Action.PREPARE and package and (python := self._targets[machine].python):
+                wheels = {f"wheels/{each.file_name}": each.content for each in package.for_python(python).wheels}
+                files, words = {**files, **wheels}, [python.path, *["--no-index"] * package.is_complete]
             for line in dict.fromkeys(self._run(machine, verb, files, *words).splitlines()):
                 if action not in INSTALLING or "warning" in line:
                     self._say(f"    {line}")
@@ -187,7 +260,7 @@ class SshSite:
             self.sleep(0.5)
 
     def _revoke(self, machine: Machine) -> None:
-        before, timeout_s = remembered(self._admin, self._cluster), self._options.timeout_s
+        before, timeout_s = with_inventory(self._admin, self._cluster), self._options.timeout_s
         members, deadline = Members(self._admin, before, timeout_s), self.time() + timeout_s
         while why := members.why_not_gone([machine])[machine]:
             if why != STILL_A_MEMBER or self.time() >= deadline:  # else its removal is not committed yet
@@ -219,18 +292,24 @@ class SshSite:
     def _run(self, machine: Machine, verb: str, files: Files, *words: str) -> str:
         remote, options, form = self._remotes[machine], self._options, self._cluster.form
         if self._has_begun and not remote.is_locked:
-            raise Unreachable("the connection that holds its lock has ended")
-        wanted = options.package.name if options.package else ""
+            raise Unreachable("the ssh session that held its lock was lost")
+        wanted = self._targets[machine].name if machine in self._targets else ""
         if form == "compose":
             wanted = str(node_service(self._files[machine].get("compose.yaml", b"")).get("image", self._cluster.image))
         return remote.run(files, verb, form, wanted, str(math.ceil(options.timeout_s)), *words)
 
     def time(self) -> float:
+        """Return the seconds of the monotonic clock."""
         return time.monotonic()
 
     def sleep(self, seconds: float) -> None:
+        """Wait for this long."""
         time.sleep(seconds)
 
     def close(self) -> None:
+        """Release the machines' locks, and close the ssh connections."""
         for remote in self._remotes.values():
             remote.close()
+        if self._tunnels is not None:
+            self._tunnels.close()
+        self._connections.close()

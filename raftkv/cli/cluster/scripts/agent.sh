@@ -63,22 +63,38 @@ do_report() {
     report_program
 }
 
-# The report before the first step. Comparing the certificates' ages is slow, and install.sh does it again.
+# The report before the first step. Its further checks are slow, and install.sh repeats them.
 do_check() {
     has_other_certificates=false
     do_report "$@"
+    fact broken "$(why_broken)"
     $has_other_certificates || return 0
     why=$(check_not_expired 2>&1) || fact obstacle "${why#"$here"/}"
     why=$(check_not_older 2>&1) || fact older "$why"
+}
+
+# do_probe ADDRESS...: reports to which of these this machine can connect. Unlike Python, bash is there under Compose too.
+do_probe() {
+    command -v bash >/dev/null || return 0
+    for address; do
+        host=$(echo "${address%:*}" | tr -d '[]')
+        # shellcheck disable=SC2016 # bash expands these
+        if timeout 5 bash -c ': <"/dev/tcp/$0/$1"' "$host" "${address##*:}" 2>/dev/null; then
+            fact "port:$address" open
+        else
+            fact "port:$address" closed
+        fi &
+    done
+    wait
 }
 
 # do_back_up [--resumed]: with the option, a member runs the wanted program already.
 # `BACKUP --keep` deletes only the names that it has given, and a second link takes no space.
 do_back_up() {
     touch "$work/began"
-    make_backup >"$work/backup" 2>&1 || fail "$(cat "$work/backup" && echo "--no-backup goes on without a backup")"
+    make_backup >"$work/backup" 2>&1 || fail "$(cat "$work/backup" && echo "to continue without a backup, add --no-backup")"
     made=$(find "$(backup_folder)/" -maxdepth 1 -name '*.raftkv' -newer "$work/began" | sort | tail -n 1)
-    [ -n "$made" ] || fail "the backup is not in $(backup_folder); keep it yourself, and add --no-backup"
+    [ -n "$made" ] || fail "the backup is not in $(backup_folder); save a backup yourself, and then add --no-backup"
     build=$(wanted_build)
     ending=-before-upgrade${build:+-to-$build}.raftkv
     if [ "${1-}" = --resumed ] && [ -n "$build" ]; then
@@ -140,7 +156,7 @@ go_back() {
         sync "$place.new"
         mv -f "$place.new" "$place"
     done
-    echo "$name has its former version and settings back"
+    echo "$name was rolled back to its former version and settings"
     if [ "$(node_state)" != "$state_before" ]; then
         restart_node
         echo "$name $outcome"
@@ -165,11 +181,11 @@ else
     . ./agent_image.sh
 fi
 for each in "$manager" flock; do
-    command -v "$each" >/dev/null || fail "it has no $each; install that"
+    command -v "$each" >/dev/null || fail "$each is not installed on this machine; install it"
 done
 prepare_commands
 # The step of an interrupted run goes on, and this waits for its end.
 (umask 077 && touch /run/raftkv-apply.step)
 exec 8</run/raftkv-apply.step
-flock -w 600 8 || fail "a step of another run is still at work; repeat this one later"
+flock -w 600 8 || fail "a step of an earlier run is still in progress; try again later"
 "do_$verb" "$@"

@@ -15,13 +15,19 @@ report_program() {
     fi
 }
 
+# An image brings its own Python.
+why_broken() {
+    :
+}
+
 # Not the tag, which one version after another may have.
 wanted_build() {
     docker image inspect --format '{{.Id}}' "$wanted" 2>/dev/null | sed 's/.*://' | cut -c 1-12
 }
 
 do_prepare() {
-    docker pull --quiet "$wanted" >/dev/null || fail "push $wanted to its registry, or load it on this machine"
+    docker pull --quiet "$wanted" >/dev/null && return
+    fail "$(full_disk /var/lib/docker || echo "push $wanted to its registry, or load it on this machine")"
 }
 
 remember_program() {

@@ -6,9 +6,53 @@
 links=/opt/raftkv/bin packages=/opt/raftkv/packages
 programs="raftkv raftkv-etcd raftkv-node"
 
-# The operator may have chosen another Python than the system's.
-base_python() {
-    readlink -e "$(node_python)" || readlink -e /usr/bin/python3 || readlink -e "$(command -v python3)"
+# Prints the Pythons that a service can run, in the order of preference: the node's own, the system's, then the newest.
+find_pythons() {
+    {
+        printf '%s\n' "$(node_python)" "$links/python3" /usr/bin/python3
+        command -v python3 || :
+        echo "$PATH:/usr/local/bin" | tr : '\n' | while read -r each; do
+            printf '%s\n' "$each"/python3.[1-9][0-9] | sort -r
+        done
+    } | while read -r each; do readlink -e "$each" || :; done | grep -Ev '^/(home|root|tmp|var/tmp)/' || :
+}
+
+# Reports the Pythons and the environments, from which `raftkv apply` chooses the one that it wants.
+do_inspect() {
+    for each in apt-get dnf zypper; do
+        if command -v $each >/dev/null; then fact installer $each; fi
+    done
+    set --
+    if [ -n "$(linked_package)" ]; then
+        set -- "$packages/$(linked_package)"
+    elif program=$(readlink -e "$(node_program)"); then
+        set -- "${program%/bin/*}"
+    fi
+    fact current "$@"
+    for each in "$packages"/*/complete; do
+        [ ! -e "$each" ] || set -- "$@" "${each%/*}"
+    done
+    set -- "$@" --
+    find_pythons >"$work/pythons"
+    while read -r each; do set -- "$@" "$each"; done <"$work/pythons"
+    while read -r each; do
+        "$each" -IB -c 'from __future__ import annotations' 2>/dev/null || continue
+        inspection=$("$each" -IB "$here/inspect_python.py" "$@")
+        fact inspection "$inspection"
+        break
+    done <"$work/pythons"
+}
+
+# Prints why the installed program does not run, or nothing. A timeout or a kill proves nothing.
+why_broken() {
+    program=$(readlink -e "$(node_program)") || return 0
+    result=0
+    timeout 60 "$program" --version >"$work/version" 2>&1 || result=$?
+    case $result in
+    0 | 124 | 125 | 137 | 143) ;;
+    127) echo "its Python is missing or cannot start" ;;
+    *) tail -n 1 "$work/version" | grep . || echo "exit status $result" ;;
+    esac
 }
 
 # Both print nothing for an installation by hand.
@@ -30,10 +74,8 @@ report_program() {
         report_version
     elif [ "$(node_program)" != "$links/raftkv-node" ]; then
         fact obstacle "its unit runs $(node_program), but --package installs $links/raftkv-node; change the unit"
-    elif [ ! -e "$packages/$wanted/complete" ]; then
+    elif [ ! -e "$packages/$wanted/complete" ] && [ "$wanted" != "$(linked_package)" ]; then
         fact unprepared
-        "$(base_python)" -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))' 2>/dev/null ||
-            fact obstacle "it needs Python 3.10 or later with venv, as from: apt install python3-venv"
     fi
     [ -z "$wanted" ] || [ "$wanted" = "$(linked_package)" ] || fact changes_program
     [ -n "$(running_variables)" ] || return 0
@@ -61,14 +103,16 @@ wanted_build() {
     echo "$wanted"
 }
 
-# do_prepare [OPTION OF PIP]
+# do_prepare PYTHON [OPTION OF PIP]
 do_prepare() {
-    new=$packages/$wanted
+    new=$packages/$wanted python=$1
+    shift
     [ ! -e "$new/complete" ] || return 0
     if ! make_environment "$@" >"$work/pip" 2>&1; then
+        why=$(why_not_installed "$@")
         rm -rf "$new"
         tail -n 12 "$work/pip"
-        fail "the package can't be installed; a machine without a network needs a directory with all wheels"
+        fail "the package cannot be installed: $why"
     fi
     if ! { "$new/bin/raftkv-node" --version && "$new/bin/raftkv" --version; } >"$work/check" 2>&1; then
         rm -rf "$new"
@@ -79,10 +123,25 @@ do_prepare() {
     sync "$new"
 }
 
+# pip has one exit status for all failures, and venv hides the errors of the pip that it runs.
+why_not_installed() {
+    if full_disk "$packages" /opt "${TMPDIR:-/tmp}" "$work"; then
+        :
+    elif grep -qE 'Errno (28|122)' "$work/pip"; then
+        echo "the disk of $packages or of ${TMPDIR:-/tmp} is full; free about 200 MB there"
+    elif ! grep -qE 'No matching distribution|ResolutionImpossible' "$work/pip"; then
+        echo "see the error above"
+    elif [ $# = 0 ]; then
+        echo "pip cannot download a dependency; a machine without a network needs a directory with all wheels"
+    else
+        echo "the directory lacks a wheel for $("$python" --version) on $(uname -m); add the one that pip names above"
+    fi
+}
+
 # raftkv itself never comes from an index, which may have another build of this version.
 make_environment() {
     set -- "$new/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir --find-links "$here/wheels" "$@"
-    "$(base_python)" -m venv --clear "$new" &&
+    "$python" -m venv --clear "$new" &&
         PIP_CONFIG_FILE=/dev/null "$@" --isolated --no-index --no-deps "raftkv==${wanted%-*}" &&
         "$@" "raftkv==${wanted%-*}"
 }
@@ -90,6 +149,8 @@ make_environment() {
 remember_program() {
     mkdir "$work/programs"
     former_package=$(linked_package)
+    # Going back to a program that does not run would keep the node down.
+    [ -n "$wanted" ] && [ -z "$(why_broken)" ] || return 0
     for each in $programs; do
         [ ! -e "$links/$each" ] || cp -a "$links/$each" "$work/programs"
     done
@@ -106,7 +167,7 @@ switch_program() {
 
 restore_program() {
     for each in $programs; do
-        [ -n "$wanted" ] && [ -e "$work/programs/$each" ] || continue
+        [ -e "$work/programs/$each" ] || continue
         cp -dp "$work/programs/$each" "$links/$each.new"
         mv -f "$links/$each.new" "$links/$each"
     done

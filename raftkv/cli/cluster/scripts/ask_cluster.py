@@ -14,7 +14,7 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
 PROFILE = "/etc/raftkv/backup"
@@ -23,6 +23,8 @@ Row = Mapping[str, Any]
 
 
 class Survey(NamedTuple):
+    """The state of the cluster, as far as it matters for starting or stopping this member."""
+
     serves: bool
     is_member: bool
     applied: int
@@ -37,20 +39,35 @@ class Survey(NamedTuple):
         return " ".join(str(each).lower() for each in self)
 
 
+class RestartRisk(NamedTuple):
+    """What restarting one member would cost a cluster that serves."""
+
+    causes_outage: bool
+    awaited: list[int]
+    """The absent voters whose return would avoid the outage. The restart is refused unless this is empty."""
+
+
+def restart_risk(member: int, voters: Set[int], voting: Set[int]) -> RestartRisk:
+    """Judge a restart, for both raftkv-machine and `raftkv apply`. `voting` has the voters that can vote now."""
+    causes_outage = member in voting and len(voting) - 1 <= len(voters) // 2
+    is_avoidable = causes_outage and len(voters) > 2
+    return RestartRisk(causes_outage, sorted(voters - voting) if is_avoidable else [])
+
+
 def survey(own_id: int, statuses: Sequence[Row], members: Sequence[Row]) -> Survey:
-    """Takes the responses to STATUS and MEMBERS. Without the second, all members count as voters."""
+    """Summarize the responses to STATUS and MEMBERS. Without the second, all members count as voters."""
     leader = next((row for row in statuses if row["serving"]), None)
     own = next((row for row in statuses if row["id"] == own_id), None)
     voters = {row["id"] for row in members or statuses if not row.get("is_learner")}
     voting = voters & {row["id"] for row in statuses if _votes(row)} - {row["id"] for row in members if row["is_wiped"]}
-    is_needed = leader is not None and own_id in voting and len(voting) - 1 <= len(voters) // 2
+    risk = restart_risk(own_id, voters, voting if leader else set())
     return Survey(
         serves=leader is not None,
         is_member=own is not None,
         applied=own["applied_index"] if own else 0,
         committed=leader["commit_index"] if leader else 0,
-        is_needed=is_needed,
-        awaited=" ".join(map(str, sorted(voters - voting))) if is_needed and len(voters) > 2 else "",
+        is_needed=risk.causes_outage,
+        awaited=" ".join(map(str, risk.awaited)),
     )
 
 
@@ -72,7 +89,10 @@ def _ask(command: str) -> list[Row]:
 
 
 def refusing_address(environment: Mapping[str, str]) -> str:
-    """A node that listens on all addresses at the right port is not tried: behind NAT, it may not reach itself."""
+    """Return an advertised address for clients that refuses connections, or an empty text.
+
+    A node that listens on all addresses at the right port is not tried: behind NAT, it may not reach itself.
+    """
     advertised, listened = (
         [word.rpartition("://")[2] for word in environment.get(f"RAFTKV_CLIENT_{key}", "").replace(",", " ").split()]
         for key in ("ADVERTISE", "LISTEN")
@@ -90,6 +110,7 @@ def refusing_address(environment: Mapping[str, str]) -> str:
 
 
 def main(verb: str, own_id: str = "") -> None:
+    """Print the result of `survey` or `port`."""
     if verb == "port":
         print(refusing_address(os.environ))
     else:

@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2154,SC2034
 # ---- where the files of this folder belong ---------------------------------------------------------------------------
 
+# shellcheck disable=SC2034 # only install.sh uses $owner
 read_folder() {
     if [ "$form" = systemd ]; then
         owner=raftkv manager=systemctl services="raftkv.service raftkv-backup.service raftkv-backup.timer"

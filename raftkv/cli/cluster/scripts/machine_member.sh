@@ -20,6 +20,12 @@ warn() {
     printf '%s\n' "${0##*/}: warning: $*" >&2
 }
 
+# full_disk PATH...: says which of their file systems is out of space or inodes. Fails if none is.
+full_disk() {
+    { df -Pk "$@" | awk '$2 + 0 && $4 < 1024'; df -Pi "$@" | awk '$2 + 0 && $4 < 16'; } 2>/dev/null |
+        awk 'NR == 1 { print "the disk at " $6 " is full; free some space there" } END { exit !NR }'
+}
+
 # setting KEY FOLDER: only to tell which member this is. The service itself reads all settings that a program gets.
 setting() {
     tr -d "\"' \t\r" 2>/dev/null <"$2/node.env" | sed -n "s/#.*//; s/^export//; s/^RAFTKV_$1=//p" | head -n 1
@@ -70,6 +76,7 @@ check_node() {
         grep -a '^raftkv-node: warning' "$work/check" >&2 || :
         return
     fi
+    # Only 1.3.0 and earlier print this.
     if grep -q 'unrecognized arguments.*--check' "$work/check"; then
         warn "this version of raftkv-node has no --check, so its certificates and its directory are not checked"
         # Its probe reads the settings at least. But after a rollback, a newer setting must not block a renewal.
@@ -77,7 +84,7 @@ check_node() {
         [ -z "${staged-}" ] || { warn "the node can't start: $(cat "$work/check")" && return; }
     fi
     cat "$work/check" >&2
-    grep -q '^raftkv-node: ' "$work/check" || advice_on_program >&2
+    grep -q '^raftkv-node: ' "$work/check" || full_disk "$root/var/lib" "$root/tmp" >&2 || advice_on_program >&2
     fail "the node could not start like this, so no file was replaced and nothing was stopped"
 }
 
@@ -85,6 +92,7 @@ check_node() {
 survey() {
     ask_cluster survey "$id" >"$work/survey" 2>/dev/null || :
     grep -qE '^(true|false) ' "$work/survey" || echo false false 0 0 false >"$work/survey"
+    # shellcheck disable=SC2034 # only raftkv-machine uses the last two
     read -r serves is_member applied committed is_needed awaited <"$work/survey"
 }
 
@@ -105,12 +113,23 @@ fail_with_log() {
     fail "$name $*; its last lines are above"
 }
 
+# Prints the status code (raftkv/protocol/node_status.py) of each line of its input that has one. Releases up to 1.5.0
+# print no codes, so their sentences are translated.
+status_codes() {
+    sed -n 's/.*\[status=\([a-z-]*\)\].*/\1/p; t
+        s/.*cannot join the cluster.*add it first.*/not-added/p
+        s/.*cannot join the cluster.*name members that are running.*/no-majority/p
+        s/.*cannot join the cluster.*start a majority.*/no-majority/p
+        s/.*waits for its cluster.*/awaits-init/p
+        s/.*replays [0-9,]* entries.*/replaying/p'
+}
+
 # An empty node exits if it can't join yet, and is started again until it can.
 explain_exit() {
     $must_serve && fail_with_log "has ended"
-    case $(last_lines | grep -aE 'raftkv-node: |"level": "(error|critical)"' | tail -n 1) in
-    *"cannot join the cluster"*"add it first"*) outcome=$(awaits_addition) ;;
-    *"cannot join the cluster"*"name members that are running"* | *"cannot join the cluster"*"start a majority"*)
+    case $(last_lines | grep -aE 'raftkv-node: |"level": "(error|critical)"' | tail -n 1 | status_codes) in
+    not-added) outcome=$(awaits_addition) ;;
+    no-majority)
         survey
         $serves && fail_with_log "can't reach the cluster, although that serves"
         outcome="has no data, and finds no leader; it joins once a majority of the members runs"
@@ -128,7 +147,9 @@ awaits_addition() {
 # up, so the cluster's writes can't keep the script waiting.
 progress() {
     awk '/^VmHWM/ { print int($2 / 8192) }' "/proc/$(node_pid)/status" 2>/dev/null || :
-    last_lines | grep -aw replays | tail -n 1
+    last_lines | while read -r line; do
+        [ "$(printf '%s\n' "$line" | status_codes)" != replaying ] || printf '%s\n' "$line"
+    done | tail -n 1
     if $is_live && [ "${applied:-0}" -lt "$committed_before" ]; then
         echo "$applied"
         du -sk "$data" 2>/dev/null || :
@@ -144,7 +165,7 @@ find_missing() {
     if $serves; then
         live_since=$(seconds)
         $is_member || outcome=$(awaits_addition)
-    elif grep -q 'waits for its cluster' "$work/health"; then
+    elif status_codes <"$work/health" | grep -qx awaits-init; then
         outcome="waits for the administrator's init, or for a leader of its cluster"
     elif [ $(($(seconds) - ${live_since:=$(seconds)})) -ge $election_time ]; then
         outcome="runs, but finds no leader: a majority of the members must run and reach each other"

@@ -216,6 +216,7 @@ run_set_addresses() {
 }
 
 advice_on_program() {
+    echo "if an upgrade of the operating system has replaced Python, run \`raftkv apply DIR --package WHEELS\`; otherwise,"
     echo "the service must be able to run raftkv and its Python: both must lie outside /root, /home and /tmp, and be" \
         "readable by all (chmod -R a+rX /opt/raftkv); or: umask 022 && /usr/bin/python3 -m venv --clear /opt/raftkv" \
         "&& /opt/raftkv/bin/pip install WHEEL"

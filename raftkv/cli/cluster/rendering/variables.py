@@ -22,26 +22,37 @@ _ASSIGNMENT: Final = re.compile(r"(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=[ \t]*(.*?
 
 
 def decoded(content: bytes) -> str:
+    """Decode a file in UTF-8 or UTF-16, and give it Unix line endings."""
     if content.startswith((b"\xff\xfe", b"\xfe\xff")):
         content = content.decode("utf-16", "replace").encode()
     return content.decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
 
 
+def with_unix_line_ends(content: bytes) -> bytes:
+    """Replace CRLF, which git may have written, by LF. Content that is not UTF-8, such as DER, stays as it is."""
+    try:
+        return content.decode().replace("\r\n", "\n").encode()
+    except UnicodeDecodeError:
+        return content
+
+
 def read_text(path: Path) -> str:
+    """Read a file that the operator may have edited, and return it `decoded`."""
     return decoded(read_file(path))
 
 
 def effective_lines(content: bytes) -> list[str]:
-    """Of a unit, a manifest or a file of variables."""
+    """Return the lines of a unit, a manifest or a file of variables, without comments and blank lines."""
     return [line.rstrip() for line in decoded(content).splitlines() if line.strip()[:1] not in ("", "#", ";")]
 
 
 def assignments(text: str) -> set[tuple[str, str]]:
+    """Return the names and unquoted values in a file of variables."""
     return {(key, value.strip("\"'")) for key, value in _ASSIGNMENT.findall(text)}
 
 
 def common_lines(directory: Path) -> Iterator[str]:
-    """In the spelling that both systemd and Compose accept."""
+    """Yield the settings of common.env, in the spelling that both systemd and Compose accept."""
     path = directory / COMMON
     for number, line in enumerate(read_text(path).splitlines() if path.is_file() else (), 1):
         if not line.strip() or line.lstrip().startswith(("#", ";")):
@@ -56,7 +67,10 @@ def common_lines(directory: Path) -> Iterator[str]:
 def mistaken_settings(
     directory: Path, cluster: Description, read: Callable[[Path], bytes] = read_file
 ) -> Iterator[str]:
-    """These are only warnings, since a machine may have another version. `read` returns an up-to-date node.env."""
+    """Describe each setting with an unknown name or an invalid value.
+
+    These are only warnings, since a machine may have another version. `read` returns an up-to-date node.env.
+    """
 
     def mistakes(text: str) -> Iterator[str]:
         for key, value in dict(_ASSIGNMENT.findall(text)).items():
@@ -76,7 +90,10 @@ def mistaken_settings(
 
 
 def missing_settings(directory: Path, cluster: Description, machine: Machine) -> Iterator[str]:
-    """A sentence for each setting that all earlier machines have. One that overrides a generated line counts too."""
+    """Describe each setting that all earlier machines have, but this one lacks.
+
+    A setting that overrides a generated line counts too.
+    """
 
     def counted(each: Machine) -> set[tuple[str, int]]:
         path = directory / each.name / "node.env"

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.cli.cluster.folder import Description, Machine
-from raftkv.cli.cluster.texts.node_settings import INSTALLED, common_settings
-from raftkv.cli.cluster.texts.templates import as_yaml, documents_in, script, template
-from raftkv.cli.cluster.texts.variables import COMMON
+from raftkv.cli.cluster.rendering.node_settings import INSTALLED, common_settings
+from raftkv.cli.cluster.rendering.templates import as_yaml, documents_in, script, template
+from raftkv.cli.cluster.rendering.variables import COMMON
 from raftkv.client.access.layout import BACKUP_PROFILE
 from raftkv.protocol.addresses import is_numeric
 
@@ -21,7 +21,7 @@ KEPT_BACKUPS: Final = 8
 
 
 def files(cluster: Description, common: Sequence[str]) -> dict[str, str]:
-    """Path in DIR -> text. `common` has the lines of the operator's settings for all machines."""
+    """Return the generated files by their paths in the folder. `common` has the lines of common.env."""
     found: dict[str, str] = {}
     for machine in cluster.members:
         own = _units() if cluster.form == "systemd" else {"compose.yaml": _compose(cluster, machine)}

@@ -34,12 +34,25 @@ class MachineState:
     changes_settings: bool = False
     """Whether the folder has other settings than the running process."""
     changes_program: bool = False
+    program_changes: tuple[str, ...] = ()
+    """The installed and the wanted versions, for people."""
+    why_broken: str = ""
+    """Why the installed program does not run; empty if it does. A node that was started earlier may still serve."""
+    is_repair: bool = False
+    """Whether the wanted program only replaces a broken installation of the same raftkv, which needs no backup."""
     version: str = ""
     """With which its node would start; empty if that is not known yet."""
+
+    @property
+    def stays_broken(self) -> bool:
+        """Whether the installed program does not run, and no package replaces it."""
+        return bool(self.why_broken) and not self.changes_program
 
 
 @dataclass(frozen=True, slots=True)
 class MemberState:
+    """What the leader and the member itself report about a member."""
+
     address: str = ""
     """For members; empty if it is not known."""
     is_learner: bool = False
@@ -51,11 +64,14 @@ class MemberState:
 
     @property
     def votes(self) -> bool:
+        """Whether it counts towards a majority now."""
         return self.is_up and self.has_vote and not self.is_learner
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class ObservedState:
+    """The folder, the machines and the members at one moment."""
+
     cluster: Description
     machines: Mapping[int, MachineState]
     """The reachable ones, whose locks a run holds. A removed one is here only while its node is installed."""
@@ -77,33 +93,42 @@ class Situation:
 
     @property
     def reached(self) -> list[tuple[Machine, MachineState]]:
-        """Without the removed machines."""
+        """The reachable machines with their states, except for removed ones."""
         return [(each, self.machines[each.id]) for each in self.cluster.members if each.id in self.machines]
 
     @property
     def voters(self) -> set[int]:
+        """The ids of the voters, whether or not they are up."""
         return {id for id, member in self.members.items() if not member.is_learner}
 
     @property
     def voting(self) -> set[int]:
+        """The ids of the voters that count towards a majority now."""
         return {id for id, member in self.members.items() if member.votes}
 
     @property
     def awaits_init(self) -> bool:
+        """Whether `raftkv init` has not yet recorded a cluster in the folder."""
         return not self.cluster.cluster_id
 
     @property
     def has_upgraded_member(self) -> bool:
+        """Whether a member already runs the wanted program."""
         return any(state.is_running and state.cluster_id and not state.changes_program for _, state in self.reached)
 
     def is_member(self, machine: Machine) -> bool:
-        """Another copy of the folder may have given the same id to another machine."""
+        """Return whether the cluster has a member with this machine's id and address.
+
+        Another copy of the folder may have given the same id to another machine.
+        """
         if (member := self.members.get(machine.id)) is None:
             return False
         return not member.address or canonical(member.address) == canonical(machine.peer_address)
 
-    def with_machine(self, id: int, **changes: Any) -> Situation:
+    def with_machine(self, id: int, **changes: Any) -> ObservedState:
+        """Return a copy in which these fields of a machine's state are changed."""
         return replace(self, machines={**self.machines, id: replace(self.machines[id], **changes)})
 
-    def with_member(self, id: int, **changes: Any) -> Situation:
+    def with_member(self, id: int, **changes: Any) -> ObservedState:
+        """Return a copy in which these fields of a member's state are changed. A missing member is added."""
         return replace(self, members={**self.members, id: replace(self.members.get(id, MemberState()), **changes)})

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.cli.cluster.folder import CLIENT_PORT, Description, read_file
-from raftkv.cli.cluster.texts.node_settings import INSTALLED, TLS_FILES, common_settings
-from raftkv.cli.cluster.texts.templates import as_yaml, documents_in, script
+from raftkv.cli.cluster.rendering.node_settings import INSTALLED, TLS_FILES, common_settings
+from raftkv.cli.cluster.rendering.templates import as_yaml, documents_in, script
 from raftkv.client.access.layout import (
     ADMIN,
     BACKUP_PROFILE,
@@ -30,10 +30,12 @@ _BACKUP_SECRET: Final = "kv-backup"
 
 
 def peer_hosts(cluster: Description) -> list[str]:
+    """Return the names in the certificate that the pods show to each other."""
     return [f"*.{_domain(cluster)}"]
 
 
 def server_hosts(cluster: Description) -> list[str]:
+    """Return the names in the certificate that the pods show to clients."""
     service = [f"kv-client.{cluster.namespace}{end}" for end in ("", ".svc", f".svc.{cluster.domain}")]
     return [*peer_hosts(cluster), "kv-client", *service, "localhost", "127.0.0.1"]
 
@@ -43,7 +45,10 @@ def _domain(cluster: Description) -> str:
 
 
 def files(cluster: Description) -> dict[str, str]:
-    """Path in DIR -> text. The Job lies elsewhere, so that `kubectl apply` can take the whole folder."""
+    """Return the manifests and scripts by their paths in the folder.
+
+    The Job for a recovery is in admin/, so that `kubectl apply` can take all of kubernetes/.
+    """
     forwards = [f"{each.name}={each.admin_address.rpartition(':')[2]}:{CLIENT_PORT}" for each in cluster.members]
     return {
         f"{KUBERNETES}/nodes.yaml": _nodes(cluster),
@@ -61,7 +66,7 @@ def _job_script(cluster: Description, command: str) -> str:
 
 
 def secrets(cluster: Description, folder: Path) -> str:
-    """Raises Failed."""
+    """Return the manifest of the Secrets with this folder's certificates and keys. Raises Failed."""
     profile = PROFILE_CA, PROFILE_CERT, PROFILE_KEY, PROFILE_ADDRESSES
     parts = [
         _secret(_NODE_SECRET, folder, TLS_FILES.values()),

@@ -18,24 +18,29 @@ from typing import Final, Protocol
 import yaml
 
 from raftkv.cli.cluster.folder import Description, read_file, write_file
-from raftkv.cli.cluster.texts import kubernetes, machines
-from raftkv.cli.cluster.texts.first_texts import common_part, first_text
-from raftkv.cli.cluster.texts.merge import merge
-from raftkv.cli.cluster.texts.variables import COMMON, EMPTY_COMMON, assignments, common_lines, read_text
+from raftkv.cli.cluster.rendering import kubernetes, machines
+from raftkv.cli.cluster.rendering.first_texts import common_part, first_text
+from raftkv.cli.cluster.rendering.merge import merge
+from raftkv.cli.cluster.rendering.variables import COMMON, EMPTY_COMMON, assignments, common_lines, read_text
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 
 RECORD: Final = "written.json"
 _FORMAT: Final = 1
+_GIT_ATTRIBUTES: Final = b"# The scripts in this folder do not run with CRLF line endings.\n* text=auto eol=lf\n"
 _REPEAT: Final = "Repeat any changes of your own."
 _GENERATED_SETTING: Final = re.compile(r"(?m)^(?:(\w+)=| *- name: (RAFTKV_\w+)\n).*\n")
 
 
 class Write(Protocol):
+    """A function that stores a file, as `write_file` does."""
+
     def __call__(self, path: Path, content: bytes, mode: int = ...) -> None: ...
 
 
 class Texts:
+    """The generated files of a folder, before and after a change of its description."""
+
     def __init__(self, directory: Path, cluster: Description, before: Description | None) -> None:
         common, before = [*common_lines(directory)], before or cluster
         self._directory, self._cluster, self._new = directory, cluster, _texts(cluster, common)
@@ -43,7 +48,10 @@ class Texts:
         self._first = {_key(name, before): first_text(name, text) for name, text in _texts(before, ()).items()}
 
     def record_former(self) -> None:
-        """Call this before the description changes: in a folder of 1.3.0, only that tells what was written."""
+        """Record the texts that the folder was last given.
+
+        Call this before the description changes: in a folder of 1.3.0, only that tells what was written.
+        """
         written = read_record(self._directory) or self._first
         for key in {_key(name, self._cluster) for name in self._new}.intersection(written).difference(self._former):
             # The machine is taken back, and its folder has the texts of the last one with its name.
@@ -54,7 +62,10 @@ class Texts:
         _write_record(self._directory, written, write_file)
 
     def write(self, write: Write = write_file) -> list[str]:
-        """Returns notes for the user. With another function than the default, it changes no file."""
+        """Write the generated files, merged with the operator's edits.
+
+        Returns notes for the user. With another function than the default, it changes no file.
+        """
         directory = self._directory
         written, notes = read_record(directory) or {**self._first}, list[str]()
         for name, text in self._new.items():
@@ -71,10 +82,14 @@ class Texts:
                 write(path, text.encode(), 0o755 if is_script else 0o644)
             elif base != written[key] and is_script:
                 notes += _replace_script(path, text, base, write)
+            elif is_script and b"\r\n" in read_file(path):
+                write(path, _encoded(read_text(path)), 0o755)
             elif base != written[key]:
                 notes += _update(path, text, base, former, write)
         if self._cluster.form != "kubernetes" and not (directory / COMMON).exists():
             write(directory / COMMON, EMPTY_COMMON.encode())
+        if not (attributes := directory / ".gitattributes").exists():
+            write(attributes, _GIT_ATTRIBUTES)
         _write_record(directory, written, write)
         return notes
 
@@ -86,6 +101,7 @@ def _key(name: str, cluster: Description) -> str:
 
 
 def read_record(directory: Path) -> dict[str, str]:
+    """Return each text as it was last generated, or for a script its digest. A folder of 1.3.0 has none."""
     if not (path := directory / ADMIN / RECORD).exists():
         return {}
     with suppress(ValueError, TypeError, KeyError):

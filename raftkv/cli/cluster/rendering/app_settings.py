@@ -10,11 +10,15 @@ from raftkv.protocol.units import show_bytes
 
 
 def prefixes_of(name: str) -> tuple[str, str]:
-    """For the data and for the cache. No name has a dot or a slash, so those of two applications never overlap."""
+    """Return an application's key prefixes for its data and its cache.
+
+    No name has a dot or a slash, so the prefixes of two applications never overlap.
+    """
     return f"{name}/", f"{name}.cache/"
 
 
 def settings_for(name: str, profile: Path, size: int, cache_size: int) -> str:
+    """Return an application's settings for Client, Celery and Django."""
     data, cache = prefixes_of(name)
     url = f"raftkv://?profile={quote(os.fsencode(profile))}"
     return f"""\

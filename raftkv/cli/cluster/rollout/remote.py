@@ -1,8 +1,9 @@
-"""Runs scripts/agent.sh on a machine as root, through the system's ssh, and holds that machine's lock."""
+"""Runs scripts/agent.sh on a machine as root, and holds that machine's lock."""
 
 from __future__ import annotations
 
 import io
+import re
 import shlex
 import subprocess
 import tarfile
@@ -12,21 +13,21 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.cli.cluster.folder import Machine
-from raftkv.cli.cluster.texts.templates import script
+from raftkv.cli.cluster.rendering.templates import script
+from raftkv.cli.cluster.ssh.connections import SSH_FAILED, Connection, Connections, Unreachable, cause_in
+from raftkv.cli.cluster.ssh.root_shell import RootShell, SudoPasswords
 from raftkv.cli.program import Failed
 from raftkv.protocol.addresses import is_loopback
 
-_SSH_FAILED: Final = 255
-_OPTIONS: Final = ("-T", "-oConnectTimeout=15", "-oServerAliveInterval=10")
-_AS_ROOT: Final = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n "$@"; fi'
-_BEGUN: Final = "raftkv-agent"
-"""Follows whatever the login shell prints."""
 # The keys stay in memory, in /run. A step that has begun writes to a file, so a lost connection can't interrupt it.
 _RUN_AGENT: Final = (
-    f'trap "" HUP INT; trap : TERM; echo {_BEGUN}; d=$(mktemp -d /run/raftkv-apply-XXXXXX) || exit; '
+    'trap "" HUP INT; trap : TERM; d=$(mktemp -d /run/raftkv-apply-XXXXXX) || exit; '
     '{ tar -xmoC "$d" && sh "$d/agent.sh" "$@" </dev/null; } >"$d/output" 2>&1; '
     's=$?; exec <"$d/output"; rm -rf "$d"; cat; exit $s'
 )
+_FILE_CONTENTS: Final = re.compile(r"^(fact (?:installed|running):\S+) .*")
+"""The settings may have secrets, and people paste the output of --verbose into bug reports."""
+_LEFT_OUT: Final = r"\1 (contents not shown)"
 _HEARTBEAT_S: Final = 5
 # The lock ends with the connection, or after half a minute without a heartbeat.
 _HOLD_LOCK: Final = (
@@ -35,38 +36,47 @@ _HOLD_LOCK: Final = (
 )
 
 
-class Unreachable(Failed):
-    pass
-
-
 class Remote:
-    def __init__(self, machine: Machine, user: str) -> None:
-        self._machine, self._user = machine, user
+    """One machine, on which `raftkv apply` runs its agent."""
+
+    def __init__(self, machine: Machine, connections: Connections, passwords: SudoPasswords) -> None:
+        self._machine, self._trace = machine, connections.trace
+        self._shell = RootShell(None if is_loopback(machine.peer_address) else machine.host, connections, passwords)
         self._holder: subprocess.Popen[bytes] | None = None
         self._is_closed = threading.Event()
 
+    @property
+    def connection(self) -> Connection | None:
+        """The ssh connection, once a command has logged in."""
+        return self._shell.connection
+
     def run(self, files: Mapping[str, bytes], *arguments: str) -> str:
-        """The agent finds the files beside itself. Returns its output, or raises Failed with it."""
-        with self._start(_RUN_AGENT, *arguments) as process:
+        """Send the files, and run the agent beside them. Returns its output, or raises Failed with that."""
+        name = self._machine.name
+        self._trace(f"{name}$ agent.sh {shlex.join(arguments)}")
+        with self._shell.start(_RUN_AGENT, *arguments) as process:
             try:
                 # The agent comes last, so it does not run if the transfer breaks off between two files.
                 streams = process.communicate(_archive({**files, "agent.sh": script("agent.sh").encode()}))
             finally:
                 process.terminate()
         output, errors = (each.decode(errors="replace") for each in streams)
-        _, has_begun, output = output.partition(f"{_BEGUN}\n")
-        reason = errors.strip().rpartition("\n")[2].rstrip(".") or f"exit status {process.returncode}"
-        if process.returncode == _SSH_FAILED:
-            raise Unreachable(f"{reason}; try `ssh {self._user}@{self._machine.host}`, or another --ssh-user")
-        if not has_begun:
-            raise Failed(f"{reason}; --ssh-user must name root, or a user who may run sudo without a password")
+        for line in *output.splitlines(), *errors.splitlines(), f"exit status {process.returncode}":
+            self._trace(f"{name}| {_FILE_CONTENTS.sub(_LEFT_OUT, line)}")
+        reason = cause_in(errors, process.returncode)
+        if process.returncode == SSH_FAILED:
+            raise Unreachable(f"the ssh connection was lost ({reason})")
         if process.returncode:
             raise Failed(output.strip() or reason)
         return output
 
     def lock(self) -> None:
-        """Raises Failed if another run has the lock. After any other failure, `is_locked` is false."""
-        process = self._start(_HOLD_LOCK, str(self._machine.id))
+        """Lock the machine. Raises Failed if another run has the lock; after other failures, `is_locked` is false."""
+        self._trace(f"{self._machine.name}$ {_HOLD_LOCK}")
+        try:
+            process = self._shell.start(_HOLD_LOCK, str(self._machine.id))
+        except Failed:
+            return
         assert process.stdout is not None
         line = next((each for each in process.stdout if each.endswith((b"raftkv-locked\n", b"raftkv-busy\n"))), b"")
         if line.endswith(b"locked\n"):
@@ -75,15 +85,15 @@ class Remote:
             return
         process.communicate()
         if line:
-            raise Failed(
-                f"another `raftkv apply` is at work on {self._machine.name}; repeat this one when it has ended"
-            )
+            raise Failed(f"another `raftkv apply` is changing {self._machine.name}; try again when it has finished")
 
     @property
     def is_locked(self) -> bool:
+        """Whether this run still holds the machine's lock."""
         return self._holder is not None and self._holder.poll() is None
 
     def close(self) -> None:
+        """Release the machine's lock."""
         self._is_closed.set()
         if self._holder is not None:
             with self._holder:
@@ -94,15 +104,6 @@ class Remote:
         with suppress(OSError, ValueError):
             while not self._is_closed.wait(_HEARTBEAT_S):
                 process.stdin.write(b".")
-
-    def _start(self, code: str, *arguments: str) -> subprocess.Popen[bytes]:
-        words, pipe = ["sh", "-c", _AS_ROOT, "sh", "sh", "-c", code, "sh", *arguments], subprocess.PIPE
-        if not is_loopback(self._machine.peer_address):
-            words = ["ssh", *_OPTIONS, "-l", self._user, self._machine.host, shlex.join(words)]
-        try:
-            return subprocess.Popen(words, bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe)
-        except OSError as error:
-            raise Failed(f"cannot run {words[0]}: {error.strerror}; install it on this computer") from None
 
 
 def _archive(files: Mapping[str, bytes]) -> bytes:

@@ -24,7 +24,7 @@ MAX_MEMORY: Final = 2 << 40
 
 
 class Limits(NamedTuple):
-    """In bytes."""
+    """A node's limits for its state, its history and its unsent responses, in bytes."""
 
     state: int
     history: int
@@ -32,10 +32,12 @@ class Limits(NamedTuple):
 
     @property
     def snapshot(self) -> int:
+        """The size of the largest snapshot or backup."""
         return self.state + self.history
 
     @property
     def disk(self) -> int:
+        """The disk space that a full node needs."""
         return 10 * self.snapshot
 
 
@@ -47,6 +49,7 @@ def limits_for(memory: int) -> Limits:
 
 
 def common_settings(memory: int) -> dict[str, str]:
+    """Return the settings of a node with this much memory, without the prefix RAFTKV_."""
     limits = limits_for(memory)
     return {
         "FOUNDING": "init",

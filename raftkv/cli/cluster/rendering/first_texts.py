@@ -23,11 +23,14 @@ _ADDED: Final = {
 
 
 def common_part(script: str) -> str:
-    """Without the lines that differed between clusters."""
+    """Return a script without the lines that differed between clusters."""
     return re.sub("(?m)^(form=|forward ).*\n", "", script)
 
 
 def first_text(name: str, text: str) -> str:
-    """`text` is today's for this path in the folder. For a script, the result is a digest."""
+    """Return what 1.3.0 wrote to a file.
+
+    `text` is today's for this path in the folder. For a script, the result is a digest.
+    """
     file = name.partition("/")[2]
     return re.sub(f"(?m)^{_ADDED[file]}", "", text) if file in _ADDED else SCRIPTS.get(file, text)

@@ -14,6 +14,7 @@ from raftkv.cli.cluster.folder import file_errors
 
 
 def template(name: str) -> str:
+    """Return the text of a file that is shipped with this package."""
     with file_errors(path := Path(__file__).parents[1] / name, "install raftkv again"):
         return path.read_text(encoding="utf-8")
 
@@ -28,6 +29,7 @@ def script(name: str) -> str:
 
 
 def documents_in(name: str) -> list[Any]:
+    """Parse the YAML documents of a template."""
     return [*yaml.safe_load_all(template(name))]
 
 
@@ -42,5 +44,6 @@ _Dumper.add_representer(str, _Dumper.represent_text)
 
 
 def as_yaml(comment: str, *documents: object) -> str:
+    """Return the documents as YAML without aliases, below a comment."""
     without_aliases = json.loads(json.dumps(documents))
     return f"# {comment}\n" + yaml.dump_all(without_aliases, Dumper=_Dumper, sort_keys=False, width=120)

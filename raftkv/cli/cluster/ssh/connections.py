@@ -1,0 +1,247 @@
+"""Opens one OpenSSH master connection for each machine and jump host, which all commands and tunnels then share.
+
+The operator's ssh configuration decides the route, the keys and the checks of host keys. The control sockets are in a
+private directory. A watchdog process closes the connections and deletes it when this process ends, even by SIGKILL.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
+from typing import Any, Final
+
+from raftkv.cli.program import Failed
+
+SSH_FAILED: Final = 255
+"""The exit status of ssh for its own errors."""
+_OPTIONS: Final = ("-T", "-oConnectTimeout=15", "-oServerAliveInterval=10", "-oClearAllForwardings=yes")
+_OVERRIDES: Final = {"remotecommand": "none", "sessiontype": "default", "stdinnull": "no"}
+"""Settings that would keep a command from running. Each is overridden only if ssh lists it, since old versions lack
+them."""
+_ROUTE: Final = ("user", "port", "hostkeyalias", "proxyjump", "proxycommand")
+_REOPEN_S: Final = 10.0
+"""The shortest time between two attempts to connect. `ufw limit` blocks the sixth connection within 30 seconds."""
+_WATCHDOG: Final = (
+    'trap "" HUP INT TERM; read -r _; '
+    'for each in "$0"/*.socket; do [ ! -S "$each" ] || ssh -F /dev/null -S "$each" -O exit master; done; rm -rf "$0"'
+)
+_FOLLOW_UP: Final = re.compile("by UNKNOWN|^kex_exchange_id|^Disconnected from|^(?i:stdio) forwarding|^debug|^$")
+"""Lines that ssh prints after the one that has the cause."""
+_REFUSED_LOGIN: Final = re.compile(r"Permission denied \(|Too many authentication failures")
+
+
+class Unreachable(Failed):
+    """ssh cannot connect to a machine, or has lost the connection."""
+
+
+class LoginRefused(Unreachable):
+    """The machine's ssh server has refused the user, so another user may succeed."""
+
+
+def spawn(words: Sequence[str], **streams: Any) -> subprocess.Popen[bytes]:
+    """Start a program with unbuffered pipes. Raises Failed if it is not installed."""
+    try:
+        return subprocess.Popen(words, bufsize=0, **streams)
+    except OSError as error:
+        raise Failed(f"cannot run {words[0]}: {error.strerror}; install it on this computer") from None
+
+
+def cause_in(errors: str, status: int) -> str:
+    """Return the line of ssh's error output that says why it has failed."""
+    lines = [line.strip().rstrip(".") for line in errors.strip().splitlines()]
+    return [f"exit status {status}", *lines, *(line for line in lines if not _FOLLOW_UP.search(line))][-1]
+
+
+class Connection:
+    """A master connection to one host as one user. Once it is open, any thread may use it."""
+
+    def __init__(
+        self, destination: Sequence[str], settings: Mapping[str, str], stem: Path, jump: Connection | None
+    ) -> None:
+        """`destination` has the arguments of ssh that end with the host, and `settings` is their `ssh -G`."""
+        self.host = host = destination[-1]
+        self.name = f"{settings['user']}@{host}" if "user" in settings else host
+        self.is_indirect = bool(jump or "proxycommand" in settings or settings.get("hostname", host) != host)
+        """Whether ssh takes another route than the host's address, which may then be another machine's here."""
+        self._socket, self._log, self._jump = stem.with_suffix(".socket"), stem.with_suffix(".log"), jump
+        self._configured_socket = settings.get("controlpath", "")
+        overrides = [f"-o{key}={value}" for key, value in _OVERRIDES.items() if settings.get(key, value) != value]
+        if jump:
+            # With ProxyJump, each machine would open its own connection to the jump host.
+            proxy = shlex.join(jump.command()[1:]).replace("%", "%%")
+            overrides.append(f"-oProxyCommand=ssh -W '[%h]:%p' {proxy}")
+        self._arguments = [*_OPTIONS, *overrides, *destination]
+        self._lock, self._opened_at = threading.Lock(), time.monotonic()
+
+    def open(self, trace: Callable[[str], None]) -> None:
+        """Connect and log in. ssh may ask questions at the terminal. Raises Unreachable."""
+        if self._configured_socket:
+            check = ["ssh", "-S", self._configured_socket, "-O", "check", self.host]
+            if (
+                _run(check, stderr=DEVNULL) == 0
+            ):  # the operator's own master saves a login, perhaps with a second factor
+                self._socket = Path(self._configured_socket)
+                return
+        trace(f"{self.host}$ {shlex.join(self._master())}")
+        earlier = len(self._jump.log()) if self._jump else 0
+        with self._log.open("ab") as log:
+            status = _run(self._master(), stderr=log)
+        for line in self.log().splitlines():
+            trace(f"{self.host}| {line}")
+        if status == 0:
+            return
+        cause = cause_in(self.log(), status)
+        if self._jump and "forwarding" in self.log() and not _REFUSED_LOGIN.search(cause):
+            why = self._jump.forwarding_failure(earlier) or "it forbids TCP forwarding, or cannot connect"
+            cause = f"the jump host {self._jump.host} does not forward the connection ({why})"
+        raise (LoginRefused if _REFUSED_LOGIN.search(cause) else Unreachable)(f"{cause}; try `ssh {self.name}`")
+
+    def reopen_if_lost(self) -> bool:
+        """Connect again, without any question, if the connection has ended. Returns whether it is open."""
+        with self._lock:
+            is_own = self._socket.parent == self._log.parent
+            if is_own and not self._socket.exists() and time.monotonic() > self._opened_at + _REOPEN_S:
+                _run(self._master("-oBatchMode=yes"), stderr=DEVNULL, start_new_session=True)
+                self._opened_at = time.monotonic()
+            return self._socket.exists()
+
+    def command(self, *words: str) -> list[str]:
+        """Return the command line that runs these words on the host."""
+        remote = [shlex.join(words)] if words else []
+        return ["ssh", "-oControlMaster=no", "-S", str(self._socket), *self._arguments, *remote]
+
+    def tunnel_command(self, host: str, port: int) -> list[str]:
+        """Return the command line that connects its standard streams to a port, as seen from this connection's host."""
+        without_fallback = "-F", "/dev/null", "-oProxyCommand=false"
+        return ["ssh", "-v", *without_fallback, "-S", str(self._socket), "-W", f"[{host}]:{port}", self.host]
+
+    def log(self) -> str:
+        """Return all that the master process has logged."""
+        with suppress(OSError):
+            return self._log.read_text(errors="replace")
+        return ""
+
+    def forwarding_failure(self, since: int) -> str:
+        """Return the server's reason for the last tunnel that failed after this position in `log`, if it is known."""
+        return ["", *re.findall(r"open failed: (?:connect failed: )?([^:\r\n]+)", self.log()[since:])][-1]
+
+    def _master(self, *options: str) -> list[str]:
+        master = "-fN", "-oControlMaster=yes", "-oControlPersist=no", "-S", str(self._socket)
+        return ["ssh", *master, "-oLogLevel=INFO", "-E", str(self._log), *options, *self._arguments]
+
+
+class Connections:
+    """The ssh connections of one command. Open them on the main thread, one at a time, since ssh may ask questions."""
+
+    def __init__(self, user: str | None = None, is_verbose: bool = False) -> None:
+        """`user` is the value of --ssh-user."""
+        self._user, self._is_verbose = user, is_verbose
+        self._by_route: dict[tuple[str, ...], Connection | Unreachable] = {}
+        self._watchdog: subprocess.Popen[bytes] | None = None
+        self._directory: Path | None = None
+
+    def users(self, host: str) -> list[str]:
+        """Return the users to log in as. Try the second only if the login or sudo has refused the first."""
+        if self._user:
+            return [self._user]
+        configured = _settings([host]).get("user", "root")
+        # `ssh -G` prints the local name if the configuration names no user.
+        return [*dict.fromkeys(["root", configured] if configured == _local_user() else [configured, "root"])]
+
+    def connect(self, host: str, user: str) -> Connection:
+        """Return the connection to the host, which is opened at the first call. Raises Unreachable."""
+        return self._connect(["-l", user, host])
+
+    def log_in(self, host: str) -> Connection:
+        """Return a connection as the first of the `users` whom the host accepts. Raises Unreachable."""
+        refusals = []
+        for user in self.users(host):
+            try:
+                return self.connect(host, user)
+            except LoginRefused as error:
+                refusals.append(str(error))
+        raise LoginRefused(f"{'. '.join(refusals)}, or give another --ssh-user")
+
+    def trace(self, line: str) -> None:
+        """Print a line for --verbose."""
+        if self._is_verbose:
+            with suppress(OSError):
+                sys.stderr.write(f"{line}\n")
+
+    def close(self) -> None:
+        """Close all connections, and delete their control sockets."""
+        if self._watchdog is not None:
+            self._watchdog.communicate()
+            self._watchdog = None
+
+    def _connect(self, destination: list[str], earlier_hops: str = "") -> Connection:
+        settings = _settings(["-J", earlier_hops, *destination] if earlier_hops else destination)
+        route = (settings.get("hostname") or " ".join(destination), *(settings.get(key, "") for key in _ROUTE))
+        if route not in self._by_route:
+            self._by_route[route] = Unreachable("the jump hosts in your ssh configuration form a loop")
+            stem = self._private_directory() / str(len(self._by_route))
+            try:
+                connection = Connection(destination, settings, stem, self._jump_host(settings.get("proxyjump", "")))
+                connection.open(self.trace)
+                self._by_route[route] = connection
+            except Unreachable as error:
+                self._by_route[route] = error
+        if isinstance(found := self._by_route[route], Unreachable):
+            raise found
+        return found
+
+    def _jump_host(self, hops: str) -> Connection | None:
+        earlier, _, last = hops.rpartition(",")
+        if not (found := re.fullmatch(r"(?:(.+)@)?(\[.+\]|[^:]+)(?::(\d+))?", last)):
+            return None
+        user, host, port = found[1], found[2].strip("[]"), found[3]
+        try:
+            return self._connect([*["-l", user] * bool(user), *["-p", port] * bool(port), host], earlier)
+        except Unreachable as error:  # no other user of the machine would get further
+            raise Unreachable(f"the connection to the jump host {host} failed: {error}") from None
+
+    def _private_directory(self) -> Path:
+        if self._directory is None:
+            try:
+                # The path of a socket has at most 104 bytes, and ssh expands some characters in it.
+                parent = None if re.fullmatch(r"[\w/.-]{1,50}", tempfile.gettempdir(), re.ASCII) else "/tmp"
+                self._directory = Path(tempfile.mkdtemp(prefix="raftkv-ssh-", dir=parent))
+            except OSError as error:
+                raise Failed(f"cannot create a directory for ssh's sockets: {error.strerror}; set TMPDIR") from None
+            words = ["sh", "-c", _WATCHDOG, str(self._directory)]
+            self._watchdog = spawn(words, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True)
+        return self._directory
+
+
+def _run(words: Sequence[str], **streams: Any) -> int:
+    with spawn(words, stdin=DEVNULL, stdout=DEVNULL, **streams) as process:
+        try:
+            return process.wait()
+        finally:
+            process.terminate()
+
+
+def _settings(destination: Sequence[str]) -> dict[str, str]:
+    """Return the effective ssh configuration. It is empty after an error, which the attempt to connect then reports."""
+    with spawn(["ssh", "-G", *destination], stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL) as process:
+        lines = process.communicate()[0].decode(errors="surrogateescape").splitlines()
+    return {key: value for key, _, value in (line.partition(" ") for line in lines)}
+
+
+def _local_user() -> str:
+    """Return the name as ssh finds it. `getpass.getuser` would believe the variables USER and LOGNAME."""
+    import pwd  # here, because Windows has none
+
+    with suppress(KeyError):
+        return pwd.getpwuid(os.getuid()).pw_name
+    return ""
