@@ -12,7 +12,7 @@ mirror() {
 mirror >/dev/null || apt-get update -qq
 # dbus is for timedatectl, which the unit calls. With unshare, no mount outlasts an interrupted run.
 unshare --mount mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/'{doc,locale}'/*' \
-    --include=systemd,systemd-sysv,dbus,python3-venv,openssh-server,openssl,sudo,procps,iproute2 \
+    --include=systemd,systemd-sysv,dbus,python3-venv,openssh-server,openssl,sudo,procps,iproute2,ufw,iptables \
     --include=docker.io,docker-cli,docker-compose,docker-buildx trixie "$base" "$(mirror)"
 
 cd "$base"

@@ -105,6 +105,25 @@ def release(commit=BEFORE_MACHINE_SCRIPT):
     return _program(commit, lambda source: program_of(commit, source))
 
 
+@cache
+def other_python(version):
+    """A Python from conda-forge, which also runs at another path."""
+    if not shutil.which("micromamba"):
+        raise NoHosts("another Python for the test hosts needs micromamba")
+    create = "micromamba", "create", "-qy", "-c", "conda-forge", f"python={version}", "--prefix"
+    return cached("python", version, lambda place: execute(*create, place / "env", error=NoHosts)) / "env"
+
+
+def dependencies(program, python):
+    """A directory with the wheels that the program needs on this version of Python."""
+
+    def download(place):
+        _pip("download", "--python-version", python, "--only-binary", ":all:", "--dest", place, program.wheel)
+        (place / program.wheel.name).unlink()
+
+    return cached("dependencies", (python, _requirements(program.wheel)), download)
+
+
 def _pip(*arguments):
     execute("env", "RAFTKV_COMPILE=no", sys.executable, "-m", "pip", "--disable-pip-version-check", *arguments)
 

@@ -42,13 +42,13 @@ class Cluster:
             return boot_with_images(host)
         return self._boot(host, program or this_tree())
 
-    def boot_bare(self, number):
-        return self._boot(self[number], None)
+    def boot_bare(self, number, flags=()):
+        return self._boot(self[number], None, flags)
 
-    def _boot(self, host, program):
+    def _boot(self, host, program, flags=()):
         # This machine's clock may count as not synchronized, and the unit would then wait for 30 s.
         host.prepare("/etc/tmpfiles.d/clock.conf", "f /run/raftkv/waited\n")
-        return host.boot(program)
+        return host.boot(program, flags)
 
     def prepare(self, size=3, is_old=False, program=None):
         """Boot the machines, and write the folder. `is_old`: all is done by 1.3.0."""

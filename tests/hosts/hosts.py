@@ -76,8 +76,11 @@ class Admin(Computer):
             "UserKnownHostsFile=/dev/null StrictHostKeyChecking=no LogLevel=ERROR BatchMode=yes IdentitiesOnly=yes"
         )
         options += " ConnectTimeout=60 KexAlgorithms=curve25519-sha256"  # the default exchange takes much more CPU time
+        self.ssh_config = self.directory / "ssh_config"
+        self._ssh_defaults = "\n".join(["Host *", f"IdentityFile {key}", *options.split(), ""])
+        self.configure_ssh("")
         for name in "ssh", "scp":
-            words = [shutil.which(name), "-F", "none", "-i", str(key), *(f"-o{each}" for each in options.split())]
+            words = [shutil.which(name), "-F", str(self.ssh_config)]
             (self.programs / name).write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
             (self.programs / name).chmod(0o755)
         path = f"{self.programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -85,6 +88,9 @@ class Admin(Computer):
 
     def __str__(self):
         return "admin"
+
+    def configure_ssh(self, text):
+        self.ssh_config.write_text(f"{text}\n{self._ssh_defaults}")
 
     def use(self, program):
         """From now on, `raftkv` is that version. None: the one in this venv again."""
