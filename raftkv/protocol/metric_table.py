@@ -254,7 +254,7 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
         "raftkv_queue_longest_hold_seconds": Row(
             GAUGE,
-            "On the leader, the longest time for which a job has been held, without Celery's countdowns and rate limits.",
+            "On the leader, the longest hold of a job, without Celery's countdowns and rate limits.",
             labels="queue",
         ),
         "raftkv_queue_most_attempts": Row(
