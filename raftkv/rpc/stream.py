@@ -486,6 +486,9 @@ class Stream(Channel):
         began = monotonic()
         try:
             connected = connect((host.strip("[]"), int(port)), self._connect_s)
+        except connecting.Blocked as blocked:
+            self._end(RpcError(StatusCode.PERMISSION_DENIED, str(blocked.strerror)))  # another attempt would fail too
+            raise ConnectionLost(connecting.BLOCKED) from None
         except socket.gaierror as failure:
             raise ConnectionLost(f"cannot resolve {host}: {failure.strerror}") from None
         except ValueError:  # the port is not a number, or the host name is invalid

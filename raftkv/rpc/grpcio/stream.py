@@ -19,6 +19,7 @@ from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.headers import proxy_error
+from raftkv.rpc.sockets import connecting
 from raftkv.rpc.sockets.portable import start_thread
 from raftkv.rpc.stream import Ended
 from raftkv.rpc.tls.client import ClientTls
@@ -119,7 +120,9 @@ class GrpcioStream:
             status = RpcError(StatusCode.OK, "")
         except grpc.RpcError:
             status = _status_of(self._call)
-        except (OSError, RuntimeError) as error:  # RuntimeError: the system cannot start grpcio's threads
+        except connecting.Blocked as blocked:
+            status = RpcError(StatusCode.PERMISSION_DENIED, str(blocked.strerror))
+        except (OSError, RuntimeError, UnicodeError) as error:  # RuntimeError: the system cannot start grpcio's threads
             status = RpcError(StatusCode.UNAVAILABLE, str(error))
         finally:
             self._status = status = self._status or status
@@ -128,6 +131,9 @@ class GrpcioStream:
 
     def _channel(self) -> grpc.Channel:
         address = stream.route(self._address, self._connect_s, self) if stream.route else self._address
+        if connecting.is_guarded():  # grpcio connects in C, where the guard would not see it
+            host, _, port = address.rpartition(":")
+            connecting.connect((host.strip("[]"), int(port)), self._connect_s).close()
         target = f"dns:///{address}"  # without the scheme, the host `unix` would name a file
         if self._tls is None:
             return grpc.insecure_channel(target, [*self._options.items()])

@@ -16,9 +16,10 @@ import os
 import re
 import socket
 import threading
+from collections.abc import Iterator
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as NotDone
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -33,9 +34,30 @@ _SLOW_LOOKUP_S: Final = 1.0
 """A caller that knows earlier addresses of a name waits at most this long for new ones."""
 _WHILE_SLOW_S: Final = 0.05
 """The same after a slow lookup. A client opens several connections in a row, and their waits add up."""
+BLOCKED: Final = "this process blocks the connection"
 
 SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
 """An address, as `socket.getaddrinfo` returns it."""
+
+
+class Blocked(OSError):
+    """A guard in this process, such as pytest-socket, has refused the connection. The text begins with `BLOCKED`."""
+
+
+def is_guarded() -> bool:
+    """Whether the program has replaced the class `socket.socket` or its method `connect`, as such guards do."""
+    return socket.socket.__module__ != "socket" or socket.socket.connect is not socket.SocketType.connect
+
+
+@contextmanager
+def _reporting_guards() -> Iterator[None]:
+    """Turn a guard's exception into `Blocked`. It would otherwise end a thread of the client unseen by the caller."""
+    try:
+        yield
+    except (OSError, ValueError, MemoryError):
+        raise
+    except Exception as error:
+        raise Blocked(errno.EPERM, f"{BLOCKED}: {type(error).__name__}: {error}") from error
 
 
 def connect(place: tuple[str, int], seconds: float) -> socket.socket:
@@ -104,12 +126,16 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
 
 def _begin(place: SocketAddress) -> socket.socket:
     family, kind, protocol, _, address = place
-    attempt: socket.socket = for_this_thread(socket, "socket")(family, kind, protocol)
-    attempt.setblocking(False)
-    code = attempt.connect_ex(address)
-    if code not in (0, errno.EINPROGRESS, errno.EWOULDBLOCK):  # the last one on Windows
-        attempt.close()
-        raise OSError(code, os.strerror(code))
+    with _reporting_guards():
+        attempt: socket.socket = for_this_thread(socket, "socket")(family, kind, protocol)
+        try:
+            attempt.setblocking(False)
+            attempt.connect(address)  # not `connect_ex`, which guards do not check
+        except (BlockingIOError, InterruptedError):
+            pass  # the handshake goes on
+        except BaseException:
+            attempt.close()
+            raise
     return attempt
 
 
@@ -198,7 +224,9 @@ class _Name:
 
 
 def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
-    return [*for_this_thread(socket, "getaddrinfo")(system_host(host), port, type=socket.SOCK_STREAM, flags=flags)]
+    getaddrinfo = for_this_thread(socket, "getaddrinfo")
+    with _reporting_guards():
+        return [*getaddrinfo(system_host(host), port, type=socket.SOCK_STREAM, flags=flags)]
 
 
 _names = _Names()
