@@ -200,7 +200,9 @@ class Cluster:
         # At least half of the remaining time is kept for the attempt itself.
         if remaining / 2 < SHORTEST_ATTEMPT_S or self.worker.is_closed:
             return False
-        time.sleep(min(backoff.next_seconds(), remaining / 2))
+        seconds = min(backoff.next_seconds(), remaining / 2)
+        self.search.log.add("retrying an administrative call in %.0f ms", 1000 * seconds)
+        time.sleep(seconds)
         return not self.worker.is_closed
 
     def close(self) -> None:

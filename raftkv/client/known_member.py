@@ -31,6 +31,11 @@ class Route(IntEnum):
     RELAY = 2
 
 
+def is_own_address(address: str, status: StatusReply) -> bool:
+    """Whether the member with this status advertises the address, and no other member does."""
+    return [each.id for each in status.members if each.address == address] == [status.id]
+
+
 class KnownMember:
     """A member, as the client knows it."""
 
@@ -67,6 +72,8 @@ class KnownMember:
         """When `call` began."""
         self.is_shared = False
         """Several members have responded at this address, so it is probably that of a load balancer."""
+        self.may_be_shared = False
+        """The client reaches the leader through this address, and cannot rule out a load balancer there."""
         self.route = Route.DIRECT
         """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
         self.relay: KnownMember | None = None
@@ -89,8 +96,13 @@ class KnownMember:
             self.relay = KnownMember(RelayAddress(self.address), leader_id)
             self.relay.is_given, self.relay.route = self.is_given, Route.RELAY
             self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
+        self.may_be_shared = self.is_shared or not self._is_own_address()
         self.relay.is_shared = self.is_shared
+        self.relay.may_be_shared = self.may_be_shared
         return self.relay
+
+    def _is_own_address(self) -> bool:
+        return self.status is None or is_own_address(self.address, self.status)
 
     @property
     def awaits_name_server(self) -> bool:

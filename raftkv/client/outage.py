@@ -56,6 +56,7 @@ class Outage:
             raise error
         self.begin(error)
         self.follow_restore()
+        self._cluster.search.log.add("retrying a waiting call after %s", error.code)
         await sleep(backoff.next_seconds())
 
     def is_transient(self, error: Error) -> bool:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.client.failures import NOT_ASKED
-from raftkv.client.known_member import KnownMember, Route
+from raftkv.client.known_member import KnownMember, Route, is_own_address
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply
 
@@ -33,8 +33,7 @@ def route_to(member: KnownMember, status: StatusReply) -> Route:
         return Route.DIRECT
     if member.is_shared:
         return Route.RELAY
-    owners = [each.id for each in status.members if each.address == member.address]
-    return Route.DIRECT if owners == [status.id] or len(status.members) == 1 else Route.ALIAS
+    return Route.DIRECT if is_own_address(member.address, status) or len(status.members) == 1 else Route.ALIAS
 
 
 def cut_off_from_leader(members: Sequence[KnownMember]) -> list[tuple[KnownMember, StatusReply]]:
@@ -65,8 +64,12 @@ def _may_reach_leader(member: KnownMember, follower: StatusReply, distance_s: fl
 
 def may_ask(member: KnownMember) -> bool:
     """Whether a round may begin a status call. Behind a load balancer, one member that hangs must not delay it."""
-    is_late = monotonic() > member.asked_at + _HEAD_START_S + 2 * member.response_s
-    return member.call is None or (member.is_shared and is_late)
+    if member.call is None:
+        return True
+    waited_s = monotonic() - member.asked_at
+    if member.is_shared or member.call.is_proxied:
+        return waited_s > _HEAD_START_S + 2 * member.response_s
+    return member.may_be_shared and waited_s > member.status_timeout_s + member.backoff_s
 
 
 def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> KnownMember | None:

@@ -36,6 +36,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.client.access.access import Access
 from raftkv.client.arguments import NO_TIMEOUT_S
+from raftkv.client.debug_log import DebugLog
 from raftkv.client.failures import CERTAIN, NOT_ASKED, MemberFailure, count_refusals, member_failure
 from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
 from raftkv.client.routes import may_ask, next_relay, relay_failure, route_to, why_out_of_reach
@@ -46,7 +47,7 @@ from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
-from raftkv.rpc.sockets.connecting import avoid
+from raftkv.rpc.sockets.connecting import BLOCKED, avoid
 from raftkv.rpc.sockets.portable import start_thread
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2 import StatusReply
@@ -62,6 +63,8 @@ _SAME_SEARCH_S: Final = 3.0
 """Within this time a new call continues the pauses of the last one. In an outage, a renewal begins every second."""
 _TRUST_S: Final = 1.0
 """How long a leader is trusted after its last response."""
+_ROUTE_TRUST_S: Final = 3.0
+"""The same for a load balancer. It is longer, since a connection there has to respond before it gets calls."""
 _SILENCE_S: Final = 1.5
 """If a member is silent for this long, it is asked again on a new connection: its host name may have a new address.
 Each such failure in a search doubles the time, up to CONNECT_S, in case the member is only slow."""
@@ -114,6 +117,7 @@ class Search:
         identity of the cluster."""
         self._worker = worker
         self._access = access
+        self.log = DebugLog(worker)
         self.members = tuple(KnownMember(address) for address in dict.fromkeys(addresses))
         """It is never changed in place, but replaced by another tuple, so any thread can read it."""
         self.identity: StatusReply | None = None
@@ -150,6 +154,14 @@ class Search:
     def trusted(self) -> KnownMember | None:
         """Return the leader if it has responded recently, and otherwise None."""
         return self.leader if monotonic() - self._heard_at < _TRUST_S else None
+
+    def last_status_at(self, leader: KnownMember) -> float:
+        """When a status of the client's cluster last arrived from this route's address, relayed or not."""
+        return max(each.responded_at for each in (leader, *self.members) if each.address == leader.address)
+
+    def is_route_confirmed(self, leader: KnownMember) -> bool:
+        """Whether the address of this route has recently led to the client's cluster."""
+        return self.trusted() is leader or monotonic() - self.last_status_at(leader) < _ROUTE_TRUST_S
 
     def presumed_leader(self) -> KnownMember | None:
         """The member that a distant member has named as its leader, while it is being asked for its own status."""
@@ -205,7 +217,8 @@ class Search:
     def why_no_leader(self, waited: float) -> tuple[str, str]:
         """Return the name of a gRPC status and a text for an error. `waited` is in seconds."""
         if (refusing := self._refusing()) is not None:
-            return "UNAUTHENTICATED", f"{refusing.address}: {refusing.error}"
+            code = "PERMISSION_DENIED" if refusing.error.startswith(BLOCKED) else "UNAUTHENTICATED"
+            return code, f"{refusing.address}: {refusing.error}"
         code, text = self._why_none_leads()
         return code, gave_up(text, waited)
 
@@ -284,10 +297,14 @@ class Search:
         if self._round is None and now >= self._next_round:
             if now > self.asked_at + _SAME_SEARCH_S:
                 self._backoff = Backoff()
+            if self.leader is None:
+                self.log.add("searching for the leader at %d addresses", len(self.members))
             self._round, self.asked_at = _Round(now + self._round_s), now
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:
-                if not (member.is_backing_off(now) and self._awaits_leader_of(member)):
+                if member.may_be_shared and member.relay is not None and not may_ask(member.relay):
+                    self._round.waiting.add(member.relay)  # its response makes a call to the same address needless
+                elif not (member.is_backing_off(now) and self._awaits_leader_of(member)):
                     self._ask_in_round(self._round, member)
             if self._has_found_none:  # a distant follower may have responded between two rounds
                 self._ask_relay(self._round)
@@ -308,10 +325,6 @@ class Search:
         if may_ask(member):  # else the call of an earlier round is still in progress
             member.asked_at = monotonic()
             member.call = self.ask(member, self._take_status, member.silence_s)
-            if member.is_shared and self.leader is None and random.SystemRandom().getrandbits(1):
-                # If each search made the same number of connections, a round-robin load balancer could give each
-                # stream to the same broken member.
-                self.ask(member, lambda *_: None)
 
     def _ask_relay(self, current: _Round) -> None:
         if not current.has_asked_relay and (relay := next_relay(self.members, self.leader)):
@@ -345,6 +358,8 @@ class Search:
             self._has_found_none = True
             pause = _PROBE_INTERVAL_S if self.leader else self._backoff.next_seconds()
             self._next_round = monotonic() + pause
+            if self.leader is None:
+                self.log.add("found no leader yet; the next round begins in %.0f ms", 1000 * pause)
             if self.leader is None and monotonic() > self._files_read_at + _FILES_IN_OUTAGE_S:
                 self._read_files()
 
@@ -357,6 +372,7 @@ class Search:
         # driver would take this for a change of leader, and close the connection if a response is slow.
         if self.leader is None or self.leader.id != member.id or self.leader.error or member.route < self.leader.route:
             self.leader = member
+            self.log.add("found the leader: node %d in term %d, at %s", reply.id, reply.term, member.address)
         self._leader_term = reply.term
         self._heard_at = monotonic()
         self.identity = self.identity or reply
@@ -421,6 +437,9 @@ class Search:
             if self.identity is not None and status.code is StatusCode.PERMISSION_DENIED:
                 refusals = 0  # usually a TLS error, but TLS has worked before: perhaps certificates are being replaced
             failure = member_failure(member.address, status.code, status.details)
+            # The user's name in a failed login may be a misplaced password.
+            reason = status.code.name if status.code is StatusCode.UNAUTHENTICATED else failure.reason
+            self._log_status(member.address, reply, reason, monotonic() - asked_at)
             with suppress(RuntimeError):  # the system cannot start a thread
                 self._worker.post(lambda: on_response(reply, failure, refusals, identifies_cluster))
 
@@ -428,6 +447,8 @@ class Search:
             reply: StatusReply | None, failure: MemberFailure, refusals: int, identifies_cluster: bool
         ) -> None:
             with self._worker.lock:
+                if reply is None and is_search and member.responded_at > member.asked_at > asked_at:
+                    return  # a load balancer gave this call to a member that hangs, and a later call has succeeded
                 if reply is not None and not self._is_ours(reply):
                     member.other_origin = origin_of(reply.cluster_id)
                     reply, failure = None, MemberFailure(OTHER_CLUSTER)
@@ -455,6 +476,15 @@ class Search:
                 on_status(member, reply, identifies_cluster)
 
         return self._access.call(member.address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)
+
+    def _log_status(self, address: str, reply: StatusReply | None, reason: str, seconds: float) -> None:
+        if reply is None:
+            self.log.add("%s: no status: %s", address, reason)
+        elif not self._is_ours(reply):
+            self.log.add("%s: the node belongs to another cluster", address)
+        else:
+            text = "%s: node %d is %s in term %d, and its leader is %s (%.0f ms)"
+            self.log.add(text, address, reply.id, reply.role, reply.term, reply.leader_id or "unknown", 1000 * seconds)
 
     def _may_identify_cluster(self, leader: KnownMember, reply: StatusReply) -> bool:
         """Whether this response may identify the client's cluster (`identity`). Called without the lock."""

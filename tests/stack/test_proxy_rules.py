@@ -104,34 +104,35 @@ def lifetimes(*causes):
     """For how many seconds the client keeps each connection through a proxy, while a write gets no response."""
     net, leader = Network(), KnownMember("proxy:1")
     leader.route, session = Route.RELAY, net.session
-    health = HealthCheck(session, SimpleNamespace(leader=leader, asked_at=0), TIMEOUT)
+    leader.may_be_shared = True
+    search = SimpleNamespace(leader=leader, asked_at=0, last_status_at=lambda _: leader.responded_at)
+    health = HealthCheck(session, search, TIMEOUT)
     net.submit()
     for cause in causes:
         connection, began = Connection(leader), net.now
         connection.stream = SimpleNamespace(is_proxied=True, progress=0, send=len, ping=lambda: False)
         net.reconnect()
-        health.on_connect(connection, net.now)
+        health.on_connect()
         net.send()
         while health.check(connection, net.now) is not Health.DEAD:
             net.now = leader.responded_at = net.now + 0.05
             connection.stream.progress += cause == "slow link"
-            is_ahead = session.ping_id == 1 and cause == "slow link behind the relay"
-            if session.ping_id and (is_ahead or cause == "slow leader"):
+            if session.ping_id and cause == "slow leader":
                 health.on_ping_response(connection, net.now)
                 session.receive(ClientReply(id=session.ping_id), net.now)
+        assert health.needs_race(leader)
         yield round(net.now - began)
 
 
 @pytest.mark.parametrize(
     ("cause", "seconds"),
     [
-        ("hung member", [2, 1, 1]),
         ("slow leader", [10, 20, 40]),
         ("slow link", [10, 20, 40]),
         ("slow link behind the relay", [2, 4, 8]),
     ],
 )
-def test_only_a_hung_member_behind_a_proxy_gets_less_time_than_the_last_attempt(cause, seconds):
+def test_connection_through_a_proxy_that_may_be_only_slow_gets_more_time_than_the_last(cause, seconds):
     assert [*lifetimes(cause, cause, cause)] == seconds
 
 

@@ -107,9 +107,6 @@ class LoopDriver(Driver):
     def _is_attended(self) -> bool:
         return any(reader.is_ticking(self._quiet_s()) for reader in self._readers.copy().values())
 
-    def _quiet_s(self) -> float:
-        return max(self._quiet_until - monotonic(), 0.0) if self._is_busy and not self._inbox else 0.0
-
 
 class _LoopReader:
     """Runs an I/O step when the socket has data, and regularly while something is expected and the driver is not

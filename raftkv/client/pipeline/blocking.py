@@ -166,8 +166,7 @@ class BlockingDriver(Driver):
     def _await_data(self, stream: Stream, call: PendingCall, seconds: float, tick_s: float) -> bool:
         """Returns False if the time is over first, or a step is due."""
         stream.ends_wait = False  # before anything is read that other threads change
-        quiet_s = 0.0 if self._inbox else self._quiet_until - monotonic()
-        return call.outcome is not PENDING or stream.wait(min(max(quiet_s, tick_s), seconds), tick_s)
+        return call.outcome is not PENDING or stream.wait(min(max(self._quiet_s(), tick_s), seconds), tick_s)
 
     def _spaced(self, tick_s: float) -> float:
         return max(tick_s, min(len(_WAITING) * _TICK_SPACING_S, IDLE_TICK_S)) if _WAITING else tick_s

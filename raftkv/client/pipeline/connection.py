@@ -19,9 +19,9 @@ _SERVING_S: Final = SLOW_S
 """It does not ask for this long after a successful response of the leader."""
 _SILENCE_S: Final = 2.0
 """How long a ping may go unanswered while the leader responds on other connections; at most a fifth of the timeout."""
-_REPLACEMENT_SHARE: Final = 1 / 8
-"""The part of that time in which a dead connection's replacement has to respond to its first ping, behind a proxy. That
-may have chosen the same hung member again."""
+_BALANCED_STATUS_INTERVAL_S: Final = 2.5
+"""How often it asks for the status through a load balancer while a response is late. There a relay ends by itself when
+the leader changes, and the handshakes of all the clients of a hung member would overload the other members."""
 _MEMBERS_INTERVAL_S: Final = 30.0
 """How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
 members on the stream."""
@@ -35,6 +35,8 @@ class ConnectionState(Enum):
     STANDBY = auto()
     """Nothing is sent until the search has confirmed the leader. The handshakes overlap with those of the search, which
     saves a distant client two round trips."""
+    RACING = auto()
+    """It is a candidate of a race (race.py), and has carried only a ping."""
     ACTIVE = auto()
     """The session uses it."""
     CLOSED = auto()
@@ -46,11 +48,14 @@ class Connection:
     stream: OpenedStream = field(init=False)
     state: ConnectionState = ConnectionState.STANDBY
     silent_since: float = NEVER
-    """Since when a ping is unanswered although the leader is known to respond on other connections."""
+    """Since when a ping is unanswered. On the direct route, that counts only once the leader has responded on another
+    connection."""
     progress: int = 0
     """`Stream.progress` at the last check."""
-    is_unproven: bool = False
-    """It replaces a dead connection through a proxy, and no member has responded on it."""
+
+    def cancel(self) -> None:
+        self.state = ConnectionState.CLOSED
+        self.stream.cancel()
 
     @property
     def transport(self) -> Any:
@@ -61,6 +66,11 @@ class Connection:
     def is_proxied(self) -> bool:
         """A proxy on the direct route does not count: there the search's status calls reach this very member."""
         return self.leader.route is not Route.DIRECT and getattr(self.transport, "is_proxied", False)
+
+    @property
+    def is_balanced(self) -> bool:
+        """Whether a status call to the same address may well reach another member than this connection does."""
+        return self.is_proxied or (self.leader.route is not Route.DIRECT and self.leader.is_shared)
 
 
 class Health(Enum):
@@ -83,17 +93,21 @@ class HealthCheck:
         """Address -> the time of its last successful response to any client that shares this dict."""
         self._backoff = 1.0
         """Each dead connection in a row doubles the time that the next one gets, in case it was only slow."""
-        self._suspects_proxy = False
+        self._has_hung = False
+        """The last connection was given up because it did not respond."""
 
-    def on_connect(self, connection: Connection, now: float) -> None:
-        """Call this before the first request. Behind large ones, a ping could not tell a slow link from a hang."""
-        connection.is_unproven, self._suspects_proxy = self._suspects_proxy, False
-        if connection.is_unproven:
-            connection.stream.send(self._session.ping(now))
+    def needs_race(self, leader: KnownMember) -> bool:
+        """Whether a member has to respond on the next connection before it gets calls. That costs a round trip."""
+        if leader.route is Route.DIRECT or not leader.may_be_shared:
+            return False
+        return self._has_hung or (leader.is_shared and not self._session.suspects_size_limit)
+
+    def on_connect(self) -> None:
+        self._has_hung = False
 
     def on_ping_response(self, connection: Connection, now: float) -> None:
         """The member lives, which does not mean that it serves."""
-        self.responded_at, connection.silent_since, connection.is_unproven = now, NEVER, False
+        self.responded_at, connection.silent_since = now, NEVER
 
     def on_response(self, connection: Connection, is_success: bool, now: float) -> None:
         self._backoff, self.responded_at, connection.silent_since = 1.0, now, NEVER
@@ -109,14 +123,17 @@ class HealthCheck:
         waited, self.status_due_at = session.waited(now), self._search.asked_at + self._status_interval_s()
         if waited > self.patience_s(connection):
             if self._search.leader not in (None, leader):
+                self._has_hung = True
                 return Health.DEPOSED
             is_serving = now - (self.served_at or {}).get(leader.address, -NEVER) < _SERVING_S
-            is_reachable = is_serving or leader.responded_at > now - waited + SLOW_S
+            status_at = self._search.last_status_at(leader)
+            is_reachable = is_serving or status_at > now - waited + SLOW_S
             if waited > self._backoff * self._timeout or self._is_silent(connection, is_reachable, now):
                 self._backoff *= 2
-                self._suspects_proxy = connection.is_proxied
+                self._has_hung = True
                 return Health.DEAD
-            if not (is_serving or leader.is_backing_off(now)):
+            has_status = connection.is_balanced and is_reachable and now < status_at + _BALANCED_STATUS_INTERVAL_S
+            if not (is_serving or has_status or leader.is_backing_off(now)):
                 return Health.NEEDS_STATUS
         return Health.NEEDS_STATUS if session.awaits_etcd_api() or now > self.status_due_at else Health.GOOD
 
@@ -126,16 +143,16 @@ class HealthCheck:
         allowed_s = min(_SILENCE_S, self._timeout / 5)
         if connection.is_proxied:
             is_unanswered = self._ping(connection, now)
-            if connection.is_unproven:
-                allowed_s *= _REPLACEMENT_SHARE
         else:
             is_unanswered = stream.ping() if hasattr(stream, "ping") else session.is_probing()
         if not is_unanswered:
             connection.silent_since = NEVER
-        elif is_reachable:
+        elif is_reachable or connection.leader.may_be_shared:
             connection.silent_since = min(connection.silent_since, now)
-        allowed_s += connection.leader.response_s + session.upload_s() + connection.leader.backoff_s
-        return now - connection.silent_since > self._backoff * allowed_s
+        allowed_s += connection.leader.response_s + session.upload_s()
+        if not connection.is_balanced:  # else a slow status may only mean that the proxy has tried a hung member first
+            allowed_s += connection.leader.backoff_s
+        return is_reachable and now - connection.silent_since > self._backoff * allowed_s
 
     def _ping(self, connection: Connection, now: float) -> bool:
         """Like `Stream.ping`, but with a request, since a proxy responds to pings itself."""

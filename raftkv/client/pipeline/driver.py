@@ -31,6 +31,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.cluster import Cluster
+from raftkv.client.debug_log import loggable
 from raftkv.client.errors import NotApplied
 from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.interrupts import IoState
@@ -39,18 +40,21 @@ from raftkv.client.outage import Outage
 from raftkv.client.pipeline.calls import CALL, KINDS, PENDING, READ, WRITE, LoneCall, PendingCall
 from raftkv.client.pipeline.circuit_breaker import CircuitBreaker
 from raftkv.client.pipeline.connection import SLOW_S, Connection, ConnectionState, Health, HealthCheck
+from raftkv.client.pipeline.responses import CODE_NAMES
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
+from raftkv.client.race import ConnectionRace
 from raftkv.client.search import SHORTEST_ATTEMPT_S, gave_up
 from raftkv.client.waiting import NEVER
 from raftkv.client.worker import CLOSED
 from raftkv.protocol.operations import Code
+from raftkv.protocol.relay import PING
 from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.portable import release_if_held
 from raftkv.rpc.stream import Stream
-from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
+from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, WaitRequest
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -83,6 +87,8 @@ _REPORT_S: Final = SLOW_S / 6
 _BATCHED_KINDS: Final = {code: (READ,) if kind == READ else () for code, kind in KINDS.items()}
 """The code of a lone call -> `_responses_due` during its exchange, unless it is a write."""
 _WRITES: Final = (WRITE,)
+_RACE_PING: Final = ClientRequest(id=1 << 30, call=PING)
+"""The first request on each connection of a race. The session does not know it, and numbers its own from 1."""
 
 
 class _Notice(PendingCall):
@@ -99,6 +105,7 @@ class Driver(ABC):
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         self.cluster = cluster
         self.worker, self._search, self._timeout = cluster.worker, cluster.search, cluster.timeout
+        self._log = cluster.search.log
         self.io = IoState()
         self.outage = Outage(cluster, self.start_over)
         self._session = ClientSession(cluster.timeout)
@@ -106,6 +113,7 @@ class Driver(ABC):
         self._breaker = CircuitBreaker(fails_fast, cluster.timeout)
         self._connection: Connection | None = None
         self._standby: Connection | None = None
+        self._race: ConnectionRace[Connection] | None = None
         self._readable: Stream | None = None
         """The stream of `_connection`, once its thread has handed it over."""
         self._inbox: deque[PendingCall] = deque()
@@ -166,6 +174,10 @@ class Driver(ABC):
     def state_version(self) -> int:
         """The version of the cluster's state machine, by the leader's last status; 0: not known yet."""
         return self._session.state_version
+
+    def _quiet_s(self) -> float:
+        """For how much longer only a response or a new call needs a step."""
+        return max(self._quiet_until - monotonic(), 0.0) if self._is_busy and not self._inbox else 0.0
 
     def _enqueue(self, call: PendingCall) -> bool:
         """Add the call to the inbox, unless it has begun. Returns whether it needs a step. Raises NotApplied."""
@@ -261,6 +273,7 @@ class Driver(ABC):
         try:
             if not self.is_nested():
                 self._close()
+                self._log.flush()
         finally:
             if not self.worker.is_over:
                 with suppress(RuntimeError):  # the system cannot start a thread
@@ -409,7 +422,7 @@ class Driver(ABC):
         self._session.repair(submitted := self._inbox.copy())
         for _ in submitted:
             self._inbox.popleft()
-        self._disconnect()
+        self._reconnect("an exception has interrupted the client")
         if self.io.bug is not None:
             self._session.fail_all("INTERNAL", f"the client has failed: {self.io.bug!r}")
             self._session.id, self.io.bug = 0, None
@@ -527,6 +540,8 @@ class Driver(ABC):
             return "FAILED_PRECONDITION", f"the cluster does not serve this yet, or a member {TOO_OLD}"
         if connection and (failure is None or self._session.awaited(0.0)[1] != NEVER):
             return "DEADLINE_EXCEEDED", gave_up(f"{connection.leader.address}: no response in time", self._timeout)
+        if self._race is not None and (leader := self._search.leader) is not None and failure is None:
+            return "DEADLINE_EXCEEDED", gave_up(f"{leader.address}: no response in time", self._timeout)
         if failure is not None and not self._search.has_found_none:
             return failure[0], gave_up(failure[1], self._timeout)
         return self._search.why_no_leader(self._timeout)
@@ -537,25 +552,57 @@ class Driver(ABC):
         if session.is_idle():
             self._search.reset()
             self._stand_by(None)
+            self._end_race()
             return NEVER
         if now < session.retry_at:
             return session.retry_at
         if session.failure is not None and all(call.deadline < now + SHORTEST_ATTEMPT_S for call in session.calls()):
             return NEVER
+        if (leader := self._search.leader) is not None and self._health.needs_race(leader):
+            return self._run_race(leader, now)
+        self._end_race()
         if (leader := self._search.trusted()) is None:
             self._stand_by(self._search.presumed_leader())
             return self._search.poll()
         self._stand_by(None if self._standby and self._standby.state is ConnectionState.CLOSED else leader)
-        connection = self._connection = self._standby or self._open(leader)
-        self._standby, connection.state = None, ConnectionState.ACTIVE
-        session.connect(leader.address)
-        self._health.on_connect(connection, now)
+        connection, self._standby = self._standby or self._open(leader), None
+        self._activate(connection)
         return self._check_connection(connection, now)
+
+    def _activate(self, connection: Connection) -> None:
+        self._connection, connection.state = connection, ConnectionState.ACTIVE
+        self._end_race(connection)
+        self._session.connect(connection.leader.address)
+        self._health.on_connect()
+        self._learn_features(connection.leader)
+        self._log.add("%s: sending calls on a new connection", connection.leader.address)
+
+    def _run_race(self, leader: KnownMember, now: float) -> float:
+        """Open connections through a load balancer until one responds. Returns when to call this again."""
+        self._stand_by(None)
+        if self._race is not None and any(each.leader is not leader for each in self._race.candidates):
+            self._end_race()
+        if not self._search.is_route_confirmed(leader):
+            return self._search.poll()
+        self._race = self._race or ConnectionRace(partial(self._open_candidate, leader), leader.response_s)
+        return self._race.poll(now)
+
+    def _open_candidate(self, leader: KnownMember) -> Connection:
+        self._log.add("%s: checking whether a new connection leads to a member that responds", leader.address)
+        connection = self._open(leader)
+        connection.state = ConnectionState.RACING
+        connection.stream.send(_RACE_PING.SerializeToString())
+        return connection
+
+    def _end_race(self, winner: Connection | None = None) -> None:
+        if self._race is not None:
+            self._race.end(winner)
+            self._race = None
 
     def _stand_by(self, member: KnownMember | None) -> None:
         """Keep a stream to this member ready, and to no other."""
         if self._standby is not None and self._standby.leader is not member:
-            self._standby.stream.cancel()
+            self._standby.cancel()
             self._standby = None
         if self._standby is None and member is not None:
             self._standby = self._open(member)
@@ -566,29 +613,36 @@ class Driver(ABC):
         connection.stream = self.cluster.access.open(member.address, PATH, received, ended, member.connect_s)
         return connection
 
-    def _check_connection(self, connection: Connection, now: float) -> float:
-        """Returns when to call this again."""
-        session, search, leader = self._session, self._search, connection.leader
+    def _learn_features(self, leader: KnownMember) -> None:
+        """Tell the session which operations the cluster serves."""
+        session, search = self._session, self._search
         status = (search.leader or leader).status  # the search renews no status of a route that it has left
         if status is not None and status.serves_requests:
             session.etcd_api_enabled, session.state_version = True, status.state_version
         elif search.trusted() is leader:  # a cluster without etcd's API can't respond to a probe
             self._breaker.why_open = ""
+
+    def _check_connection(self, connection: Connection, now: float) -> float:
+        """Returns when to call this again."""
+        session, search, leader = self._session, self._search, connection.leader
+        self._learn_features(leader)
         match self._health.check(connection, now):
             case Health.NEEDS_STATUS:
                 return search.poll()
             case Health.DEPOSED:
-                session.failure = "ABORTED", f"{leader.address}: no response, and another member leads now"
-                self._disconnect()
+                self._drop_silent(leader, "ABORTED", "no response, and another member leads now")
             case Health.DEAD:
-                session.failure = "DEADLINE_EXCEEDED", f"{leader.address}: no response in time"
-                self._disconnect()
+                self._drop_silent(leader, "DEADLINE_EXCEEDED", "no response in time")
             case _ if search.has_better_route(leader):
                 session.drain()
                 if session.is_drained:
-                    self._disconnect()
+                    self._reconnect("there is a better route to the leader")
         left_s = self._health.patience_s(connection) - session.waited(now)
         return now + left_s if 0 < left_s < LONG_TICK_S else NEVER
+
+    def _drop_silent(self, leader: KnownMember, code: str, reason: str) -> None:
+        self._session.failure = code, f"{leader.address}: {reason}"
+        self._reconnect(reason)
 
     def _recover(self, bug: BaseException) -> None:
         self.io.report(bug)
@@ -629,7 +683,12 @@ class Driver(ABC):
             return
         if reply.members:
             self._search.learn(reply.members)
-        if connection is self._connection:
+        if connection.state is ConnectionState.RACING:
+            self._activate(connection)
+        elif connection is self._connection:
+            if reply.code:
+                code = CODE_NAMES.get(reply.code, "UNKNOWN")
+                self._log.add("%s: request %d has failed with %s", connection.leader.address, reply.id, code)
             if self.waits:
                 for wakeup in reply.wakeups:
                     self._wake(wakeup.token, wakeup.revision)
@@ -641,7 +700,7 @@ class Driver(ABC):
             if not self._session.receive(reply, now):
                 self._search.suspect(connection.leader)
             if self._session.is_drained:
-                self._disconnect()
+                self._reconnect("a request was refused, or the route has changed")
 
     def _report_response(self, connection: Connection, is_success: bool, now: float) -> None:
         self._report_at = now + _REPORT_S
@@ -654,7 +713,7 @@ class Driver(ABC):
 
     def _handle_end(self, connection: Connection, status: RpcError) -> None:
         former, connection.state = connection.state, ConnectionState.CLOSED
-        if former is not ConnectionState.ACTIVE:
+        if former not in (ConnectionState.ACTIVE, ConnectionState.RACING):
             return
         code, details = status.code, status.details
         # A server that stops cancels its streams. gRPC supplies no error text for this.
@@ -672,15 +731,21 @@ class Driver(ABC):
             self._session.stream_was_cut()
         # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server may
         # have processed the others.
-        self._disconnect(was_refused=is_exhausted and status.had_no_effect)
+        self._reconnect(loggable(status), was_refused=is_exhausted and status.had_no_effect)
+
+    def _reconnect(self, reason: str, was_refused: bool = False) -> None:
+        """Disconnect, and log why. The worker connects again as soon as there are calls."""
+        self._disconnect(was_refused)
+        pending = "retrying the pending calls" if self._session.has_unsent() else "no call is pending"
+        self._log.add("the connection has ended: %s; %s", reason, pending)
 
     def _disconnect(self, was_refused: bool = False) -> None:
         """It is idempotent, and waits for no lock of the stream."""
         self._session.disconnect(was_refused)
         self._stand_by(None)
+        self._end_race()
         if (connection := self._connection) is not None:
-            connection.state = ConnectionState.CLOSED
-            connection.stream.cancel()
+            connection.cancel()
             if self._readable is not None:
                 self._readable.finish()
             for token in self.waits.copy():

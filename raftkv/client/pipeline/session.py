@@ -376,6 +376,11 @@ class ClientSession:
             else:
                 self._max_bytes = (largest.size - 1) // 2
 
+    @property
+    def suspects_size_limit(self) -> bool:
+        """Whether the next stream has to begin with the request for which a proxy may have cut the last one."""
+        return self._suspect_kind is not None
+
     def drain(self) -> None:
         """Send nothing more on this stream, so that it can end without leaving a call in doubt."""
         if self._stream is not None:

@@ -29,7 +29,7 @@ from raftkv.client.outage import STALL
 from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, Task, current_scheduler, sleep, spawn
-from raftkv.client.watches.stream import MemberStream, StreamEnded
+from raftkv.client.watches.stream import MemberStream, StreamEnded, race_streams
 from raftkv.protocol.key_ranges import describe_keys, quoted
 from raftkv.protocol.operations import DENIED
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -250,10 +250,13 @@ class RemoteWatchHub:
                 await self._check_login()
             tried, backoff = set[str](), Backoff()
             while self._watchers:
+                is_retry = bool(tried)
                 address = self._choose(tried)
                 tried.add(address)
-                if await self._serve(address):
+                if await self._serve(address, is_retry):
                     tried, backoff = {address}, Backoff()
+                    if self._watchers and self._prefers_leader and self._may_be_relayed():
+                        await self._revision_now()  # a connection that precedes the new leader would be replaced again
                 elif self._saw_foreign_cluster:
                     self._saw_foreign_cluster = False
                     await self._revision_now()
@@ -303,7 +306,7 @@ class RemoteWatchHub:
         """Choose the leader if this hub prefers it or a watcher needs it, otherwise a random member. Avoid members that
         have failed recently if there is another one."""
         members = self._store.cluster.search.members
-        responding = [member.address for member in members if not member.error]
+        responding = [member.address for member in members if member.is_shared or not member.error]
         addresses = responding if responding and self._may_be_relayed() else [member.address for member in members]
         untried = [address for address in addresses if address not in tried]
         if not untried:
@@ -318,13 +321,28 @@ class RemoteWatchHub:
 
     def _may_be_relayed(self) -> bool:
         """If so, the addresses that the members advertise probably lead nowhere for this client."""
-        leader = self._store.cluster.search.leader
-        return leader is not None and leader.route is not Route.DIRECT
+        search = self._store.cluster.search
+        if (leader := search.leader) is None:
+            return any(member.may_be_shared for member in search.members)
+        return leader.route is not Route.DIRECT
 
-    async def _serve(self, address: str) -> bool:
+    async def _connect(self, address: str, is_retry: bool) -> MemberStream:
+        """Raises StreamEnded."""
+        cluster = self._store.cluster
+        cluster.search.log.add("%s: connecting for %d watches", address, len(self._watchers))
+        for member in cluster.search.members:
+            if member.address == address and member.may_be_shared and (is_retry or member.is_shared):
+                return await race_streams(address, cluster.access.open, member.response_s)
+        return MemberStream(address, cluster.access.open)
+
+    async def _serve(self, address: str, is_retry: bool) -> bool:
         """Serve the watchers from one member until the connection ends. Returns whether the member has responded."""
-        has_served = False
-        stream = self._stream = MemberStream(address, self._store.cluster.access.open)
+        has_served, log = False, self._store.cluster.search.log
+        try:
+            stream = self._stream = await self._connect(address, is_retry)
+        except StreamEnded as ended:
+            log.add("%s: no connection for watches: %s", address, str(ended))
+            return False
         self._asked.clear()
         self._at_limit.clear()
         for watcher in self._watchers.values():
@@ -342,7 +360,8 @@ class RemoteWatchHub:
                     self._take(response, address)
                     has_served = True
                 self._news.set()
-        except StreamEnded:
+        except StreamEnded as ended:
+            log.add("%s: the connection for watches has ended: %s", address, str(ended))
             return has_served
         finally:
             self._stream = None

@@ -9,25 +9,31 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from raftkv.client.debug_log import loggable
+from raftkv.client.race import ConnectionRace
 from raftkv.client.tasks import Signal, current_scheduler
 from raftkv.client.waiting import Wakeup
 from raftkv.protocol.member_call import CONNECT_S, OpenStream
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
-from raftkv.wire.etcd.rpc_pb2 import WatchRequest, WatchResponse
+from raftkv.wire.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 
 _MAX_WAITING_BYTES: Final = 4 << 20
 """If this many bytes wait for the loop, the thread stops reading."""
 _CHECK_INTERVAL_S: Final = 1.0
 """How often the waiting thread checks whether the loop has been closed."""
+_PING: Final = WatchRequest(create_request=WatchCreateRequest(key=b"a", range_end=b"a"))
+"""A member refuses this empty range at once. It would ignore a progress request on a stream without watches."""
 
 
 class StreamEnded(Exception):
-    """The text is the reason."""
+    """The text is the reason, in a form that may be logged."""
 
 
 class MemberStream:
-    def __init__(self, address: str, open_stream: OpenStream) -> None:
-        """Begin a call of the member at `address`. The caller has to end it with `cancel`."""
+    def __init__(self, address: str, open_stream: OpenStream, news: Signal | None = None) -> None:
+        """Begin a call of the member at `address`. The caller has to end it with `cancel`. `news` is set when a
+        response arrives or the call ends."""
         self.address = address
         self._scheduler = current_scheduler()
         self._arrived: deque[bytes] = deque()
@@ -35,7 +41,7 @@ class MemberStream:
         """The size of all messages so far. Only the thread changes it."""
         self._taken_bytes = 0
         """The size of those that the loop has taken. Only the loop changes it."""
-        self._news = Signal()
+        self._news = news or Signal()
         self._taken = Wakeup()
         """Set when the loop has taken messages."""
         self._why_ended = ""
@@ -44,6 +50,11 @@ class MemberStream:
     def send(self, request: WatchRequest) -> None:
         """Send a request without blocking. If the call has ended, the request is dropped."""
         self._stream.send(request.SerializeToString())
+
+    @property
+    def has_news(self) -> bool:
+        """Whether `receive` would not wait."""
+        return bool(self._arrived or self._why_ended)
 
     async def receive(self) -> list[WatchResponse]:
         """Wait for responses, and return all that have arrived. Raises StreamEnded."""
@@ -81,5 +92,28 @@ class MemberStream:
         return bool(self._why_ended) or self._scheduler.is_closed()
 
     def _ended(self, status: RpcError) -> None:
-        self._why_ended = self._why_ended or status.details or status.code.name
+        self._why_ended = self._why_ended or loggable(status)
         self._news.set()
+
+
+async def race_streams(address: str, open_stream: OpenStream, response_s: float) -> MemberStream:
+    """Return a stream through a load balancer on which a member has responded (race.py). Raises StreamEnded."""
+
+    def connect() -> MemberStream:
+        stream = MemberStream(address, open_stream, news)
+        stream.send(_PING)
+        return stream
+
+    news, race, winner = Signal(), ConnectionRace(connect, response_s), None
+    until = monotonic() + CONNECT_S + 2 * response_s
+    try:
+        while (first := next((each for each in race.candidates if each.has_news), None)) is None:
+            if (now := monotonic()) >= until:
+                raise StreamEnded("no response in time")
+            await news.wait(race.poll(now) - now)
+            news.clear()
+        await first.receive()
+        winner = first
+    finally:
+        race.end(winner)
+    return winner

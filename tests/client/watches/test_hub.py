@@ -4,6 +4,7 @@ a test tells them to."""
 import asyncio
 from collections import deque
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -27,7 +28,9 @@ class Store:
         self.timeout = 10.0
         self.cluster = SimpleNamespace(
             worker=SimpleNamespace(at_end=deque(), refusal=lambda: None),
-            search=SimpleNamespace(members=[KnownMember("a"), KnownMember("b")], leader=None, distance_s=0.0),
+            search=SimpleNamespace(
+                members=[KnownMember("a"), KnownMember("b")], leader=None, distance_s=0.0, log=Mock()
+            ),
             access=PLAIN,
         )
         self.outage = Outage(self.cluster, lambda: None)

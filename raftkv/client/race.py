@@ -1,0 +1,55 @@
+"""Finds a member that responds behind a load balancer, which may give any new connection to a member that hangs.
+
+A timeout cannot do that: a short one ends every attempt on a slow link, and a few long ones in a row cost the client
+its locks. So the client opens further connections while the earlier ones stay open, as in Happy Eyeballs (RFC 8305),
+and keeps the first on which a member responds. Until then they carry only a request that has no effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Generic, Protocol, TypeVar
+
+MAX_CANDIDATES: Final = 6
+"""The most connections that are open at once. A further one replaces the oldest."""
+_HEAD_START_S: Final = 0.15
+"""How long the first connection may be silent before the second is opened, besides the time of the network."""
+_GROWTH: Final = 1.2
+"""Each head start is longer than the last by this factor, so that handshakes do not fill a thin link."""
+_LONGEST_HEAD_START_S: Final = 3.0
+
+
+class Candidate(Protocol):
+    def cancel(self) -> None: ...
+
+
+C = TypeVar("C", bound=Candidate)
+
+
+class ConnectionRace(Generic[C]):
+    """Decides when to open and close the connections. Its user waits for their responses."""
+
+    def __init__(self, connect: Callable[[], C], response_s: float) -> None:
+        """`response_s` is how long a response on a new connection is expected to take."""
+        self.candidates: list[C] = []
+        """The open connections, oldest first."""
+        self._connect = connect
+        self._response_s = response_s
+        self._head_start_s = _HEAD_START_S
+        self._next_at = 0.0
+
+    def poll(self, now: float) -> float:
+        """Open another connection if one is due. Returns when to call this again."""
+        if now >= self._next_at:
+            if len(self.candidates) == MAX_CANDIDATES:
+                self.candidates.pop(0).cancel()
+            self.candidates.append(self._connect())
+            self._next_at = now + self._head_start_s + self._response_s
+            self._head_start_s = min(self._head_start_s * _GROWTH, _LONGEST_HEAD_START_S)
+        return self._next_at
+
+    def end(self, winner: C | None = None) -> None:
+        """Close all connections except the winner."""
+        for candidate in self.candidates:
+            if candidate is not winner:
+                candidate.cancel()
