@@ -11,7 +11,9 @@ from contextlib import contextmanager, suppress
 import pytest
 import yaml
 
-from tests.support.processes import ROOT, wait_until
+from tests.support.certificates import LOCAL
+from tests.support.hidden_cluster import hidden_cluster
+from tests.support.processes import ROOT, free_addresses, run, wait_until
 
 CLIENTS = ROOT / ".venv-clients"
 
@@ -21,6 +23,8 @@ class Proxy:
     header `x-reloaded`."""
 
     name = language = ""
+    beginning = ""
+    """How its configuration begins, if the manual has several in its language."""
 
     def __init__(self, directory, address):
         self.directory, self.address = directory, address
@@ -32,7 +36,7 @@ class Proxy:
     def from_manual(self, members):
         """The directory has to have ca.pem and proxy.pem."""
         page = (ROOT / "docs/operating/tls.md").read_text()
-        text = re.search(rf"```{self.language}\n(.*?)```", page, re.S)[1]
+        text = re.search(rf"```{self.language}\n({self.beginning}.*?)```", page, re.S)[1]
         text = re.sub(r"10\.0\.0\.(\d):2379", lambda found: members[int(found[1]) - 1], text)
         return text.replace("*:443", self.address).replace("/etc/raftkv", str(self.directory))
 
@@ -63,7 +67,8 @@ class Nginx(Proxy):
 
     def prepare(self, text):
         paths = "".join(f"{kind}_temp_path temporary;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        general = "daemon off; pid nginx.pid; error_log stderr; worker_shutdown_timeout 1s; events {}"
+        general = "daemon off; pid nginx.pid; error_log stderr; worker_shutdown_timeout 1s;"
+        general += "events { worker_connections 2048; }"
         self.file.write_text(f"{general} http {{ access_log off; {paths}\n{text} }}")
         return "-e", "stderr", "-p", self.directory, "-c", self.file
 
@@ -76,7 +81,7 @@ class Haproxy(Proxy):
     name = language = "haproxy"
 
     def prepare(self, text):
-        self.file.write_text(f"global\n    maxconn 200\n    hard-stop-after 1s\n{text}")
+        self.file.write_text(f"global\n    maxconn 1000\n    hard-stop-after 1s\n{text}")
         return "-W", "-db", "-f", self.file
 
     def reload(self):
@@ -86,6 +91,7 @@ class Haproxy(Proxy):
 
 class Traefik(Proxy):
     name, language = "traefik", "yaml"
+    beginning = "http:"
 
     def prepare(self, text):
         certificate = {"certFile": "proxy.pem", "keyFile": "proxy.pem"}
@@ -100,3 +106,54 @@ class Traefik(Proxy):
         routes["http"]["middlewares"] = {"mark": {"headers": {"customResponseHeaders": {"x-reloaded": "yes"}}}}
         routes["http"]["routers"]["kv"]["middlewares"] = ["mark"]
         self.prepare(yaml.safe_dump(routes))
+
+
+class TraefikTcp(Traefik):
+    beginning = "tcp:"
+
+
+def cluster_with_tls(directory, authority, **settings):
+    """Return a `hidden_cluster` with the certificates that the manual's configurations expect."""
+    node = authority.issue("node", (*LOCAL, "member.raftkv", "kv.example.com"))
+    tls = {"TLS_CERT": node.cert, "TLS_KEY": node.key, "TLS_CA": authority.ca, "PEER_TLS_NAME": "member.raftkv"}
+    return hidden_cluster(directory, tls | settings, {"ca": authority.ca})
+
+
+@contextmanager
+def as_in_manual(kind, cluster, authority, directory):
+    """Run a proxy of this class in front of a `cluster_with_tls`."""
+    shutil.copy(authority.ca, directory / "ca.pem")
+    (directory / "proxy.pem").write_text("".join(file.read_text() for file in authority.issue("proxy")))
+    proxy = kind(directory, *free_addresses(1))
+    with proxy.running(proxy.from_manual([*cluster.published.values()])):
+        wait_until(lambda: curl(proxy, "/readyz") == "ok", "the proxy reaches the cluster", 60)
+        yield proxy
+
+
+def curl(proxy, path, *words):
+    command = ["curl", "-sS", "--noproxy", "*", "--cacert", "ca.pem", *words, f"https://{proxy.address}{path}"]
+    return run(command, proxy.directory).stdout
+
+
+@contextmanager
+def plain_nginx(directory, *servers, address=None):
+    """Run nginx without TLS and with its default settings. It cannot tell that a member hangs."""
+    nginx = Nginx(directory, address or free_addresses(1)[0])
+    upstream = "".join(f"server {server};" for server in servers)
+    text = f"upstream kv {{ {upstream} }} server {{ listen {nginx.address} http2; location / {{ grpc_pass kv; }} }}"
+    with nginx.running(text):
+        yield nginx.address
+
+
+@contextmanager
+def hung(node):
+    node.pause()
+    try:
+        yield
+    finally:
+        node.resume()
+
+
+def start_again(cluster, node):
+    cluster.nodes.config = cluster.nodes.config.with_name(f"{node.id}.ini")
+    node.start()

@@ -6,20 +6,30 @@ import re
 import shutil
 import subprocess
 from concurrent.futures import wait
-from contextlib import contextmanager
 
 import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown
 from raftkv.rpc.transports import TRANSPORTS
 from tests.processes.test_durability import slow_syncs
-from tests.stack.proxies import Haproxy, Nginx, Traefik
+from tests.stack.proxies import (
+    Haproxy,
+    Nginx,
+    Traefik,
+    as_in_manual,
+    cluster_with_tls,
+    curl,
+    hung,
+    plain_nginx,
+    start_again,
+)
 from tests.support import strace
-from tests.support.certificates import LOCAL, Authority
+from tests.support.certificates import Authority
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import long_test
 from tests.support.processes import Cluster, free_addresses, run, wait_until
 from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.slow_link import slow_link
 
 pytestmark = [long_test, pytest.mark.builtin_transport]
 
@@ -31,39 +41,19 @@ def authority(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, authority):
-    node = authority.issue("node", (*LOCAL, "member.raftkv", "kv.example.com"))
-    settings = {"TLS_CERT": node.cert, "TLS_KEY": node.key, "TLS_CA": authority.ca, "PEER_TLS_NAME": "member.raftkv"}
-    with hidden_cluster(tmp_path_factory.mktemp("cluster"), settings, {"ca": authority.ca}) as cluster:
+    with cluster_with_tls(tmp_path_factory.mktemp("cluster"), authority) as cluster:
         yield cluster
 
 
 @pytest.fixture(params=[Nginx, Haproxy, Traefik])
 def proxy(request, cluster, authority, tmp_path):
-    shutil.copy(authority.ca, tmp_path / "ca.pem")
-    (tmp_path / "proxy.pem").write_text("".join(file.read_text() for file in authority.issue("proxy")))
-    proxy = request.param(tmp_path, *free_addresses(1))
     cluster.lead(2)
-    with proxy.running(proxy.from_manual([*cluster.published.values()])):
-        wait_until(lambda: curl(proxy, "/readyz") == "ok", "the proxy reaches the cluster", 60)
+    with as_in_manual(request.param, cluster, authority, tmp_path) as proxy:
         yield proxy
-
-
-def curl(proxy, path, *words):
-    command = ["curl", "-sS", "--noproxy", "*", "--cacert", "ca.pem", *words, f"https://{proxy.address}{path}"]
-    return run(command, proxy.directory).stdout
 
 
 def client_of(proxy, **options):
     return Client(proxy.address, 30, ca=proxy.directory / "ca.pem", **options)
-
-
-@contextmanager
-def hung(node):
-    node.pause()
-    try:
-        yield
-    finally:
-        node.resume()
 
 
 def test_calls_of_both_transports_and_the_page_work_also_after_a_reload(proxy, tmp_path):
@@ -126,8 +116,7 @@ def test_watch_of_etcdctl_goes_on_after_its_node_has_restarted(proxy, cluster, t
             for node in cluster.nodes.nodes:
                 node.terminate()
                 node.wait()
-                cluster.nodes.config = cluster.nodes.config.with_name(f"{node.id}.ini")
-                node.start()
+                start_again(cluster, node)
             with cluster.inside() as client:
                 client.put(key, "after")
             wait_until(lambda: "after" in seen.read_text() or watch.poll() is not None, "the watch goes on", 90)
@@ -137,15 +126,6 @@ def test_watch_of_etcdctl_goes_on_after_its_node_has_restarted(proxy, cluster, t
 
 
 # ---- without the manual's settings -----------------------------------------------------------------------------------
-
-
-@contextmanager
-def plain_nginx(directory, *servers, address=None):
-    nginx = Nginx(directory, address or free_addresses(1)[0])
-    upstream = "".join(f"server {server};" for server in servers)
-    text = f"upstream kv {{ {upstream} }} server {{ listen {nginx.address} http2; location / {{ grpc_pass kv; }} }}"
-    with nginx.running(text):
-        yield nginx.address
 
 
 def test_users_get_past_a_hung_member_to_which_the_proxy_still_leads(tmp_path):
@@ -176,6 +156,22 @@ def test_slow_disks_behind_a_proxy_cost_no_connection(tmp_path):
         with slow_syncs(cluster.nodes.nodes, tmp_path, 5):
             assert client.incr("count") == 2
         assert client._driver._connection is connection
+
+
+@pytest.mark.parametrize("link", [{"round_trip": 1.0}, {"rate": 20_000}], ids=["distant", "thin"])
+def test_client_on_a_slow_link_gets_past_a_hung_member(tmp_path, link):
+    with (
+        hidden_cluster(tmp_path) as cluster,
+        plain_nginx(tmp_path, *cluster.published.values()) as proxy,
+        slow_link(proxy, **link) as address,
+        Client(address, 60) as client,
+        client.watch("key") as watch,
+    ):
+        changes = iter(watch)
+        for member in 1, 3, 2:
+            with hung(cluster.nodes[member]):
+                client.set("key", value := os.urandom(100_000))
+                assert next(changes).value == value
 
 
 def test_leader_that_waits_for_its_quorum_is_not_taken_for_hung(tmp_path):
