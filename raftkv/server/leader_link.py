@@ -115,11 +115,7 @@ class LeaderLink:
         with self._lock:
             if len(self._writes) < MAX_WAITING:
                 number, self._next_sequence = self._next_sequence, self._next_sequence + 1
-                key, value, expected = operation.key, operation.value, operation.expected  # `_replace` is much slower
-                self._writes[number] = (
-                    (Operation(operation.code, key, value, expected, number), call, auth_revision),
-                    done,
-                )
+                self._writes[number] = (operation._replace(sequence=number), call, auth_revision), done
                 return
         done(failures.TOO_MANY_REQUESTS)
 

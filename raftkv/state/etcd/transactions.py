@@ -108,8 +108,6 @@ class _Transaction:
         return to_etcd(self.revision if self.has_written else self._store.revision)
 
 
-# Constants, because protobuf searches the message's descriptor at each access to one of its enum values.
-_VALUE, _MOD, _CREATE, _LEASE = rpc.Compare.VALUE, rpc.Compare.MOD, rpc.Compare.CREATE, rpc.Compare.LEASE
 _COMPARISONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     rpc.Compare.EQUAL: operator.eq,
     rpc.Compare.GREATER: operator.gt,
@@ -134,16 +132,15 @@ def _holds(record: bytes | None, compare: rpc.Compare) -> bool:
     holds. etcd's revisions are one higher than those of a record."""
     actual: bytes | int
     given: bytes | int
-    target = compare.target
-    if target == _VALUE:
+    if compare.target == rpc.Compare.VALUE:
         if record is None:
             return False
         actual, given = value_of(record), compare.value
-    elif target == _MOD:
+    elif compare.target == rpc.Compare.MOD:
         actual, given = 0 if record is None else to_etcd(mod_revision_of(record)), compare.mod_revision
-    elif target == _CREATE:
+    elif compare.target == rpc.Compare.CREATE:
         actual, given = 0 if record is None else to_etcd(unpack_head(record)[0]), compare.create_revision
-    elif target == _LEASE:
+    elif compare.target == rpc.Compare.LEASE:
         actual, given = 0 if record is None else lease_of(record), compare.lease
     else:
         actual, given = 0 if record is None else version_of(record), compare.version
