@@ -120,6 +120,7 @@ class NodeRuntime:
         self._round_began_at = self._grace_period_end = self._ping_at = 0.0
         self._pause_at = math.inf
         """From when on the current round of the replica pauses for heartbeats."""
+        self._sync_times = storage.sync_times
         self._messages = MessageLog(self.now())
         self._build_replica(progress)
         if mode.is_new:
@@ -406,7 +407,7 @@ class NodeRuntime:
 
     def _run_replica(self, inputs: list[Input], now: float) -> bool:
         """Let the replica carry out one Ready, send its responses, and notify the watches."""
-        replica, monitor, sync_times = self._replica, self.monitor, self._storage.sync_times
+        replica, monitor, sync_times = self._replica, self.monitor, self._sync_times
         applied, total_sync_s = replica.machine.applied_index, sync_times.total_s
         try:
             with SentTogether():

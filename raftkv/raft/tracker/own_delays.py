@@ -31,16 +31,18 @@ class OwnDelays:
 
     def __init__(self, election_timeout: float) -> None:
         self._timeout = election_timeout
+        self._shortest_stall = election_timeout / 4
         self._syncs = deque([Delay(0.0, -math.inf, 0)] * 3, maxlen=3)
         self._stalls: deque[Delay] = deque(maxlen=100)
         """The long syncs and pauses."""
 
     def add_sync(self, delay: Delay) -> None:
         self._syncs.append(delay)
-        self.add_pause(delay)
+        if delay.seconds >= self._shortest_stall:
+            self._stalls.append(delay)
 
     def add_pause(self, delay: Delay) -> None:
-        if delay.seconds >= self._timeout / 4:
+        if delay.seconds >= self._shortest_stall:
             self._stalls.append(delay)
 
     def timeout_for_syncs(self, now: float) -> float:
