@@ -128,6 +128,8 @@ def _open_closed_streams() -> None:
 class _LossyFile(io.FileIO):
     """Discards what can't be written, as on a full disk."""
 
+    losses = 0
+
     def write(self, data: Any, /) -> int:
         rest = bytes(data)
         try:
@@ -135,13 +137,20 @@ class _LossyFile(io.FileIO):
                 rest = rest[written:]
         except OSError:
             pass
+        self.losses += bool(rest)
         return len(data)
+
+
+def lost_writes(stream: object) -> int:
+    """How many writes the stream has discarded without an error."""
+    file = getattr(stream, "buffer", None)
+    return file.losses if isinstance(file, _LossyFile) else 0
 
 
 def _ignore_errors_of_stderr() -> None:
     """A message that can't be written must not change the exit status. Python's own stream raises an error, keeps the
     text, and sets the status to 120 if it still can't write that at the exit."""
-    if sys.stderr is sys.__stderr__ and not sys.stderr.isatty():
+    if sys.stderr is sys.__stderr__ and sys.stderr and not sys.stderr.isatty():
         file = _LossyFile(sys.stderr.fileno(), "w", closefd=False)
         sys.stderr = io.TextIOWrapper(file, sys.stderr.encoding, sys.stderr.errors, line_buffering=True)
 

@@ -43,3 +43,25 @@ def test_node_serves_and_stops_with_status_0(tmp_path, line):
         finally:
             node.terminate()
     assert node.returncode == 0
+
+
+FULL_FOR_TWO_LINES = """
+import os
+from raftkv.cli.daemon.node_log import TextLog
+from raftkv.cli.startup import prepare
+prepare("raftkv-node")
+log, working = TextLog(1), os.dup(2)
+for descriptor in [os.open("/dev/full", os.O_WRONLY)] * 2 + [working]:
+    os.dup2(descriptor, 2)
+    log.note("has a message")
+    while not log.flush():
+        pass
+"""
+
+
+@slow_test
+def test_log_counts_its_lost_lines_when_the_disk_has_space_again():
+    done = subprocess.run([sys.executable, "-c", FULL_FOR_TWO_LINES], capture_output=True, text=True, check=True)
+    notice, line = done.stderr.splitlines()
+    assert "has dropped 2 lines" in notice
+    assert line == "node 1 has a message"

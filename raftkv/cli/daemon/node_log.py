@@ -16,6 +16,7 @@ from datetime import datetime, timezone
 from functools import partial
 from typing import Final, Protocol
 
+from raftkv.cli.startup import lost_writes
 from raftkv.node.log_queue import LogQueue
 
 log = logging.getLogger("raftkv")
@@ -48,8 +49,12 @@ def print_error(text: str) -> None:
 
 
 def _write_line(output: Output, line: str) -> None:
+    """Raises OSError if the line is lost, so that the queue can report that later."""
+    before = lost_writes(output)
     output.write(f"{line}\n")  # in one piece, since another thread may write to the same file
     output.flush()
+    if lost_writes(output) > before:
+        raise OSError("the line was discarded")
 
 
 class _Handler(logging.Handler):
