@@ -7,7 +7,9 @@ lab node, so a real cluster gets no write without a session.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from concurrent.futures import as_completed
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -28,8 +30,17 @@ from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire import raft_pb2 as wire
 
-_STATUS_TIMEOUT_S = 1.0
-_STATUS_FIELDS = ("role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "keys", "version")
+_STATUS_TIMEOUT_S: Final = 2.0
+_STATUS_FIELDS: Final = (
+    "role",
+    "term",
+    "leader_id",
+    "commit_index",
+    "applied_index",
+    "last_log_index",
+    "keys",
+    "version",
+)
 
 
 def find_lab(client: Client) -> LabCluster | None:
@@ -56,18 +67,33 @@ class LabCluster:
         if name not in ("GET", "SET", "STATUS") or request.options:
             raise NotApplied(f"lab nodes serve only GET key, SET key value and STATUS; {NOT_DONE}", "UNIMPLEMENTED")
         if name == "STATUS":
-            return self._status(client)
+            return sorted(self._statuses(client), key=lambda row: row.id)
         if not request.words[0] or b" " in request.words[0]:
             raise UsageError("a key on a lab node is one word")
+        if request.words[0] == b"LEADER":
+            raise UsageError("a lab node reserves the key LEADER; STATUS shows which node leads")
         try:
             text = " ".join([name, *(word.decode() for word in request.words)])
         except UnicodeDecodeError:
             raise UsageError("a lab node stores only text in UTF-8") from None
         return self._ask_leader(client, text, is_write=name == "SET")
 
-    def _status(self, client: Client) -> list[NodeStatus]:
-        calls = {id: start(_status_of, client, address) for id, address in sorted(self._addresses.items())}
-        return [self._row(id, call.result()) for id, call in calls.items()]
+    def _statuses(self, client: Client) -> Iterator[NodeStatus]:
+        """Ask all nodes at once, and yield their statuses as they arrive."""
+        ids = {start(_status_of, client, address): id for id, address in self._addresses.items()}
+        return (self._row(ids[call], call.result()) for call in as_completed(ids))
+
+    def _find_leader(self, client: Client) -> tuple[NodeStatus | None, int]:
+        """Return the leader of the latest term, if any, and how many nodes have responded."""
+        leader, responding = None, []
+        for row in self._statuses(client):
+            if not row.error:
+                responding.append(row)
+                newest = max(responding, key=lambda each: (each.term, each.role == "leader"))
+                leader = newest if newest.role == "leader" else None
+            if leader and 2 * len(responding) > len(self._addresses):
+                break  # a paused node must not delay each command
+        return leader, len(responding)
 
     def _row(self, id: int, status: wire.StatusReply | str) -> NodeStatus:
         if isinstance(status, str):
@@ -81,9 +107,9 @@ class LabCluster:
         deadline = monotonic() + cluster.timeout
         no_effect = NOT_DONE if is_write else NOT_READ
         while True:
-            rows = self._status(client)
-            problem = f"{sum(not row.error for row in rows)} of {len(rows)} lab nodes respond, and none leads"
-            if leader := max((row for row in rows if row.role == "leader"), key=lambda row: row.term, default=None):
+            leader, responding = self._find_leader(client)
+            problem = f"{responding} of {len(self._addresses)} lab nodes respond, and none leads"
+            if leader:
                 try:
                     reply = _call(client, leader.address, text, deadline)
                     if reply.success:
