@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from difflib import get_close_matches
-from inspect import getmembers, isfunction
 from typing import Any, Final, NamedTuple
 
 from raftkv.lab.interface import (
-    CANDIDATE,
     FOLLOWER,
     LEADER,
     AppendEntries,
-    AppendReply,
     Effects,
     Entry,
     Reply,
@@ -19,10 +15,8 @@ from raftkv.lab.interface import (
     RequestVote,
     Saved,
     Server,
-    VoteReply,
-    is_entry,
 )
-from raftkv.lab.program import Program, explain, line_of
+from raftkv.lab.program import Program, SolutionError
 from raftkv.lab.promises import Promises
 from raftkv.lab.properties import Properties, State, Violation
 
@@ -64,6 +58,8 @@ class Cluster:
         self.properties = Properties(self.states)
         self.promises = Promises(self.states, self.properties)
         self.stopped: set[int] = set()
+        self.dropped_stale_request: set[int] = set()
+        """The nodes that have not replied to a request of an earlier term."""
         self.sent: list[Message] = []
         self._links: dict[tuple[str, int, int], list[Message]] = {}
         self.writes: dict[int, list[str]] = {id: [] for id in self.ids}
@@ -122,14 +118,13 @@ class Cluster:
             self._trigger(step.kind, step.node)
 
     def _start(self, id: int, saved: Saved) -> None:
-        self.program.iterations = self.properties.applied[id] = 0
+        self.properties.applied[id] = 0
         before = State(id, FOLLOWER, saved[0], saved[1], 0, list(saved[2]))
         try:
             self.nodes[id] = self.program.new_node(id, tuple(peer for peer in self.ids if peer != id), saved)
-            _check_log(before.log)
-            self.states[id] = _observe(self.nodes[id], before)
-        except BaseException as error:
-            raise _as_violation(error, None) from None
+        except SolutionError as error:
+            raise Violation("Python", str(error)) from None
+        self.states[id] = _observe(self.nodes[id], before)
         self.work += 1
         self.promises.check_restart(self.states[id])
         self._finish(before, "Restart")
@@ -154,31 +149,25 @@ class Cluster:
         if reply:
             self._handle(kind, id, peer, request, reply)
             self.promises.check_reply(self.states[id], reply)
-            self._finish(before)
-        else:
-            result = self._handle(kind, id, peer, request)
+        elif result := self._handle(kind, id, peer, request):
             self._post("vote_reply" if kind == "request_vote" else "append_reply", peer, id, request, result)
             self.promises.check_request(before, self.states[id], peer, request, result, self.effects(id))
-            self._finish(before)
+        elif request.term < before.term:
+            self.dropped_stale_request.add(id)
+        else:
+            self.promises.hint(
+                "Followers 1", f"on_{kind} returns None, so the sender gets no reply. Is a `return` missing?"
+            )
+        self._finish(before)
 
     def _handle(self, kind: str, id: int, *arguments: object) -> Any:
-        node, effects, handler = self.nodes[id], self.effects(id), None
-        effects.clear()
-        self.program.iterations = 0
         try:
-            handler = getattr(node, "on_" + kind, None)
-            if handler is None:
-                handler = _misspelt(node, "on_" + kind)
-                found = f", but it has {handler.__name__}" if handler else ""
-                raise AttributeError(f"your class has no on_{kind}{found}")
-            result = handler(*arguments)
-            self.states[id] = _observe(node, self.states[id])
-            if (wanted := _REPLIES.get(kind)) and not (isinstance(result, wanted) and type(result[0]) is int):
-                raise TypeError(f"on_{kind} has to return {wanted.__name__}(term, {wanted._fields[1]}), not {result!r}")
-        except BaseException as error:
-            raise _as_violation(error, handler) from None
+            result, _ = self.program.call(self.nodes[id], "on_" + kind, *arguments)
+        except SolutionError as error:
+            raise Violation("Python", str(error)) from None
         finally:
             self.work += 1 + self.program.iterations // 200
+        self.states[id] = _observe(self.nodes[id], self.states[id])
         return result
 
     def _finish(self, before: State, commit_rule: str | None = None) -> None:
@@ -200,35 +189,6 @@ class Cluster:
         self.sent.append(message)
 
 
-_REPLIES: Final[dict[str, type[Reply]]] = {"request_vote": VoteReply, "append_entries": AppendReply}
-
-
-def _misspelt(node: Server, name: str) -> Any:
-    """The method that was probably meant to have this name, or None."""
-    methods = dict(getmembers(type(node), isfunction))
-    others = methods.keys() - {f"on_{kind}" for kind in MESSAGES + EVENTS}
-    return next((methods[each] for each in get_close_matches(name, others, cutoff=0.8)), None)
-
-
-def _as_violation(error: BaseException, handler: object) -> BaseException:
-    if isinstance(error, KeyboardInterrupt):
-        return error
-    text = explain(error)
-    return Violation("Python", text if text.startswith("Line ") else line_of(handler) + text)
-
-
 def _observe(node: Server, before: State) -> State:
-    if type(node.current_term) is not int or type(node.commit_index) is not int:
-        raise TypeError("current_term and commit_index have to be whole numbers")
-    if node.role not in (FOLLOWER, CANDIDATE, LEADER):
-        raise TypeError(f"the role has to be FOLLOWER, CANDIDATE or LEADER, not {node.role!r}")
-    log = before.log
-    if node.log != log:
-        _check_log(node.log)
-        log = list(node.log)
+    log = before.log if node.log == before.log else list(node.log)
     return State(before.id, node.role, node.current_term, node.voted_for, node.commit_index, log)
-
-
-def _check_log(log: object) -> None:
-    if not (isinstance(log, list) and log[:1] == [Entry(0)] and all(map(is_entry, log))):
-        raise TypeError(f"the log has to be a list of Entry(term, command) that begins with Entry(0), not {log!r}")

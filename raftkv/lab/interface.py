@@ -87,7 +87,10 @@ class Server:
         """Called when the node starts, also after a crash."""
 
     def send(self, peer: int, request: RequestVote | AppendEntries) -> None:
-        """Send a request. To send a reply, return it from the request's handler."""
+        """Send a request. To send a reply, return it from the request's handler.
+
+        A handler that returns None drops the request, as if the reply were lost.
+        """
         if peer not in self.peers:
             raise ValueError(f"send takes one of self.peers, not {peer!r}")
         self._lab_effects.send(peer, request)
@@ -112,7 +115,7 @@ class Server:
         self._lab_effects.answered.append((read, int(self.commit_index)))
 
 
-# ---- The judge's side
+# ---- For the judge and the runner
 
 Saved = tuple[int, int | None, tuple[Entry, ...]]
 Request = RequestVote | AppendEntries
@@ -125,6 +128,8 @@ class Effects:
 
     def __init__(self, saved: Saved) -> None:
         self.saved = saved
+        self.checked_log: list[Entry] | None = None
+        """A copy of the log when its types were last checked."""
         self.clear()
 
     def clear(self) -> None:

@@ -13,7 +13,7 @@ from raftkv.lab.progress import demand_progress
 from raftkv.lab.properties import Violation
 from raftkv.lab.scenarios import Scenarios, schedule
 
-_SEARCH_WORK: Final = {ELECTIONS: 10_000, LOG: 62_000, CRASHES: 16_000, READS: 36_000}
+_SEARCH_WORK: Final = {ELECTIONS: 12_000, LOG: 62_000, CRASHES: 17_000, READS: 42_000}
 _SHRINK_WORK: Final = 50_000
 _FINDINGS: Final = 4
 """At most so many failures are shrunk, and the shortest is told."""

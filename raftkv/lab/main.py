@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import re
 import shlex
+import sys
 from collections.abc import Sequence
+from contextlib import redirect_stdout
 from importlib import resources
 from pathlib import Path
 from typing import Final
@@ -14,9 +17,9 @@ from typing import Final
 from raftkv.cli.arguments import Parser, WrongUsage, path, program_name, whole_number
 from raftkv.cli.program import exit_status, print_result
 from raftkv.lab.cluster import READS, STAGES
+from raftkv.lab.files import read_text, write_text
 from raftkv.lab.judge import Run
-from raftkv.lab.verdict import check, parse_story
-from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
+from raftkv.lab.verdict import Verdict, check, parse_story
 from raftkv.view.document import document
 
 _TITLE: Final = "raftkv lab"
@@ -28,8 +31,12 @@ def main(argv: Sequence[str]) -> int:
     program = f"{program_name()} lab"
 
     def run() -> int:
+        if argv and argv[0] == "run":
+            from raftkv.lab.runner.main import run as run_node  # here, since the judge needs no gRPC
+
+            run_node(f"{program} run", argv[1:])
         options = _parse_arguments(program, argv)
-        return _new(program, options.file) if options.action == "new" else _check(options)
+        return _new(program, options.file) if options.action == "new" else _check(program, options)
 
     return exit_status(program, run)
 
@@ -37,32 +44,46 @@ def main(argv: Sequence[str]) -> int:
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     parser = Parser(
         prog=program,
-        description="Write a Raft node, and get each mistake as a short story. `check` runs FILE with your rights.",
+        description="Write a Raft node, and get each mistake as a short story. `check` runs FILE with your rights. "
+        f"`{program} run FILE ID ADDRESS...` runs it as a node of a real cluster; `run --help` tells more.",
         epilog="Exit status: 0 if no mistake is found, 1 if one is found, 2 for wrong usage.",
     )
     stages = ", ".join(f"{number} {name}" for number, name in STAGES.items())
-    parser.add_argument("action", choices=("new", "check"), help="write the skeleton, or judge your node")
+    parser.add_argument("action", choices=("new", "check", "run"), help="write the skeleton, judge it, or run it")
     parser.add_argument("file", type=path, metavar="FILE")
     steps = parser.add_mutually_exclusive_group()
     steps.add_argument("--stage", type=whole_number(1, READS), metavar="N", help=f"stop after stage N: {stages}")
     steps.add_argument("--replay", type=path, metavar="STORY", help="play only these saved steps, also on changed code")
     parser.add_argument("--save", type=path, metavar="STORY", help="write the story's steps to this file")
     parser.add_argument("--page", type=path, metavar="HTML", help="write the story as a web page")
+    parser.add_argument("--seed", type=whole_number(0, 2**63), metavar="N", help="try other runs (default: 0)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object, with a result for each stage")
     options = parser.parse_args(argv)
-    if options.action == "new" and (options.stage or options.replay or options.save or options.page):
+    has_seed = options.seed is not None
+    if options.action == "run":
+        parser.error("put `run` before its options")
+    if options.action == "new" and any(
+        (options.stage, options.replay, options.save, options.page, options.json, has_seed)
+    ):
         parser.error("`new` takes no options")
+    if options.replay and has_seed:
+        parser.error("--replay plays fixed steps, so it takes no --seed")
     return options
 
 
+def _command(program: str, action: str, file: Path) -> str:
+    return f"{'python ' * ('.py ' in program)}{program} {action} {shlex.quote(str(file))}"
+
+
 def _new(program: str, file: Path) -> int:
-    _write(file, (resources.files("raftkv.lab") / "skeleton.txt").read_text("utf-8"), "x")
-    command = f"{'python ' * ('.py ' in program)}{program} check {shlex.quote(str(file))} --stage 1"
+    write_text(file, (resources.files("raftkv.lab") / "skeleton.txt").read_text("utf-8"), "x")
+    command = f"{_command(program, 'check', file)} --stage 1"
     interface = Path(__file__).with_name("interface.py")
     return print_result(f"Wrote {file}. Read {interface}, fill in the handlers, and run:\n  {command}", program)
 
 
-def _check(options: argparse.Namespace) -> int:
-    source = _read(options.file)
+def _check(program: str, options: argparse.Namespace) -> int:
+    source = read_text(options.file)
     if _STORY_START.match(source):
         raise WrongUsage(f"{options.file} is a story; name your solution, and the story after --replay")
     if options.save and options.page and os.path.realpath(options.save) == os.path.realpath(options.page):
@@ -71,44 +92,34 @@ def _check(options: argparse.Namespace) -> int:
         if output and os.path.isfile(output):
             if output.samefile(options.file):
                 raise WrongUsage(f"the story would overwrite your solution {output}; choose another name")
-            if (old := _read(output)) and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
+            if (old := read_text(output)) and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
                 raise WrongUsage(f"{output} exists, and is no story of the lab; choose another name")
-    verdict = check(source, options.stage or READS, options.replay and _read_story(options.replay))
-    status = print_result(verdict.text, "the verdict could not be printed")
+    replay, seed = options.replay and _read_story(options.replay), options.seed or 0
+    with redirect_stdout(sys.stderr if options.json else sys.stdout):  # a solution may use pprint, for example
+        verdict = check(source, options.stage or READS, replay, seed=seed)
+    text = _as_json(verdict, seed) if options.json else verdict.text
+    if not options.json and verdict.passed_stages == READS:
+        text += f"\nTo run it as a real cluster: {_command(program, 'run', options.file)} ID ADDRESS..."
+    status = print_result(text, "the verdict could not be printed")
     if options.save and verdict.story:
-        _write(options.save, verdict.story + "\n", "w")
+        write_text(options.save, verdict.story + "\n", "w")
     if options.page and verdict.recording:
-        _write(options.page, document("recording", verdict.recording, title=_TITLE), "w")
-    if (options.save or options.page) and not verdict.story:
+        write_text(options.page, document("recording", verdict.recording, title=_TITLE), "w")
+    if (options.save or options.page) and not (verdict.story or options.json):
         print_result("There is no story, so no file was written.", "the verdict could not be printed")
     return status or int(not verdict.has_passed)
 
 
-def _read(file: Path) -> str:
-    try:
-        with file.open("rb") as stream:
-            text = "\n".join(read_lines(stream))
-    except OSError as error:
-        raise WrongUsage(f"can't read {file}: {error.strerror}") from None
-    except NotText as error:
-        raise WrongUsage(f"{file} {error}") from None
-    # Which legacy encoding a comment or a string has does not change the verdict.
-    return text.encode(errors="surrogateescape").decode("latin-1") if has_foreign_bytes(text) else text
+def _as_json(verdict: Verdict, seed: int) -> str:
+    results = dict.fromkeys(range(1, verdict.passed_stages + 1), "passed") | {verdict.failed_stage: "failed"}
+    stages = [{"stage": stage, "name": name, "result": results.get(stage, "not_run")} for stage, name in STAGES.items()]
+    details = {"mistake": verdict.mistake, "rule": verdict.rule, "hints": verdict.hints, "text": verdict.text}
+    return json.dumps({"passed": verdict.has_passed, "seed": seed, "stages": stages, **details})
 
 
 def _read_story(file: Path) -> Run:
-    text = _read(file)
+    text = read_text(file)
     try:
         return parse_story(text)
     except (ValueError, RecursionError):
         raise WrongUsage(f"{file} is not a story that this version can read; write one with --save") from None
-
-
-def _write(file: Path, text: str, mode: str) -> None:
-    try:
-        with file.open(mode, encoding="utf-8") as stream:
-            stream.write(text)
-    except FileExistsError:
-        raise WrongUsage(f"{file} exists already; choose another name") from None
-    except OSError as error:
-        raise WrongUsage(f"can't write {file}: {error.strerror}") from None

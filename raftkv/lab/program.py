@@ -7,22 +7,55 @@ import builtins
 import gc
 import itertools
 import operator
+import re
 import sys
 from collections.abc import Callable, Iterator
+from difflib import get_close_matches
+from inspect import getmembers, isfunction
 from random import Random
 from traceback import walk_tb
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from raftkv.lab.interface import Saved, Server
+from raftkv.lab.interface import (
+    CANDIDATE,
+    FOLLOWER,
+    LEADER,
+    AppendReply,
+    Effects,
+    Entry,
+    Reply,
+    Saved,
+    Server,
+    VoteReply,
+    is_entry,
+)
 
 _FILE: Final = "<your node>"
 _MODULE: Final = "raftkv_lab_solution"
 _MAX_ITERATIONS: Final = 20_000
 """Of all loops in one handler."""
+_MAX_REAL_ITERATIONS: Final = 20_000_000
+"""The same in a real process, whose log is much longer."""
 _MAX_RELOADS: Final = 20
 """A module that has changed so often keeps state, and is not watched any longer."""
 _ENDLESS_ITERATORS: Final = (itertools.count, itertools.cycle, itertools.repeat, type(iter(int, 1)))
+_HANDLERS: Final = {
+    *("on_election_timeout", "on_heartbeat_timeout", "on_write", "on_read"),
+    *("on_request_vote", "on_vote_reply", "on_append_entries", "on_append_reply"),
+}
+_REPLIES: Final[dict[str, type[Reply]]] = {"on_request_vote": VoteReply, "on_append_entries": AppendReply}
+_WRONG_INIT: Final = (
+    "Node.__init__ has to take (self, id, peers, saved), and first call super().__init__(id, peers, saved). "
+    "It is simpler to remove it, and to make your attributes in start(self)"
+)
+ONE_FILE: Final = (
+    "A solution is one file: copy your helpers into it, and import only raftkv.lab and the standard library."
+)
+
+
+class SolutionError(Exception):
+    """The solution can't be compiled, has raised an exception, or has misused the interface. The text is one line."""
 
 
 class EndlessLoop(BaseException):
@@ -30,10 +63,13 @@ class EndlessLoop(BaseException):
 
 
 class _CountIterations(ast.NodeTransformer):
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+
     def visit(self, node: ast.AST) -> ast.AST:
         self.generic_visit(node)
         # A `while` reaches its limit first, so that a finite `for` inside it is not blamed.
-        limit = ast.Constant(_MAX_ITERATIONS * (1 if isinstance(node, ast.While) else 2))
+        limit = ast.Constant(self._limit * (1 if isinstance(node, ast.While) else 2))
         count = ast.Call(ast.Name("__count__", ast.Load()), [limit], [])
         if isinstance(node, ast.While | ast.For):
             node.body.insert(0, ast.Expr(count))
@@ -68,28 +104,69 @@ class _Watch:
 
 
 class Program:
-    def __init__(self, source: str, on_run: Callable[[], object] = lambda: None) -> None:
-        """Raises SyntaxError. `on_run` is called before each run of a cluster, as a sign of life."""
-        tree = ast.parse(source, _FILE)
-        _CountIterations().visit(tree)
-        self._code = compile(ast.fix_missing_locations(tree), _FILE, "exec", dont_inherit=True)
+    def __init__(self, source: str, on_run: Callable[[], object] = lambda: None, is_simulated: bool = True) -> None:
+        """Raises SolutionError. `on_run` is called before each run of a cluster, as a sign of life. Unless the program
+        `is_simulated`, its `print` works as usual, and its loops may be much longer."""
+        self._limit = _MAX_ITERATIONS if is_simulated else _MAX_REAL_ITERATIONS
+        self._hooks: dict[str, object] = {"__count__": self._count, "__counted__": self._counted}
+        if is_simulated:
+            self._hooks["print"] = self._print
+        try:
+            tree = _CountIterations(self._limit).visit(ast.parse(source, _FILE))
+            assert isinstance(tree, ast.Module)
+            self._code = compile(ast.fix_missing_locations(tree), _FILE, "exec", dont_inherit=True)
+        except SyntaxError as error:
+            raise SolutionError(f"Line {error.lineno or 1}: {type(error).__name__}: {error.msg}") from None
+        except (ValueError, RecursionError) as error:
+            raise SolutionError(f"Python can't compile this text: {error}") from None
+        self.foreign_imports = sorted({*_imported_packages(tree)} - sys.stdlib_module_names - {"raftkv"})
         self._modules: dict[int, tuple[ModuleType, _Watch | None]] = {}
         self._loads = 0
-        self.lines = source.split("\n")
+        self._lines = source.split("\n")
         self.on_run = on_run
         self.iterations = 0
         self.printed: list[str] | None = None
         """Collects the learner's `print` while a story is told."""
 
     def new_node(self, id: int, peers: tuple[int, ...], saved: Saved) -> Server:
-        kind = getattr(self._fresh_module(id), "Node", None)
-        if not (isinstance(kind, type) and issubclass(kind, Server)):
-            raise NameError("the file has no `class Node(Server)`")
-        node = kind(id, peers, saved)
-        if not hasattr(node, "_lab_effects"):
-            raise TypeError("Node.__init__ has to call super().__init__; better make your attributes in start")
-        node.start()
+        """Create a node from its saved state, and call its `start`. Raises SolutionError."""
+        self.iterations = 0
+        try:
+            check_log(list(saved[2]))
+            kind = getattr(self._fresh_module(id), "Node", None)
+            if not (isinstance(kind, type) and issubclass(kind, Server)):
+                raise NameError("the file has no `class Node(Server)`")
+            node = _construct(kind, id, peers, saved)
+            node.start()
+            _check_types(node)
+        except BaseException as error:
+            raise _as_solution_error(error, None) from None
         return node
+
+    def call(self, node: Server, name: str, *arguments: object) -> tuple[Any, Effects]:
+        """Call a handler. Return its result, and what it has asked for. Raises SolutionError."""
+        effects, handler = node._lab_effects, None
+        effects.clear()
+        self.iterations = 0
+        try:
+            handler = getattr(node, name, None)
+            if handler is None:
+                handler = _misspelt(node, name)
+                found = f", but it has {handler.__name__}" if handler else ""
+                raise AttributeError(f"your class has no {name}{found}")
+            result = handler(*arguments)
+            _check_types(node)
+            wanted = _REPLIES.get(name)
+            if wanted and result is not None and not (isinstance(result, wanted) and type(result[0]) is int):
+                raise TypeError(f"{name} has to return {wanted.__name__}(term, {wanted._fields[1]}), not {result!r}")
+        except BaseException as error:
+            raise _as_solution_error(error, handler) from None
+        return result, effects
+
+    def quote(self, error: str) -> list[str]:
+        """Return the line of the source that an error names, or no line."""
+        number = int(found[1]) if (found := re.match(r"Line (\d+): ", error)) else 0
+        return [f"{number} | {line.strip():.200}" for line in self._lines[number - 1 : number]]
 
     def _fresh_module(self, id: int) -> ModuleType:
         """Nodes share no globals, and a crash loses them. But an unchanged module is used again: to define a few
@@ -98,11 +175,11 @@ class Program:
         if module and watch and watch.is_unchanged():
             return module
         module = sys.modules[_MODULE] = ModuleType(_MODULE)  # dataclasses look it up there
-        hooks: dict[str, object] = {"__count__": self._count, "__counted__": self._counted, "print": self._print}
-        vars(module).update(hooks)
+        vars(module).update(self._hooks, __package__="")
         exec(self._code, vars(module))
         self._loads += 1
-        self._modules[id] = module, _Watch(vars(module), [*hooks.values()]) if self._loads < _MAX_RELOADS else None
+        watch = _Watch(vars(module), [*self._hooks.values()]) if self._loads < _MAX_RELOADS else None
+        self._modules[id] = module, watch
         return module
 
     def _count(self, limit: int) -> bool:
@@ -114,7 +191,7 @@ class Program:
     def _counted(self, value: Any) -> Any:
         """Ends a loop that runs in C, such as `list(itertools.count())`."""
         if type(value) in _ENDLESS_ITERATORS:
-            return (each for each in value if self._count(2 * _MAX_ITERATIONS))
+            return (each for each in value if self._count(2 * self._limit))
         return value
 
     def _print(self, *words: object, **_: object) -> None:
@@ -122,17 +199,72 @@ class Program:
             self.printed.append(" ".join(map(str, words)))
 
 
+def _imported_packages(tree: ast.AST) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name.partition(".")[0] for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            yield node.module.partition(".")[0]
+
+
+def _construct(kind: type[Server], id: int, peers: tuple[int, ...], saved: Saved) -> Server:
+    node = kind.__new__(kind)
+    try:
+        kind.__init__(node, id, peers, saved)
+    except (TypeError, AttributeError):
+        if hasattr(node, "_lab_effects"):  # Server.__init__ has run, so this is an ordinary error
+            raise
+    if not hasattr(node, "_lab_effects"):
+        raise SolutionError(f"{_line_of(kind.__init__)}TypeError: {_WRONG_INIT}")
+    return node
+
+
+def _misspelt(node: Server, name: str) -> Any:
+    """The method that was probably meant to have this name, or None."""
+    methods = dict(getmembers(type(node), isfunction))
+    return next((methods[each] for each in get_close_matches(name, methods.keys() - _HANDLERS, cutoff=0.8)), None)
+
+
+def _check_types(node: Server) -> None:
+    if type(node.current_term) is not int or type(node.commit_index) is not int:
+        raise TypeError("current_term and commit_index have to be whole numbers")
+    if node.role not in (FOLLOWER, CANDIDATE, LEADER):
+        raise TypeError(f"the role has to be FOLLOWER, CANDIDATE or LEADER, not {node.role!r}")
+    if not hasattr(node, "voted_for"):
+        raise AttributeError("voted_for has to be an id or None, but it was deleted")
+    if not node.log or node.log != node._lab_effects.checked_log:
+        check_log(node.log)
+        node._lab_effects.checked_log = list(node.log)
+
+
+def check_log(log: object) -> None:
+    """Raise TypeError unless this is a list of entries that begins with the placeholder."""
+    if not (isinstance(log, list) and log[:1] == [Entry(0)] and all(map(is_entry, log))):
+        raise TypeError(f"the log has to be a list of Entry(term, command) that begins with Entry(0), not {log!r}")
+
+
+def _as_solution_error(error: BaseException, handler: object) -> BaseException:
+    if isinstance(error, KeyboardInterrupt):
+        return error
+    text = explain(error)
+    return SolutionError(text if text.startswith("Line ") else _line_of(handler) + text)
+
+
 def explain(error: BaseException) -> str:
     """The exception in one line, which begins with the learner's line if it has one."""
+    if isinstance(error, SolutionError):
+        return str(error)
     lines = [line for frame, line in walk_tb(error.__traceback__) if frame.f_code.co_filename == _FILE]
     text = f"{type(error).__name__}: {error}".removesuffix(": ")[:400]
+    if isinstance(error, ModuleNotFoundError) or (isinstance(error, ImportError) and not error.name):
+        text += f". {ONE_FILE}"
     if not lines:
         return text
     line, *callers = dict.fromkeys(reversed(lines))
     return f"Line {line}: {text}" + "".join(f", called from line {each}" for each in callers[:3])
 
 
-def line_of(function: object) -> str:
+def _line_of(function: object) -> str:
     """`Line 7: ` for a function of the learner."""
     code = getattr(function, "__code__", None)
     return f"Line {code.co_firstlineno}: " if code and code.co_filename == _FILE else ""

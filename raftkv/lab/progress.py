@@ -79,8 +79,14 @@ class _HealedCluster:
         raise Violation("Progress", "Nothing fails any more, and each node times out many times, but none is elected.")
 
     def _lead(self, kind: str) -> bool:
+        cluster = self._cluster
+        cluster.dropped_stale_request.clear()
         has_ended = self._settle(kind, self._leader)
-        if not self._cluster.states[self._leader].leads(self._term):
+        # A node of a later term need not reply to this leader, which then learns of that term from its next request.
+        for id in sorted(cluster.dropped_stale_request):
+            if cluster.states[self._leader].leads(self._term):
+                self._settle("heartbeat_timeout" if id in cluster.leaders() else "election_timeout", id)
+        if not cluster.states[self._leader].leads(self._term):
             raise _SteppedDown
         return has_ended
 

@@ -97,12 +97,15 @@ class Promises:
             self._check_elected(before, node)
             if not effects.sent:
                 self.hint("Leaders 1", "A new leader sends no heartbeats at once, so another node may time out first.")
+        if before.role == LEADER != node.role and node.vote is None and (node.id, node.term) in self._votes:
+            text = f"S{node.id} clears its vote of term {node.term} as it steps down. Only a new term frees a vote."
+            raise Violation("RequestVote 2", text)
         for read, commit in effects.answered:
             self._properties.check_read(node.id, read, commit)
             self._check_confirmed(node, read)
         if node.log is not before.log:
             self._check_acknowledged(node, node.term, "AppendEntries 3")
-            self._properties.check_log(before, node)
+            self._check_log(before, node)
         if node.commit != before.commit:
             self._check_commit(before, node, rule)
         for _, sent in effects.sent:
@@ -118,15 +121,36 @@ class Promises:
         if 2 * votes <= size:
             raise Violation("Candidates 2", f"S{id} leads term {term} with {votes} of {size} votes of that term.")
 
+    def _check_log(self, before: State, node: State) -> None:
+        try:
+            self._properties.check_log(before, node)
+        except Violation as violation:
+            if node.role != FOLLOWER:
+                raise
+            has_only_appended = node.log[: len(before.log)] == before.log
+            raise violation.caused_by("AppendEntries 4" if has_only_appended else "AppendEntries 3") from None
+
     def _check_commit(self, before: State, node: State, rule: str | None) -> None:
         if node.commit < before.commit:
             self.hint("Volatile state", "A node lowers its commit index. What it has applied stays applied.")
             return
-        self._properties.check_commit(node, rule or ("Leaders 4" if node.role == LEADER else "AppendEntries 5"))
-        if node.role == LEADER and node.commit > 0:
-            copies = sum(each.holds(node.commit, node.log[node.commit].term) for each in self._states.values())
-            if 2 * copies <= len(self._states):
-                self.hint("Leaders 4", "A leader commits an entry that no majority has.")
+        rule = rule or ("Leaders 4" if node.role == LEADER else "AppendEntries 5")
+        try:
+            self._properties.check_commit(node, rule)
+        except Violation as violation:
+            if violation.rule == "State Machine Safety":
+                raise violation.caused_by(rule) from None
+            if violation.rule == "Leaders 4" and node.log[node.commit].term < node.term and self._is_on_majority(node):
+                cause = f"This is figure 8 of the paper: S{node.id} counts the copies of an entry of an earlier term."
+                raise Violation("Entries of earlier terms", f"{violation.text} {cause}") from None
+            raise
+        if node.role == LEADER and node.commit > 0 and not self._is_on_majority(node):
+            self.hint("Leaders 4", "A leader commits an entry that no majority has.")
+
+    def _is_on_majority(self, node: State) -> bool:
+        """Whether a majority has the entry at the node's commit index."""
+        copies = sum(each.holds(node.commit, node.log[node.commit].term) for each in self._states.values())
+        return 2 * copies > len(self._states)
 
     def _check_confirmed(self, node: State, read: int) -> None:
         silent = [id for id in self._states if id != node.id and self._reads_at_last_message.get(id, 0) <= read]

@@ -14,6 +14,10 @@ class Violation(Exception):
         """A key of `RULES` in story.py, or "Python"."""
         self.text = text
 
+    def caused_by(self, rule: str) -> Violation:
+        """Return this broken property of figure 3 as a violation of the rule of figure 2 that should have kept it."""
+        return Violation(rule, f"{self.text} That breaks {self.rule}.")
+
 
 class State(NamedTuple):
     """All that the judge sees of a node, besides its messages."""

@@ -185,6 +185,41 @@ class Scenarios:
             yield Step("read", 1)
             yield from self._repeated_replies(1)
 
+    def deposed_leader(self) -> Steps:
+        """S1 loses its leadership in one of the possible ways. Then several candidates of one term ask for its vote."""
+        ids = self._cluster.ids
+        yield from self._elect(1, ids)
+        yield from self._replicate(1, ids)
+        if self._draw() < 0.2:  # it may step down by itself if it hears no majority
+            yield from self._replicate(1, [], rounds=24)
+        yield from (Step("election_timeout", id) for id in (2, 3))
+        if self._draw() < 0.3:
+            yield from self._replicate(1, [2], rounds=1)
+        yield from (Step("request_vote", 1, 2), Step("vote_reply", 2, 1))
+        yield from self._replicate(2, self._pick(([], [1])), rounds=1)
+        yield from self._old_messages(1)
+        yield from (Step("request_vote", 1, 3), Step("vote_reply", 3, 1))
+
+    def reads_across_terms(self) -> Steps:
+        """S1 gets reads while S2 has replaced it. It leads again before it knows what S2 has committed."""
+        cluster, ids = self._cluster, self._cluster.ids
+        yield from self._elect(1, ids)
+        yield from self._clients(1, self._pick((0, 1)))
+        yield from self._replicate(1, ids, rounds=3)
+        yield from self._elect(2, ids[1:])
+        for _ in range(self._pick((1, 2))):
+            yield Step("write", 2)
+            yield from self._replicate(2, ids[1:], rounds=3)
+        yield from [Step("write", 1)] * self._pick((0, 0, 8))
+        yield from [Step("read", 1)] * self._pick((1, 1, 6))
+        for message in [each for each in cluster.sent if each[:3] == ("append_entries", 1, 2)]:
+            if cluster.states[1].last != cluster.states[2].last:
+                yield cluster.delivery(message)
+        yield from self._elect(1, ids)
+        yield from self._clients(1, 0)
+        yield from self._replicate(1, ids, self._pick((0, 0, None)))
+        yield Step("heal")
+
     def long_outage(self) -> Steps:
         """A node misses many entries and heartbeats, or loses many elections, so batches and retries run out."""
         ids = self._cluster.ids
@@ -218,6 +253,8 @@ class Scenarios:
         if id in cluster.leaders():  # it has to learn that its term is over
             latest = max(cluster.ids, key=lambda each: cluster.states[each].term)
             yield from self._replicate(id, [latest], 0, rounds=1)
+            if latest in cluster.dropped_stale_request:
+                yield from (Step("request_vote", id, rival) for rival in cluster.leaders())
         for attempt in range(3):
             if id in cluster.leaders():
                 return
@@ -294,6 +331,8 @@ _WEIGHTS: Final[dict[Callable[[Scenarios], Steps], tuple[int, ...]]] = {
     Scenarios.second_term: (0, 5, 1, 1),
     Scenarios.unknown_commit: (0, 1, 1, 3),
     Scenarios.old_confirmations: (0, 0, 0, 3),
+    Scenarios.deposed_leader: (1, 0, 1, 0),
+    Scenarios.reads_across_terms: (0, 0, 0, 2),
     Scenarios.long_outage: (1, 1, 0, 1),
 }
 """Each scenario's share of the runs, in the four stages."""

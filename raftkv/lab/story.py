@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftkv.lab.cluster import ELECTIONS, STAGES, Cluster, Message, Step
-from raftkv.lab.interface import LEADER, Entry, Reply, Request, RequestVote
+from raftkv.lab.interface import FOLLOWER, LEADER
+from raftkv.lab.leftovers import Leftovers
+from raftkv.lab.notation import own_attributes, show_reply, show_request, show_state, show_value
 from raftkv.lab.program import Program
 from raftkv.lab.properties import State, Violation, names
 from raftkv.view import rules
@@ -41,7 +44,8 @@ _EVENTS: Final = {
     "crash": "crashes, and starts again",
     "stop": "stops for good",
 }
-_LEADS_AGAIN: Final = "A node leads again. What it knew of its followers, and replies of its earlier terms, are void."
+_OF_TIMERS: Final = ("Followers 2", "Leaders 1")
+"""A departure from these rules can cost progress, but can't explain a violation of safety."""
 _LAST_STEPS: Final = 5
 _MAX_PRINTED: Final = 10
 
@@ -56,6 +60,19 @@ class Scene(NamedTuple):
     sent: list[Message]
     hints: dict[str, tuple[str, int]]
     """Text -> the rule, and the node."""
+    attributes: dict[str, str]
+    """The solution's own attributes on the step's node, after the step."""
+
+
+class Paragraph(NamedTuple):
+    """A numbered step of a story, for the command's text and for the page."""
+
+    scene: Scene
+    follows_gap: bool
+    """Whether steps before it are left out."""
+    remarks: list[str]
+    changes: list[str]
+    """The attributes that have changed since the story last showed this node, as `name = value`."""
 
 
 class Story(Cluster):
@@ -63,28 +80,52 @@ class Story(Cluster):
         super().__init__(program, stage, size)
         self._scenes: list[Scene] = []
         self._delivered: set[tuple[str, int, int, int]] = set()
+        self._leftovers = defaultdict[int, Leftovers](Leftovers)
+        self._first_attributes: dict[int, dict[str, str]] = {}
+
+    def start(self) -> None:
+        super().start()
+        self._first_attributes = {id: self._attributes(id) for id in self.ids}
 
     def take(self, step: Step) -> None:
         text, known = self._cause(step), len(self.sent)
         message = self.message(step) if step.peer else None
         printed = self.program.printed = []
         self.promises.hints.clear()
-        led = [term for term, id in self.properties.leaders.items() if id == step.node]
+        state_before, attributes_before = self.states.get(step.node), self._attributes(step.node)
         try:
             super().take(step)
+            if message and not message.reply and not any(each.reply for each in self.sent[known:]):
+                text += ", does not reply"
         finally:
             self.program.printed = None
-            text += "".join(f", says {_reply(each.reply)}" for each in self.sent[known:] if each.reply)
+            attributes = self._attributes(step.node)
+            text += "".join(f", says {show_reply(each.reply)}" for each in self.sent[known:] if each.reply)
             if step.kind not in ("heal", "stop"):
                 effects = self.effects(step.node)
                 text += ", resets its timer" * (effects.has_reset_timer and self.stage == ELECTIONS)
                 text += "".join(f", answers read {read}" for read, _ in effects.answered[:_MAX_PRINTED])
-                role = getattr(self.nodes[step.node], "role", None)  # `states` misses a handler that has raised
-                if led and role == LEADER and self.states[step.node].term not in led:
-                    self.promises.hint("Leader's state", _LEADS_AGAIN)
+                self._hint_at_leftovers(step)
+                state = self.states[step.node]
+                if message and message.reply and message.request.term < state.term and state.role != FOLLOWER:
+                    self._hint_at_old_reply(message, (state, attributes) != (state_before, attributes_before))
             hints = {hint: (rule, step.node) for hint, rule in self.promises.hints.items()}
-            scene = Scene(step, text, printed[:_MAX_PRINTED], dict(self.states), message, self.sent[known:], hints)
-            self._scenes.append(scene)
+            sent, states = self.sent[known:], dict(self.states)
+            self._scenes.append(Scene(step, text, printed[:_MAX_PRINTED], states, message, sent, hints, attributes))
+
+    def _attributes(self, id: int) -> dict[str, str]:
+        return {name: show_value(value) for name, value in own_attributes(self.nodes[id])} if id else {}
+
+    def _hint_at_leftovers(self, step: Step) -> None:
+        node = self.nodes[step.node]  # `states` misses a handler that has raised
+        if step.kind == "crash":
+            self._leftovers.pop(step.node, None)
+        elif getattr(node, "role", None) == LEADER and (kept := self._leftovers[step.node].observe_leader(node)):
+            self.promises.hint("Leader's state", f"A node leads again, and has kept {', '.join(kept)} from before.")
+
+    def _hint_at_old_reply(self, message: Message, has_changed: bool) -> None:
+        if has_changed or self.effects(message.recipient).answered:
+            self.promises.hint("Terms", "A node acts on the reply to a request that it sent in an earlier term.")
 
     def _cause(self, step: Step) -> str:
         if step.kind == "heal":
@@ -98,9 +139,9 @@ class Story(Cluster):
         message = self.message(step)
         how = " again" if message[:4] in self._delivered else " late" * bool(self.delivery(message).age)
         self._delivered.add(message[:4])
-        reply = f"{_reply(message.reply)} to " if message.reply else ""
+        reply = f"{show_reply(message.reply)} to " if message.reply else ""
         cut = ", whose further entries are lost" * (message != self.message(step._replace(limit=None)))
-        return f"S{step.node} gets{how} from S{step.peer} {reply}{_request(message.request)}{cut}"
+        return f"S{step.node} gets{how} from S{step.peer} {reply}{show_request(message.request)}{cut}"
 
     def scenes(self, violation: Violation | None) -> dict[int, Scene]:
         """Those worth telling, by position. Of the many after "heal": the leader, its last client, hints, the end."""
@@ -113,42 +154,61 @@ class Story(Cluster):
         if violation and violation.rule.startswith("Progress"):  # the last round stands for all
             end = range(max(at for at in later if not scenes[at].step.peer), len(scenes))[:_LAST_STEPS]
         distinct = {scenes[at].text: at for at in end}
-        hinted = {hint: at for at in reversed(later) for hint in scenes[at].hints if hint != _LEADS_AGAIN}
+        hinted = {hint: at for at in reversed(later) for hint in scenes[at].hints}
         told = {*range(healed), *elected[-1:], *clients[-1:], *hinted.values(), *distinct.values()}
         return {at: scenes[at] for at in sorted(told)}
 
+    def paragraphs(self, violation: Violation | None) -> Iterator[Paragraph]:
+        scenes, shown = self.scenes(violation), dict(self._first_attributes)
+        shows_losses = violation is not None and violation.rule.startswith("Progress")
+        for at, scene in scenes.items():
+            shows_losses &= scene.step.kind != "heal"
+            remarks = [f"prints: {line:.300}" for line in scene.printed] + self._losses(scene) * shows_losses
+            before = shown.get(scene.step.node, {})
+            changes = [f"{name} = {text:.300}" for name, text in scene.attributes.items() if text != before.get(name)]
+            shown[scene.step.node] = scene.attributes
+            yield Paragraph(scene, at > 0 and at - 1 not in scenes, remarks, changes)
+
+    def hints(self, violation: Violation | None) -> list[str]:
+        """Return the hints of the told steps, without those that can't have a part in the violation."""
+        if violation is None or violation.rule.startswith(("Progress", *_OF_TIMERS)):
+            unrelated: tuple[str, ...] = ()
+        elif violation.rule == "Entries of earlier terms":
+            unrelated = (*_OF_TIMERS, "Leader's state")
+        else:
+            unrelated = _OF_TIMERS
+        hints = {
+            hint: f"Hint for S{id} in step {number}: {hint} ({cite(rule)})"
+            for number, scene in enumerate(self.scenes(violation).values(), 1)
+            for hint, (rule, id) in scene.hints.items()
+            if rule not in unrelated
+        }
+        return [*hints.values()]
+
     def lines(self, violation: Violation | None) -> Iterator[str]:
-        if not (scenes := self.scenes(violation)):
+        if not self._scenes:
             return
         yield f"Stage {self.stage} ({STAGES[self.stage]}), with the nodes S1 to S{len(self.ids)}.\n{_NOTATION}\n"
-        is_stall = violation is not None and violation.rule.startswith("Progress")
-        hints = {}
-        for number, (at, scene) in enumerate(scenes.items(), 1):
-            if at and at - 1 not in scenes:
+        for number, (scene, follows_gap, remarks, changes) in enumerate(self.paragraphs(violation), 1):
+            if follows_gap:
                 yield "     ..."
             yield f"{number:3}. {scene.text}"
-            yield from (f"       prints: {line:.300}" for line in scene.printed)
-            is_stall &= scene.step.kind != "heal"
-            if is_stall:
-                yield from self._losses(scene)
-            for hint, (rule, id) in scene.hints.items():
-                if violation or hint != _LEADS_AGAIN:
-                    hints[hint] = f"Hint for S{id} in step {number}: {hint} ({cite(rule)})"
+            yield from (f"       {remark}" for remark in remarks)
             if scene.step.kind not in ("heal", "stop"):
-                yield f"       -> {_state(scene.states[scene.step.node])}"
+                yield f"       -> {show_state(scene.states[scene.step.node])}"
+            if changes:
+                yield f"          {'; '.join(changes)}"
         yield "\nAt the end:"
-        yield from (
-            f"  S{id}: {'stopped as ' * (id in self.stopped)}{_state(each)}" for id, each in self.states.items()
-        )
+        for id, state in self.states.items():
+            yield f"  S{id}: {'stopped as ' * (id in self.stopped)}{show_state(state)}"
         yield ""
-        yield from hints.values()
 
     def _losses(self, scene: Scene) -> list[str]:
         """A stall often begins with a message that is lost and never repeated."""
         lost: dict[str, set[int]] = {}
         for each in scene.sent:
             if "append" in each.kind and each[:4] not in self._delivered:
-                lost.setdefault("the reply" if each.reply else _request(each.request), set()).add(each.recipient)
+                lost.setdefault("the reply" if each.reply else show_request(each.request), set()).add(each.recipient)
         return [f"       lost: {text} to {names(sorted(ids))}" for text, ids in lost.items()][:_MAX_PRINTED]
 
 
@@ -157,10 +217,14 @@ def cite(rule: str) -> str:
     return f"{rule}, section{'s' * (',' in section)} {section} of the paper"
 
 
+def quote_rule(rule: str) -> str:
+    return f"{RULES[rule].text} ({cite(rule)})"
+
+
 def conclusion(violation: Violation) -> str:
     if violation.rule == "Python":
         return violation.text
-    return f"Mistake: {violation.text}\nRule: {RULES[violation.rule].text} ({cite(violation.rule)})"
+    return f"Mistake: {violation.text}\nRule: {quote_rule(violation.rule)}"
 
 
 def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
@@ -176,7 +240,7 @@ def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
             voters = sorted({each.step.node for each in votes} - {scene.step.node})
             text = f"{scene.text}, and is elected with the vote{'s' * (len(voters) > 1)} of {names(voters)}"
             hints = {hint: where for each in (scene, *votes) for hint, where in each.hints.items()}
-            scene = scene._replace(text=text, states=votes[-1].states, sent=votes[-1].sent, hints=hints)
+            scene = votes[-1]._replace(step=scene.step, text=text, printed=scene.printed, message=None, hints=hints)
         yield scene
 
 
@@ -200,27 +264,3 @@ def _plain_votes(timeout: Scene, later: list[Scene]) -> list[Scene]:
 
 def _leaders(scene: Scene) -> set[int]:
     return {id for id, state in scene.states.items() if state.role == LEADER}
-
-
-def _entries(entries: Sequence[Entry]) -> str:
-    return "[" + " ".join(f"{entry.command or '-'}:{entry.term}" for entry in entries) + "]"
-
-
-def _state(state: State) -> str:
-    vote = "no vote" if state.vote is None else f"voted for S{state.vote}"
-    return f"{state.role}, term {state.term}, {vote}, log {_entries(state.log[1:])}, commit {state.commit}"
-
-
-def _note(message: Request | Reply) -> str:
-    return f", note {note}" if (note := getattr(message, "note", 0)) else ""
-
-
-def _request(request: Request) -> str:
-    if isinstance(request, RequestVote):
-        return f"RequestVote(term {request.term}, last {request.last_log_index}:{request.last_log_term})"
-    term, prev, prev_term, entries, commit, _ = request
-    return f"AppendEntries(term {term}, prev {prev}:{prev_term}, {_entries(entries)}, commit {commit}{_note(request)})"
-
-
-def _reply(reply: Reply) -> str:
-    return f"{'yes' if reply[1] else 'no'} (term {reply.term}{_note(reply)})"

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftkv.lab.cluster import EVENTS, MESSAGES, READS, STAGES, Step
 from raftkv.lab.judge import Run, judge, play
-from raftkv.lab.program import Program
+from raftkv.lab.program import ONE_FILE, Program, SolutionError
+from raftkv.lab.properties import Violation
 from raftkv.lab.recording import recording
 from raftkv.lab.scenarios import SIZES
-from raftkv.lab.story import Story, cite, conclusion
+from raftkv.lab.story import Paragraph, Story, cite, conclusion, quote_rule
 
 _FORMAT: Final = 1
 
@@ -23,48 +23,87 @@ class Verdict(NamedTuple):
     story: str | None = None
     """The steps as JSON, for `parse_story`."""
     recording: dict[str, Any] | None = None
+    passed_stages: int = 0
+    """The stages up to this one have passed. A replay passes none."""
+    failed_stage: int = 0
+    mistake: str | None = None
+    rule: str | None = None
+    """The rule that the mistake breaks, with its section of the paper; None for an error in Python."""
+    hints: Sequence[str] = ()
+    steps: Sequence[dict[str, Any]] = ()
+    """What the page draws for each step of the story."""
 
 
 def check(
-    source: str, stage: int = READS, replay: Run | None = None, on_run: Callable[[], object] = lambda: None
+    source: str,
+    stage: int = READS,
+    replay: Run | None = None,
+    on_run: Callable[[], object] = lambda: None,
+    seed: int = 0,
 ) -> Verdict:
-    """Judge the stages up to `stage`, or only play the steps of `replay`."""
+    """Judge the stages up to `stage` with the runs that `seed` selects, or only play the steps of `replay`."""
     try:
         program = Program(source, on_run)
-    except SyntaxError as error:
-        return Verdict(False, f"Line {error.lineno or 1}: {type(error).__name__}: {error.msg}")
-    except (ValueError, RecursionError) as error:
-        return Verdict(False, f"Python can't compile this text: {error}")
+    except SolutionError as error:
+        return Verdict(False, str(error), failed_stage=1, mistake=str(error))
     if replay:
         return _tell(program, replay)
-    finding, hints = judge(program, stage)
+    finding, departures = judge(program, stage, seed)
     if not finding:
-        stages = ", ".join(f"{number} ({name})" for number, name in STAGES.items() if number <= stage)
-        return Verdict(True, "\n".join([*_hints(hints), f"No mistake found in stage{'s' * (stage > 1)} {stages}."]))
+        return _passed(program, stage, departures)
     verdict = _tell(program, finding.run)
     if verdict.has_passed:
         reason = "There is no story, since the same steps gave another result. Does your node read a clock or a file?"
-        return Verdict(False, f"{reason}\n{conclusion(finding.violation)}")
-    return verdict
+        hints = [*_import_hints(program), reason]
+        verdict = Verdict(False, "\n".join([*hints, conclusion(finding.violation)]), hints=hints)
+        verdict = _with_mistake(verdict, finding.run.stage, finding.violation)
+    return verdict._replace(passed_stages=finding.run.stage - 1)
 
 
-def _hints(hints: dict[str, str]) -> list[str]:
-    lines = [f"Hint: {text} ({cite(rule)})" for text, rule in hints.items()]
-    return [*lines, "A hint is no mistake: it names a departure from figure 2 that did no harm here."] if lines else []
+def _passed(program: Program, stage: int, departures: dict[str, str]) -> Verdict:
+    hints = _import_hints(program) + [f"Hint: {text} ({cite(rule)})" for text, rule in departures.items()]
+    lines = hints + ["A hint is no mistake: it names a departure from figure 2 that did no harm here."] * bool(
+        departures
+    )
+    stages = ", ".join(f"{number} ({name})" for number, name in STAGES.items() if number <= stage)
+    lines.append(f"No mistake found in stage{'s' * (stage > 1)} {stages}.")
+    return Verdict(True, "\n".join(lines), passed_stages=stage, hints=hints)
 
 
-def _quoted(program: Program, error: str) -> list[str]:
-    number = int(found[1]) if (found := re.match(r"Line (\d+): ", error)) else 0
-    return [f"{number} | {line.strip():.200}" for line in program.lines[number - 1 : number]]
+def _import_hints(program: Program) -> list[str]:
+    """A helper module that Python happens to find is shared by all nodes, and is missing on other machines."""
+    return [f"Hint: Your file imports {name}. {ONE_FILE}" for name in program.foreign_imports[:1]]
+
+
+def _with_mistake(verdict: Verdict, stage: int, violation: Violation) -> Verdict:
+    rule = None if violation.rule == "Python" else quote_rule(violation.rule)
+    return verdict._replace(failed_stage=stage, mistake=violation.text, rule=rule)
 
 
 def _tell(program: Program, run: Run) -> Verdict:
     story = Story(program, run.stage, run.size)
     violation = finding.violation if (finding := play(story, run.steps)) else None
     end = conclusion(violation) if violation else "These steps break nothing now. Check again to try all the others."
-    text = "\n".join([*story.lines(violation), *_quoted(program, end), end])
+    steps = [*map(_for_page, story.paragraphs(violation))]
+    hints = _import_hints(program) + story.hints(violation) if steps else []
+    text = "\n".join([*story.lines(violation), *hints, *program.quote(end), end])
     saved = json.dumps({"format": _FORMAT, **run._asdict()}) if run.steps else None
-    return Verdict(not violation, text, saved, recording(story, violation))
+    verdict = Verdict(not violation, text, saved, recording(story, violation), hints=hints, steps=steps)
+    return _with_mistake(verdict, run.stage, violation) if violation else verdict
+
+
+def _for_page(paragraph: Paragraph) -> dict[str, Any]:
+    scene, follows_gap, remarks, changes = paragraph
+    nodes = [
+        {
+            **state._asdict(),
+            "vote": "" if state.vote is None else f"S{state.vote}",
+            "log": [[entry.term, str(entry.command or "")] for entry in state.log[1:]],
+        }
+        for state in scene.states.values()
+    ]
+    step = {"kind": scene.step.kind, "node": scene.step.node, "text": scene.text, "follows_gap": follows_gap}
+    return {**step, "remarks": remarks, "changes": changes, "nodes": nodes}
 
 
 def parse_story(text: str) -> Run:

@@ -1,10 +1,9 @@
 """Correct and wrong solutions. Most are edits of the manual's "Raft on one page": old text, new text, and so on."""
 
-import re
 from pathlib import Path
 
-MANUAL = (Path(__file__).parents[2] / "docs/learning/lab.md").read_text("utf-8")
-[ONE_PAGE] = re.findall(r"```python\n(.*?)```", MANUAL, re.DOTALL)
+LEARNING = Path(__file__).parents[2] / "docs/learning"
+ONE_PAGE = (LEARNING / "one_page.py").read_text("utf-8")
 STYLES = {path.stem: path.read_text("utf-8") for path in sorted(Path(__file__).with_name("solutions").glob("*.py"))}
 
 
@@ -42,7 +41,30 @@ def kept(name):
     return f"self.{name} = ", f"self.{name} = getattr(self, '{name}', None) or "
 
 
+DROPS_STALE = (
+    f"term:{N}    return AppendReply(self.current_term, False){N}self.role", f"term:{N}    return None{N}self.role",
+    *before("theirs = ", "if request.term < self.current_term: return None"),
+)  # fmt: skip
+READY_AT_ARRIVAL = (
+    f"if {OWN_COMMIT}:", "if True:",
+    "if self.is_majority(1 + sum(each", f"if (read in self.ready or {OWN_COMMIT}) and self.is_majority(1 + sum(each",
+    *at_start("self.ready = set()"), *before("self.round += 1", f"if {OWN_COMMIT}: self.ready.add(read)"),
+)  # fmt: skip
+
+
+def steps_down_when_alone(code):
+    return (
+        *before(NO_OP, "self.silent = 0"), *before("if reply.success", "self.silent = 0"),
+        *before(f"for peer in {HEARTBEAT}", f"self.silent += 1{N}if self.silent > 15: {code}; return"),
+    )  # fmt: skip
+
+
 HABITS = {
+    "stale_requests_dropped": DROPS_STALE,
+    "refused_votes_dropped": ("return VoteReply", "if granted: return VoteReply"),
+    "steps_down_when_alone": steps_down_when_alone("self.role = FOLLOWER"),
+    "own_commit_checked_at_arrival": READY_AT_ARRIVAL,
+    "kept_reads_confirmed_again": ("0, {}", "0, getattr(self, 'reads', {})"),
     "timer_reset_by_new_term": ("self.voted_for = None", "self.voted_for = None; self.reset_election_timer()"),
     "vote_repeated_without_logs": ("theirs >= mine", "(self.voted_for == peer or theirs >= mine)"),
     "no_append_below_commit": (
@@ -123,6 +145,18 @@ MISTAKES = {
     "skipped_entries_counted": ("if prev >=", BELOW_COMMIT + "if prev >="),
     "leader_drops_uncommitted": before("self.role = LEADER", "del self.log[self.commit_index + 1 :]"),
     "each_refusal_goes_back": ("elif request.prev_log_index == self.next_index[peer] - 1", "else"),
+    "figure_8_with_dropped_requests": (*DROPS_STALE, " and self.log[index].term == self.current_term", ""),
+    "reply_not_returned": ("return VoteReply", "VoteReply"),
+    # A change of role
+    "lone_leader_clears_vote": steps_down_when_alone("self.role, self.voted_for = FOLLOWER, None"),
+    "deposed_leader_clears_new_vote": (
+        *before(f"self.see_term(request.term){N}theirs", "led = self.role == LEADER"),
+        *before("return VoteReply", "if led and self.role != LEADER: self.voted_for = None"),
+    ),
+    "kept_reads_are_stale": (*READY_AT_ARRIVAL, *HABITS["reads_kept_for_next_term"]),
+    "kept_reads_block_new_ones": (
+        *HABITS["kept_reads_confirmed_again"], "del self.reads[read]", f"del self.reads[read]{N}        else: break",
+    ),
     # A second term of the same node
     "old_vote_reply": (" and request.term == self.current_term and reply", " and reply"),
     "old_votes": kept("votes"),
@@ -181,6 +215,7 @@ IN_OTHER_STYLES = {
     "literal-figure_8": (" and self.log[n].term == self.current_term", ""),
     "literal-commit_to_log_end": ("m.leader_commit, index)", "m.leader_commit, len(self.log) - 1)"),
     "literal-old_append_reply": ("LEADER and reply.term == self.current_term", "LEADER"),
+    "literal-kept_reads": ("LEADER, []", "LEADER, getattr(self, 'waiting', [])"),
     "odd-figure_8": (" if self.log[index].term == m.term else len(self.peers)", ""),
     "odd-commit_to_log_end": ("len(known)", "len(self.log)"),
     "odd-old_append_reply": ("(self.role, self.current_term) != (LEADER, m.term)", "self.role != LEADER"),

@@ -9,14 +9,17 @@ from raftkv.lab.judge import Run
 from raftkv.lab.story import RULES
 from raftkv.lab.verdict import check, parse_story
 from raftkv.view.paper import code_of
-from tests.lab.samples import CORRECT, MANUAL, NO_OP, ONE_PAGE, WRONG, before, edited
+from tests.lab.samples import CORRECT, LEARNING, ONE_PAGE, WRONG, at_start, edited
 from tests.support.long_tests import long_test, merge_test, slow_test
 from tests.support.processes import ROOT
 
+MANUAL = (LEARNING / "lab.md").read_text("utf-8")
+SOLUTION_PAGE = (LEARNING / "raft-on-one-page.md").read_text("utf-8")
 ELECTION = [Step("election_timeout", 1), Step("request_vote", 2, 1), Step("vote_reply", 1, 2)]
 TIERS = {
     **dict.fromkeys(("one_page", "votes_twice", "heartbeat_leaves_timer", "entries_sent_once"), merge_test),
     **dict.fromkeys(("guarded", "figure_8", "old_append_reply", "no_no_op", "old_confirmations"), slow_test),
+    **dict.fromkeys(("stale_requests_dropped", "lone_leader_clears_vote", "kept_reads_are_stale"), slow_test),
 }
 
 
@@ -37,7 +40,7 @@ def test_mistake_gets_a_story_that_a_correct_solution_survives(name):
     assert not verdict.has_passed
     assert re.match(r"Rule: .* of the paper|Line \d+: IndexError", verdict.text.splitlines()[-1])
     story = parse_story(verdict.story)
-    assert check(WRONG[name], replay=story) == verdict
+    assert check(WRONG[name], replay=story) == verdict._replace(passed_stages=0)
     assert check(ONE_PAGE, replay=story).has_passed
 
 
@@ -60,11 +63,48 @@ def test_stall_shows_the_requests_that_were_lost():
     assert "lost: AppendEntries(term 1, prev 0:0, [-:1 w1:1], commit 0) to S2 and S3" in text
 
 
-def test_story_points_to_a_second_term_of_a_leader():
-    run = Run(3, 3, [*ELECTION, Step("crash", 1), *ELECTION, Step("write", 1), Step("heal")])
-    assert "Hint for S1 in step 3: A node leads again" in check(WRONG["commit_only_with_entries"], replay=run).text
+def test_second_term_of_a_leader_gets_a_hint_only_if_it_keeps_state():
+    replicated = [Step("append_entries", 2, 1), Step("append_reply", 1, 2)]
+    deposed = [Step("election_timeout", 2), Step("request_vote", 1, 2)]
+    run = Run(2, 3, [*ELECTION, *replicated, *deposed, *ELECTION, Step("write", 1), Step("heal")])
+    assert "in step 6: A node leads again, and has kept match_index" in check(WRONG["old_match_index"], replay=run).text
+    assert "Hint" not in check(WRONG["commit_only_with_entries"], replay=run).text
     assert "Hint" not in check(ONE_PAGE, replay=run).text
-    assert "A node leads again" in check(edited(*before(NO_OP, "assert self.current_term == 1")), replay=run).text
+
+
+@slow_test
+def test_figure_8_is_named_and_gets_no_hint():
+    verdict = check(WRONG["figure_8"])
+    assert "This is figure 8" in verdict.mistake
+    assert verdict.hints == []
+
+
+@slow_test
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("commit_without_min", "(AppendEntries 5,"),
+        ("commit_to_log_end", "(AppendEntries 5,"),
+        ("never_truncates", "(AppendEntries 3,"),
+        ("overwrites_without_truncating", "(AppendEntries 3,"),
+        ("old_vote_reply", "a request that it sent in an earlier term"),
+        ("reply_not_returned", "on_request_vote returns None"),
+    ],
+)
+def test_story_names_the_cause(name, text):
+    assert text in check(WRONG[name]).text
+
+
+def test_story_shows_own_attributes_where_they_change():
+    run = Run(2, 3, [*ELECTION, Step("append_entries", 2, 1), Step("append_reply", 1, 2)])
+    text = check(edited(*at_start("self.constant = 1")), replay=run).text
+    assert "commit 1\n          next_index = {2: 2, 3: 1}; match_index = {2: 1, 3: 0}\n" in text
+    assert "constant" not in text
+    assert "lead.peers = {2: Progress(next=1, match=0" in check(CORRECT["guarded"], replay=run).text
+
+
+def test_page_of_the_solution_shows_the_file():
+    assert f"```python\n{ONE_PAGE}```" in SOLUTION_PAGE
 
 
 def test_commit_at_the_start_breaks_the_rule_of_restarts():
@@ -92,7 +132,7 @@ def test_manual_shows_a_real_story():
 
 
 def test_each_part_of_the_solution_links_to_functions_that_exist():
-    rows = re.findall(r"(?m)^\| (\d\. .*?) \|.*\| (.*) \|$", MANUAL)
+    rows = re.findall(r"(?m)^\| (\d\. .*?) \|.*\| (.*) \|$", SOLUTION_PAGE)
     assert [part for part, _ in rows] == re.findall(r"# (\d\. .*?):", ONE_PAGE)
     for _, cell in rows:
         links = re.findall(r"\[`(raft\..*?)`\]\(\.\./\.\./(.*?)\)", cell)

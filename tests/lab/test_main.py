@@ -1,5 +1,6 @@
 """The command `raftkv lab`."""
 
+import json
 import sys
 from pathlib import Path
 
@@ -56,6 +57,7 @@ def test_story_is_saved_shown_and_replayed_on_changed_code():
         ("check other.py --page mine.py", "is no story of the lab"),
         ("check other.py --save mine.py", "is no story of the lab"),
         ("check mine.py --save both --page ./both", "two different files"),
+        ("check mine.py --replay story --seed 0", "takes no --seed"),
         ("check story", "after --replay"),
     ],
 )
@@ -70,3 +72,20 @@ def test_wrong_usage_gives_one_line_and_keeps_the_solution(line, text, capsys):
 def test_solution_may_have_any_encoding_and_line_ends(encoding, newline):
     Path("mine.py").write_text("# größer…\n" + ONE_PAGE, encoding, newline=newline)
     assert main(["check", "mine.py", "--replay", "story"]) == 0
+
+
+def test_json_has_a_result_for_each_stage_whatever_the_solution_prints(capsys):
+    Path("mine.py").write_text("import pprint; pprint.pp('noise')\n" + WRONG["entries_sent_once"])
+    assert main(["check", "mine.py", "--json"]) == 1
+    result = json.loads(capsys.readouterr().out)
+    assert [stage["result"] for stage in result["stages"]] == ["passed", "failed", "not_run", "not_run"]
+    assert "(Progress, " in result["rule"]
+
+
+def test_seed_selects_the_runs(capsys):
+    stories = []
+    for seed in "11234":
+        assert main(["check", "other.py", "--seed", seed]) == 1
+        stories.append(capsys.readouterr().out)
+    assert stories[0] == stories[1]
+    assert len(set(stories)) > 1

@@ -83,3 +83,16 @@ def test_module_without_state_is_not_run_at_each_start():
         node.on_election_timeout()
         kinds.add(type(node))
     assert len(kinds) == 1
+
+
+@pytest.mark.parametrize(
+    "code", ["(self): pass", "(self, *a): pass", "(self, *a): super().__init__()", "(self, *a): self.n = self.peers"]
+)
+def test_wrong_constructor_is_explained(code):
+    verdict = check(f"{START}pass\n    def __init__{code}")
+    assert verdict.mistake.startswith("Line 5: TypeError: Node.__init__ has to take (self, id, peers, saved)")
+
+
+@pytest.mark.parametrize("code", ["import my_helpers", "from . import my_helpers", "import tests.lab"])
+def test_import_of_a_helper_says_that_a_solution_is_one_file(code):
+    assert check(f"{code}\n{START}pass", replay=TIMEOUT).text.count("A solution is one file") == 1

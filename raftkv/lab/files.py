@@ -1,0 +1,30 @@
+"""Reads and writes the files that the user names to `raftkv lab`. Both functions raise WrongUsage."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from raftkv.cli.arguments import WrongUsage
+from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
+
+
+def read_text(file: Path) -> str:
+    try:
+        with file.open("rb") as stream:
+            text = "\n".join(read_lines(stream))
+    except OSError as error:
+        raise WrongUsage(f"can't read {file}: {error.strerror}") from None
+    except NotText as error:
+        raise WrongUsage(f"{file} {error}") from None
+    # Which legacy encoding a comment or a string has does not change the verdict.
+    return text.encode(errors="surrogateescape").decode("latin-1") if has_foreign_bytes(text) else text
+
+
+def write_text(file: Path, text: str, mode: str) -> None:
+    try:
+        with file.open(mode, encoding="utf-8") as stream:
+            stream.write(text)
+    except FileExistsError:
+        raise WrongUsage(f"{file} exists already; choose another name") from None
+    except OSError as error:
+        raise WrongUsage(f"can't write {file}: {error.strerror}") from None

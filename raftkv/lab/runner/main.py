@@ -1,0 +1,134 @@
+"""The command `raftkv lab run`: checks the arguments, the port and the data directory, and starts the node."""
+
+from __future__ import annotations
+
+import argparse
+import io
+import logging
+import os
+import sys
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NoReturn
+
+from raftkv.cli.arguments import Parser, WrongUsage, check_is_member, member_id, path
+from raftkv.cli.program import Failed, print_result
+from raftkv.cli.startup import handle_stop_signals
+from raftkv.config import load_config
+from raftkv.lab.files import read_text
+from raftkv.lab.program import Program, SolutionError, check_log
+from raftkv.lab.runner.console import Console
+from raftkv.lab.runner.node import RaftNode, Storage
+from raftkv.protocol.addresses import canonical, check_address, check_reachable, parse_members
+from raftkv.protocol.platforms import require_posix
+from raftkv.rpc.sockets.listening import CannotListen, bind
+from raftkv.storage.data_directory import make_directories, without_system_files
+from raftkv.storage.disk import OS_DISK, disk_errors, replace_file
+from raftkv.storage.interface import StorageError
+
+_ELECTION_TIMEOUT_S: Final = 1.5
+"""The judge lets a solution take ten heartbeat intervals to reach a follower, so this is longer than a real node's."""
+_HEARTBEAT_INTERVAL_S: Final = 0.1
+_FILE_PREFIX: Final = "lab-"
+"""A real node refuses a directory with such files, and a lab node refuses one with any others."""
+
+
+def run(command: str, argv: Sequence[str]) -> NoReturn:
+    """Serve until a signal or an error ends the process. Raises WrongUsage or Failed if the node can't start."""
+    options = _parse_arguments(command, argv)
+    require_posix()  # for OS_DISK
+    members = _members(options)
+    config = options.config and load_config(options.config)
+    try:
+        program = Program(read_text(options.file), is_simulated=False)
+        address = _free_address(options.listen or members[options.id])
+        directory = options.data_dir or Path("data", f"lab-node-{options.id}")
+        storage = _open_storage(directory.absolute(), options.id, members)
+    except SolutionError as error:
+        raise Failed(f"{options.file}: {error}") from None
+    except (CannotListen, StorageError) as error:
+        raise Failed(str(error)) from None
+
+    level = "DEBUG" if options.heartbeats else options.log_level.upper()
+    logging.basicConfig(format=f"%(asctime)s.%(msecs)03d S{options.id} %(message)s", datefmt="%H:%M:%S")
+    logging.getLogger("raftkv.lab").setLevel(level)
+    if isinstance(sys.stdout, io.TextIOWrapper):  # `os._exit` would not flush what the solution has printed
+        sys.stdout.reconfigure(line_buffering=True)
+    console = Console(str(options.file), program)
+    threading.excepthook = lambda failure: console.exit(failure.exc_value or failure.exc_type())
+    handle_stop_signals(lambda *_: os._exit(0))  # all that the node has promised is on the disk already
+    with console.exit_on_error():
+        node = RaftNode(program, options.id, members, storage, console)
+        server = node.start(
+            address,
+            config.election_timeout if config else _ELECTION_TIMEOUT_S,
+            config.heartbeat_interval if config else _HEARTBEAT_INTERVAL_S,
+        )
+    print_result(f"node {options.id} ready on {members[options.id]}", command)
+    while True:
+        server.wait_for_termination()
+
+
+def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
+    parser = Parser(prog=command, description="Run your solution as one node of a real gRPC cluster, with your rights.")
+    parser.add_argument("file", type=path, metavar="FILE", help="your solution")
+    parser.add_argument("id", type=member_id, metavar="ID", help="which of the members this node is")
+    parser.add_argument(
+        "addresses", nargs="+", metavar="ADDRESS", help="host:port of each member, node 1 first; or id=address"
+    )
+    parser.add_argument("--data-dir", type=path, help="where this node keeps its data (default: data/lab-node-<id>)")
+    parser.add_argument("--listen", metavar="ADDRESS", help="where this node listens, if others reach it elsewhere")
+    parser.add_argument("--config", type=path, help="take ELECTION_TIMEOUT and HEARTBEAT_INTERVAL from this file")
+    parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
+    parser.add_argument("--heartbeats", action="store_true", help="also log each heartbeat, as --log-level debug does")
+    return parser.parse_intermixed_args(argv)
+
+
+def _members(options: argparse.Namespace) -> dict[int, str]:
+    members = parse_members(options.addresses)
+    if len(members) < 3:
+        raise WrongUsage("a lab cluster has at least three nodes: give the addresses of all, including this one")
+    check_is_member(options.id, members)
+    check_reachable(members)
+    return members
+
+
+def _free_address(address: str) -> str:
+    """Return the address in grpcio's form. Raises CannotListen, since grpcio would not say why it can't bind it."""
+    check_address(address, needs_host=False)
+    for listener in bind(address):
+        listener.close()
+    return f"[::]{address}" if address.startswith(":") else address
+
+
+def _open_storage(directory: Path, id: int, members: dict[int, str]) -> Storage:
+    """Lock the directory until the process ends, and read it. Raises StorageError unless it is new or this node's."""
+    elsewhere = "give this node another --data-dir"
+    with disk_errors(str(directory)):
+        names = without_system_files(os.listdir(directory)) if directory.exists() else []
+        if foreign := sorted(name for name in names if not name.startswith(_FILE_PREFIX)):
+            raise StorageError(f"{directory}: holds {foreign[0]!r}, which is not a lab node's file", elsewhere)
+        make_directories(OS_DISK, str(directory))
+        try:
+            OS_DISK.lock(str(directory / f"{_FILE_PREFIX}lock"))
+        except BlockingIOError:
+            raise StorageError(f"{directory}: in use by another process", f"stop that one, or {elsewhere}") from None
+        _check_owner(directory / f"{_FILE_PREFIX}identity", id, members)
+        OS_DISK.sync_directory(str(directory))  # the last process may have been killed between a rename and its sync
+        file = directory / f"{_FILE_PREFIX}state.json"
+        try:
+            storage = Storage(file)
+            check_log(list(storage.saved[2]))
+        except (ValueError, KeyError, TypeError):
+            raise StorageError(f"{file}: is damaged", "to start afresh, give each node another --data-dir") from None
+        return storage
+
+
+def _check_owner(file: Path, id: int, members: dict[int, str]) -> None:
+    owner = f"node {id} of " + " ".join(f"{each}={canonical(members[each])}" for each in sorted(members))
+    if not file.exists():
+        replace_file(OS_DISK, str(file), owner.encode()).close()
+    elif (stored := file.read_text("utf-8", "replace").strip()) != owner:
+        advice = "start it with those arguments; or, to start afresh, give each node another --data-dir"
+        raise StorageError(f"{file.parent}: belongs to {stored}", advice)
