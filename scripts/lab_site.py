@@ -4,22 +4,29 @@ from __future__ import annotations
 
 import hashlib
 import re
+import tarfile
 from html import escape
 from io import BytesIO
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 from raftkv.lab.cluster import STAGES
 from raftkv.view.document import document
-from scripts.playground_site import ROOT, VERSION
+from scripts.playground_site import ROOT, VERSION, npm_package
 
 LAB = ROOT / "raftkv/lab"
 MODULES = ("__init__.py", "version.py", "view/__init__.py", "view/rules.py", "lab/*.py")
+ACE_VERSION = "1.45.2"
+ACE_SHA512 = "a0IADaETGBnBW5CIkniUJn7F+NyTuHWKqlv1A8FXaMmFflJsMGnU3TzkiyslInqIZ3odfcVKOdXBGIKBefzFDA=="
+"""Of the editor's package: `npm view ace-builds@ACE_VERSION dist.integrity`. Ace needs no bundler."""
+ACE_SCRIPTS = ("ace.js", "mode-python.js", "ext-searchbox.js")
+STAGE = '<button type="button">{}. {}<span class="progress" role="img"></span></button>'
 
 
 def lab_files() -> dict[str, bytes]:
     """Path -> content. All but the page lie in a folder named by their hash, so that a cache can't mix two builds."""
     files = {path.name: path.read_bytes() for path in sorted(LAB.glob("page/*.js"))}
-    files["lab.css"] = (ROOT / "raftkv/view/page/page.css").read_bytes() + (LAB / "page/lab.css").read_bytes()
+    files |= _editor()
+    files["lab.css"] += (ROOT / "raftkv/view/page/page.css").read_bytes() + (LAB / "page/lab.css").read_bytes()
     files["lab.zip"] = _code()
     # Not .html, to which `mkdocs serve` would add a script.
     files["story.txt"] = document("recording", "@recording@", title="raftkv lab").encode()
@@ -27,12 +34,23 @@ def lab_files() -> dict[str, bytes]:
     places = {
         "build": build,
         "pyodide": f"../playground/pyodide-{VERSION}/pyodide.mjs",
-        "stages": "".join(f'<option value="{number}">{number}: {name}</option>' for number, name in STAGES.items()),
+        "stages": "".join(STAGE.format(number, name.capitalize()) for number, name in STAGES.items()),
         "skeleton": escape((LAB / "skeleton.txt").read_text("utf-8")),
         "interface": escape((LAB / "interface.py").read_text("utf-8").partition("\n\n# ----")[0]),
     }
     page = re.sub(r"\{\{(\w+)\}\}", lambda place: places[place[1]], (LAB / "page/index.html").read_text("utf-8"))
     return {"index.html": page.encode()} | {f"{build}/{name}": data for name, data in files.items()}
+
+
+def _editor() -> dict[str, bytes]:
+    """Return Ace's script, icons and licence, and its style, with which that of the page begins."""
+    with tarfile.open(npm_package("ace-builds", ACE_VERSION, ACE_SHA512)) as package:
+        ace = {
+            each.name.removeprefix("package/"): package.extractfile(each).read() for each in package if each.isfile()
+        }
+    icons = {name: ace[f"css/{name}"] for name in re.findall(r'url\("\./(.*?)"\)', ace["css/ace.css"].decode())}
+    script = b"\n".join(ace[f"src-min-noconflict/{name}"] for name in ACE_SCRIPTS)
+    return icons | {"ace.js": script, "lab.css": ace["css/ace.css"], "ace-license.txt": ace["LICENSE"]}
 
 
 def _code() -> bytes:

@@ -37,18 +37,19 @@ def site_files() -> dict[str, bytes]:
 
 def runtime_files() -> dict[str, bytes]:
     """Pyodide, which the lab's page loads too."""
-    with tarfile.open(_package()) as package:
+    with tarfile.open(npm_package("pyodide", VERSION, SHA512)) as package:
         return {f"pyodide-{VERSION}/{name}": package.extractfile(f"package/{name}").read() for name in RUNTIME}
 
 
-def _package() -> Path:
-    path = CACHE / f"pyodide-{VERSION}.tgz"
+def npm_package(name: str, version: str, sha512: str) -> Path:
+    """Return the archive of a package from npm, which is downloaded once."""
+    path = CACHE / f"{name}-{version}.tgz"
     if not path.exists():
         CACHE.mkdir(parents=True, exist_ok=True)
         with TemporaryDirectory(dir=CACHE) as directory:
-            _run(directory, "npm", "pack", "--loglevel=error", f"pyodide@{VERSION}")
+            _run(directory, "npm", "pack", "--loglevel=error", f"{name}@{version}")
             Path(directory, path.name).replace(path)
-    if base64.b64encode(hashlib.sha512(path.read_bytes()).digest()).decode() != SHA512:
+    if base64.b64encode(hashlib.sha512(path.read_bytes()).digest()).decode() != sha512:
         raise BuildError(f"{path} does not have the pinned checksum; delete it, and build again")
     return path
 

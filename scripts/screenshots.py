@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the screenshots of docs/: the pages of a real cluster, of the playground, and of a replay, in Chromium."""
+"""Makes the screenshots of docs/: the pages of a real cluster, the playground, the lab and a replay, in Chromium."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ sys.path.insert(0, str(ROOT))
 from raftkv import Client  # noqa: E402
 from raftkv.client.threads import start  # noqa: E402
 from raftkv.testing import RaftCluster  # noqa: E402
+from tests.browser import lab  # noqa: E402
 from tests.browser.chromium import Browser, Page  # noqa: E402
 from tests.browser.controls import click, wait_for_text  # noqa: E402
-from tests.browser.playground import local_command  # noqa: E402
+from tests.browser.playground import local_command, static_server  # noqa: E402
+from tests.lab.samples import WRONG  # noqa: E402
 
 IMAGES = ROOT / "docs" / "images"
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "HEARTBEAT_INTERVAL": 0.1, "LEASE_DURATION": 0.4}
@@ -97,6 +99,19 @@ def show_playground(browser: Browser) -> None:
         page.close()
 
 
+def show_lab(browser: Browser) -> None:
+    """The story of a leader that commits an entry of an earlier term."""
+    with tempfile.TemporaryDirectory() as directory, static_server(Path(directory)) as (address, _):
+        lab.build(Path(directory))
+        page = browser.page(**SCREEN | {"height": 830})
+        page.open(f"{address}lab/")
+        lab.verdict(page, WRONG["figure_8"], 2)
+        page.run("document.activeElement.blur()")
+        page.wait_for_frame()
+        take(page, "lab")
+        page.close()
+
+
 def show_replay(browser: Browser) -> None:
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory) / "run.html"
@@ -120,6 +135,7 @@ def main() -> int:
     with Browser() as browser:
         show_node(browser)
         show_playground(browser)
+        show_lab(browser)
         show_replay(browser)
     return 0
 

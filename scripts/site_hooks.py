@@ -22,6 +22,8 @@ DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
 classes that programs create themselves. GitHub hides the comments, and shows the text between them."""
 ON_SITE = re.compile(r"<!-- on the site: (.*?) -> (\S+) -->")
 """A link whose target exists only on the site."""
+CARDS = re.compile(r"<!-- cards on the site:\n(.*?)-->", re.DOTALL)
+"""Such links with pictures, side by side. Each line is `title | target | image | text`."""
 OUTSIDE = "repository/"
 """The site's folder for the files outside of docs/ that a page links to."""
 
@@ -61,7 +63,16 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     while pending:
         source, page = pending.pop()
         text = LINK.sub(lambda link, source=source: relinked(source, link[0]), page.content_string)
+        text = CARDS.sub(_cards, text)
         page.content_string = DIRECTIVE.sub(_directive, ON_SITE.sub(r"**[\1](\2)**", text))
+
+
+def _cards(comment: re.Match[str]) -> str:
+    cards = [
+        f"- **[{title}]({target})**\n\n    {text}\n\n    [![{title}]({image})]({target})\n\n"
+        for title, target, image, text in (line.split(" | ") for line in comment[1].splitlines())
+    ]
+    return f'<div class="grid cards" markdown>\n\n{"".join(cards)}</div>'
 
 
 def _directive(comment: re.Match[str]) -> str:

@@ -7,9 +7,8 @@ import shutil
 import pytest
 
 from raftkv.lab.verdict import check
-from scripts.lab_site import lab_files
-from scripts.playground_site import runtime_files
 from tests.browser.controls import click, wait_for_text
+from tests.browser.lab import EDITOR, build, verdict, write
 from tests.browser.playground import static_server
 from tests.lab.samples import ONE_PAGE, WRONG, before, edited
 from tests.support.long_tests import long_test
@@ -24,11 +23,8 @@ def site(browser, tmp_path_factory):
     if not shutil.which("npm"):
         pytest.skip("npm is not installed")
     directory = tmp_path_factory.mktemp("site")
-    for folder, files in (("playground", runtime_files()), ("lab", lab_files())):
-        for name, content in files.items():
-            for root in ["whole"] + ["incomplete"] * (not name.endswith(".wasm")):
-                (directory / root / folder / name).parent.mkdir(parents=True, exist_ok=True)
-                (directory / root / folder / name).write_bytes(content)
+    build(directory / "whole")
+    shutil.copytree(directory / "whole", directory / "incomplete", ignore=shutil.ignore_patterns("*.wasm"))
     with static_server(directory) as (address, _):
         yield address
 
@@ -42,21 +38,13 @@ def page(browser, site):
     assert page.errors == []
 
 
-def write(page, text):
-    page.run("source.focus(); source.select()")
-    page.call("Input.insertText", text=text)
+def each(page, selector, value="textContent"):
+    return page.run(f"[...document.querySelectorAll({selector!r})].map((each) => each.{value})")
 
 
-def verdict(page, text, stage=1, button="Check"):
-    write(page, text)
-    page.run(f"stage.value = {stage}")
-    click(page, button, "button")
-    page.wait_for("document.body.dataset.state !== 'busy'", 600)
-    return page.run("verdict.textContent").removesuffix("\n")
-
-
-def test_skeleton_is_checked_from_the_keyboard(page):
-    write(page, page.run("source.defaultValue"))
+def test_skeleton_is_highlighted_and_checked_from_the_keyboard(page):
+    wait_for_text(page, "#source .ace_keyword", "from")
+    page.run(f"{EDITOR}.focus()")
     page.press("Enter", CONTROL)
     page.wait_for("document.body.dataset.state === 'failed'", 600)
     wait_for_text(page, "#verdict", "none is elected")
@@ -64,10 +52,34 @@ def test_skeleton_is_checked_from_the_keyboard(page):
 
 def test_correct_solution_passes_all_stages(page):
     assert verdict(page, ONE_PAGE, 4).endswith("3 (crashes), 4 (reads).")
+    assert each(page, ".progress", "title") == ["passed"] * 4
+    wait_for_text(page, "#finished:not([hidden])", "lab run mine.py")
+
+
+def test_pass_leads_to_the_next_task_and_the_marks_survive_a_reload(page, site):
+    verdict(page, WRONG["entries_sent_once"])
+    click(page, "Next stage", "button")
+    wait_for_text(page, "#tasks", "Replicate and commit")
+    verdict(page, WRONG["entries_sent_once"], 2)
+    page.open("about:blank")
+    page.open(site + "whole/lab/")
+    wait_for_text(page, "#tasks", "Replicate and commit")
+    assert each(page, ".progress", "title") == ["passed", "failed", "not checked", "not checked"]
+
+
+def test_each_step_has_the_logs_beside_it(page):
+    verdict(page, WRONG["commit_without_min"], 2)
+    steps = check(WRONG["commit_without_min"]).steps
+    assert each(page, ".story div > p:first-child") == [step["text"] for step in steps]
+    lengths = [len(node["log"]) for step in steps for node in step["nodes"]]
+    assert each(page, ".story .slots", "querySelectorAll('.slot').length") == lengths
+    assert each(page, ".story .committed", "title")[0] == "Entry 1: no-op of term 1, committed"
 
 
 def test_story_is_that_of_the_command_and_can_be_replayed(page):
-    assert verdict(page, WRONG["votes_twice"]) == check(WRONG["votes_twice"]).text
+    shown, expected = verdict(page, WRONG["votes_twice"]), check(WRONG["votes_twice"])
+    assert shown.startswith(f"{expected.mistake}Rule: {expected.rule}{''.join(expected.hints)}")
+    assert each(page, ".story div > p:first-child") == [step["text"] for step in expected.steps]
     assert "SyntaxError" in verdict(page, "(", button="Replay")
     assert "These steps break nothing now" in verdict(page, ONE_PAGE, button="Replay")
 
@@ -96,27 +108,27 @@ def test_story_is_downloaded_as_the_simulators_page(page, new_page, tmp_path):
 def test_endless_loop_or_exception_names_the_line(page, code, error):
     line = ONE_PAGE.partition(TIMEOUT)[0].count("\n") + 1
     assert f"Line {line}: {error}" in verdict(page, edited(*before(TIMEOUT, code)))
-    assert page.run("source.value.slice(0, source.selectionStart)").endswith(code)
+    assert page.run(f"{EDITOR}.getCursorPosition().row") == line - 1
 
 
 def test_editor_indents_and_lets_the_keyboard_leave(page):
     write(page, "if x:")
     for key, modifiers, indent in (("Enter", 0, 4), ("Tab", 0, 8), ("Tab", SHIFT, 4), ("Escape", 0, 4), ("Tab", 0, 4)):
         page.press(key, modifiers)
-        assert page.run("source.value") == "if x:\n" + " " * indent
-    assert page.run("[document.activeElement === source, numbers.textContent]") == [False, "1\n2"]
+        assert page.run(f"{EDITOR}.getValue()") == "if x:\n" + " " * indent
+    assert page.run("document.activeElement.id") == "check"
 
 
 def test_call_that_blocks_is_ended_and_the_next_check_works(page):
     assert "does not return" in verdict(page, edited(*before(TIMEOUT, "sum(range(10**15))")))
-    assert verdict(page, WRONG["votes_twice"]) == check(WRONG["votes_twice"]).text
+    assert verdict(page, WRONG["votes_twice"]).startswith(check(WRONG["votes_twice"]).mistake)
 
 
 def test_text_survives_a_reload_and_no_link_carries_code(page, site):
     write(page, text := "# größer </textarea>\n")
     assert page.run("location.search + location.hash") == ""
     page.open(site + "whole/lab/?source=1#source=2")
-    page.wait_for(f"location.hash && source.value === {json.dumps(text)}")
+    page.wait_for(f"location.hash && document.body.dataset.state && {EDITOR}.getValue() === {json.dumps(text)}")
 
 
 def test_failed_download_is_explained(browser, site):

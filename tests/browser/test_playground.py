@@ -107,18 +107,20 @@ def test_enter_takes_the_step_unless_another_control_has_the_focus(page, clicked
 
 
 def test_keyboard_leads_through_all_lessons_with_and_without_their_rules(page):
-    endings, expected = [], []
+    endings, expected, ways_to_lab = [], [], []
     for state in take_course(page):
         assert page.run(OFF_SCREEN) == []
         if state == "over":
             broken = [text.split(" (")[0].rstrip(".") for text in texts(page, "#violations strong")]
             endings.append((*texts(page, "#lessons h2"), broken, bool(texts(page, "#rules del"))))
             assert texts(page, "#controls button") == []
+            ways_to_lab += [len(endings) for _ in texts(page, ".to-lab")]
     for number, lesson in enumerate(LESSONS.values(), 1):
         expected.append((f"Lesson {number}: {lesson.title}", [], False))
         if lesson.switch:
             expected.append((f"Lesson {number}: {lesson.title}", BROKEN[lesson.switch], True))
     assert endings == expected
+    assert ways_to_lab == [len(expected)]
 
 
 def test_page_loads_nothing_from_other_hosts_and_has_a_policy(page, address):

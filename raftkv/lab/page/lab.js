@@ -1,12 +1,31 @@
 // The lab's page. The code that it runs comes only from the editor: nothing here reads the page's address.
 import { makeEditor } from "./editor.js";
+import { drawVerdict } from "./story.js";
 
 const RUN_TIMEOUT_MS = 15000; // for a call that blocks; program.py ends loops long before
 const part = (id) => document.getElementById(id);
-const [source, stage] = [part("source"), part("stage")];
-const editor = makeEditor(source, part("numbers"));
+const skeleton = part("source").textContent;
+const stageButtons = [...part("stages").children];
+const editor = makeEditor(part("source"));
 
-// ---- the learner's text ----------------------------------------------------------------------------------------------
+// ---- the learner's text and progress ---------------------------------------------------------------------------------
+
+const MARKS = { passed: "✓", failed: "✕", "not checked": "" };
+let stage = 1;
+let progress = { passed: 0, failed: 0, source: "" }; // the stages' results, and the text that got them
+let isRestoring = false;
+
+const drawStages = () => {
+  stageButtons.forEach((button, position) => {
+    const number = position + 1;
+    const result = number <= progress.passed ? "passed" : number === progress.failed ? "failed" : "not checked";
+    button.dataset.result = result;
+    button.ariaPressed = `${number === stage}`;
+    Object.assign(button.querySelector(".progress"), { textContent: MARKS[result], title: result });
+    part("tasks").children[position].hidden = number !== stage;
+  });
+  part("stages").classList.toggle("outdated", progress.source !== editor.text());
+};
 
 const withStorage = (use) => {
   try {
@@ -16,18 +35,38 @@ const withStorage = (use) => {
   }
 };
 
-const restore = (storage) => {
-  const text = storage.getItem("raftkv-lab-source");
-  if (text !== null && text !== source.value) editor.load(text);
-  stage.value = storage.getItem("raftkv-lab-stage") ?? stage.value;
+const store = (name, value) => {
+  withStorage((storage) => storage.setItem(`raftkv-lab-${name}`, value));
+  drawStages();
 };
 
-editor.load(source.value);
+const restore = (storage) => {
+  const text = storage.getItem("raftkv-lab-source");
+  isRestoring = true; // or two tabs would pass the text back and forth
+  if (text !== null && text !== editor.text()) editor.load(text);
+  isRestoring = false;
+  stage = Number(storage.getItem("raftkv-lab-stage") ?? stage);
+  progress = JSON.parse(storage.getItem("raftkv-lab-progress")) ?? progress;
+  drawStages();
+};
+
+const chooseStage = (number) => {
+  stage = number;
+  part("next").hidden = true;
+  store("stage", stage);
+};
+
+const recordProgress = (source, { passed_stages, failed_stage }) => {
+  if (source === progress.source && !failed_stage && passed_stages <= progress.passed) return; // keeps later marks
+  progress = { passed: passed_stages, failed: failed_stage, source };
+  store("progress", JSON.stringify(progress));
+};
+
+drawStages();
 withStorage(restore);
 addEventListener("storage", () => withStorage(restore)); // or a second tab would save its older text over this one
-for (const field of [source, stage]) {
-  field.addEventListener("input", () => withStorage((storage) => storage.setItem(`raftkv-lab-${field.id}`, field.value)));
-}
+editor.onChange(() => isRestoring || store("source", editor.text()));
+stageButtons.forEach((button, position) => (button.onclick = () => chooseStage(position + 1)));
 
 // ---- the judge -------------------------------------------------------------------------------------------------------
 
@@ -65,35 +104,35 @@ const start = async () => {
 
 let latest = {};
 
-const lineOf = (text) => {
-  const className = /^(Mistake|Line \d+):/.test(text) ? "mistake" : /^ +->/.test(text) ? "after" : "";
-  return Object.assign(document.createElement("span"), { className, textContent: `${text}\n` });
-};
-
-const show = (state, status, text) => {
+const show = (state, status, verdict) => {
   document.body.dataset.state = state;
   part("status").textContent = status;
   part("check").disabled = part("again").disabled = state === "busy";
   part("again").hidden = part("page").hidden = !latest.recording;
-  if (!text) return;
-  part("verdict").replaceChildren(...text.split("\n").map(lineOf));
-  part("output").scrollTop = part("verdict").offsetHeight - part("output").clientHeight;
+  part("next").hidden = verdict?.passed_stages !== stage || stage === stageButtons.length;
+  part("finished").hidden = verdict?.passed_stages !== stageButtons.length;
+  if (!verdict) return;
+  part("verdict").replaceChildren(...drawVerdict(verdict));
+  part("output").scrollTop = 0;
+  part("verdict").firstChild.scrollIntoView({ block: "nearest" }); // on a narrow screen it is below the editor
 };
 
-const showFailure = ({ message }) => show("failed", "No verdict", `The judge has stopped: ${message}\nCheck starts it again.`);
+const showFailure = ({ message }) =>
+  show("failed", "No verdict", { mistake: `The judge has stopped: ${message}`, hints: ["Check starts it again."] });
 
 const check = async (story) => {
   try {
     show("busy", "Loading Python …");
     const worker = await (starting ??= start());
     show("busy", "Checking …");
-    const request = { source: source.value, stage: Number(stage.value), story };
+    const request = { source: editor.text(), stage, story };
     const verdict = await ask(worker, request, RUN_TIMEOUT_MS);
     if (verdict.recording || !story) latest = verdict; // a typo in a replay must not lose the story
-    if (verdict.has_passed) return show("passed", story ? "This story passes" : "No mistake found", verdict.text);
-    show("failed", "Found a mistake", verdict.text);
-    const line = verdict.text.match(/^Line (\d+):/m);
-    if (line && source.value === request.source) editor.goToLine(Number(line[1]));
+    if (!story) recordProgress(request.source, verdict);
+    if (verdict.has_passed) return show("passed", story ? "This story passes" : `Stage ${request.stage} passes`, verdict);
+    show("failed", `A mistake in stage ${verdict.failed_stage}`, verdict);
+    const line = verdict.mistake.match(/^Line (\d+):/);
+    if (line && editor.text() === request.source) editor.markLine(Number(line[1]));
   } catch (error) {
     showFailure(error);
   }
@@ -105,9 +144,10 @@ const download = (name, text) => {
 };
 
 part("check").onclick = () => check();
+part("next").onclick = () => chooseStage(stage + 1);
 part("again").onclick = () => check(latest.story);
-part("download").onclick = () => download("mine.py", source.value);
-part("reset").onclick = () => confirm("Replace your text with the skeleton?") && editor.replace(source.defaultValue);
+part("download").onclick = () => download("mine.py", editor.text());
+part("reset").onclick = () => confirm("Replace your text with the skeleton?") && editor.replace(skeleton);
 part("page").onclick = async () => {
   const recording = JSON.stringify(latest.recording).replaceAll("<", "\\u003c");
   const response = await fetch(new URL("story.txt", import.meta.url)).catch(() => null);

@@ -57,6 +57,18 @@
     return element("div", { class: "open" }, element("h3", {}, `Step ${number}`), element("p", {}, step.task), ways[state]());
   };
 
+  /** Only the site has the lab's page. */
+  const drawWayToLab = () =>
+    element(
+      "p",
+      { class: "to-lab" },
+      "That was the last lesson. Now ",
+      raft.data.downloads
+        ? element("a", { href: "../lab/" }, "write Raft yourself in the lab")
+        : ["write Raft yourself in the lab, beginning with ", element("code", {}, "raftkv lab new mine.py")],
+      ". A judge finds your mistakes, and your solution runs as a real cluster.",
+    );
+
   /** The first button is the recommended one. */
   const drawEnd = (number, off) => {
     const [{ rule }, next] = lessons.slice(number);
@@ -78,6 +90,7 @@
       element("p", { class: "question" }, question),
       done.length > 0 ? drawDone(done.at(-1)) : !off.length && drawTerms(terms),
       open ? drawOpen(open, steps.length, state, is_frozen) : drawEnd(number, off),
+      !open && number === lessons.length - 1 && drawWayToLab(),
       done.length > 0 &&
         folded(
           "The lesson so far",

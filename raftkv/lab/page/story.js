@@ -1,0 +1,80 @@
+// Draws a verdict of verdict.py: the mistake, and then each step of its story beside the logs that the step leaves.
+const TERM_COLOURS = 6;
+
+/** Strings become text, never markup: they may come from the learner's code. */
+const element = (tag, className, ...children) => {
+  const made = Object.assign(document.createElement(tag), { className });
+  made.append(...children.flat().filter(Boolean));
+  return made;
+};
+
+const drawEntry = ([term, command], index, commit) => {
+  const isCommitted = index <= commit;
+  const entry = element("span", `slot term-${term % TERM_COLOURS}`, `${command || "-"}:${term}`);
+  entry.classList.toggle("committed", isCommitted);
+  entry.title = `Entry ${index}: ${command || "no-op"} of term ${term}${isCommitted ? ", committed" : ""}`;
+  return entry;
+};
+
+const drawNode = ({ id, role, term, vote, commit, log }, isActing, isStopped) =>
+  element(
+    "div",
+    `node-row ${isActing ? "acting" : ""} ${isStopped ? "is-stopped" : `is-${role}`}`,
+    element("b", "", `S${id}`),
+    element("span", "node-role", isStopped ? "stopped" : role),
+    element("span", "", `${term}`),
+    element("span", "", vote || "–"),
+    element(
+      "span",
+      "slots",
+      log.map((entry, position) => drawEntry(entry, position + 1, commit)),
+      commit > log.length && element("span", "bad-commit", `commit ${commit}`),
+    ),
+  );
+
+const drawSteps = (steps) => {
+  const stopped = new Set();
+  return steps.map(({ kind, node, text, follows_gap, remarks, changes, nodes }, position) => {
+    if (kind === "stop") stopped.add(node);
+    const words = element(
+      "div",
+      "",
+      follows_gap && element("p", "remark", "Some steps later …"),
+      element("p", "", text),
+      remarks.map((remark) => element("p", "remark", remark)),
+      element("p", "changes", changes.map((change) => element("code", "", change))),
+    );
+    const picture = element("div", "", nodes.map((each) => drawNode(each, each.id === node, stopped.has(each.id))));
+    return element("li", "story-row", element("b", "", `${position + 1}`), words, picture);
+  });
+};
+
+const drawStory = (steps) => [
+  element(
+    "p",
+    "notation",
+    drawEntry([2, "w1"], 1, 0),
+    " is the write w1 of term 2, and ",
+    drawEntry([1, ""], 1, 1),
+    " a committed no-op of term 1. “last 3:2” and “prev 3:2” mean index 3, term 2. A message that no step receives is lost.",
+  ),
+  element(
+    "div",
+    "story-row headings",
+    element("span", ""),
+    element("span", "", "What happens"),
+    element("div", "node-row", ["", "role", "term", "vote", "log"].map((heading) => element("span", "", heading))),
+  ),
+  element("ol", "story", drawSteps(steps)),
+];
+
+export const drawVerdict = ({ mistake, rule, text, hints = [], steps = [] }) => [
+  element(
+    "div",
+    "conclusion",
+    element("p", "finding", mistake ?? text.split("\n").at(-1)),
+    rule && element("p", "", `Rule: ${rule}`),
+    hints.map((hint) => element("p", "remark", hint)),
+  ),
+  ...(steps.length ? drawStory(steps) : []),
+];
