@@ -72,6 +72,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         logging.getLogger("raftkv.client.certificate").addHandler(logging.NullHandler())
     try:
         arguments = _parse_arguments(program, sys.argv[1:] if argv is None else argv)
+        if arguments.log_level:
+            _log_to_stderr(arguments.log_level)
         access = access_in(arguments, os.environ, _password_of)
         shell = Shell(Client(arguments.addresses or None, arguments.timeout, **access), sys.stdout, arguments.json)
     except (Error, WrongUsage) as error:
@@ -115,6 +117,11 @@ def _route(program: str, arguments: argparse.Namespace) -> AbstractContextManage
     return through_ssh(program, arguments, choose_target(arguments.addresses or None, options).addresses)
 
 
+def _log_to_stderr(level: str) -> None:
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    logging.getLogger("raftkv").setLevel(level.upper())
+
+
 # ---- the command line ------------------------------------------------------------------------------------------------
 
 
@@ -145,6 +152,13 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--json", action="store_true", help="print one JSON object for each response")
     parser.add_argument(
         "--timeout", type=seconds, default=10.0, metavar="SECONDS", help="for each command (default: 10)"
+    )
+    parser.add_argument(
+        "--log-level",
+        type=str.lower,
+        choices=("debug", "info", "warning", "error"),
+        metavar="LEVEL",
+        help="debug logs the search for the leader, retries and reconnections on stderr (default: warning)",
     )
     parser.add_argument("--version", action="version", version=version())
     add_access(parser)

@@ -22,6 +22,7 @@ HELP: Final = ["--help"], ["-h"]
 _SWITCHES: Final = ("--json", "--stop-at-error", "--ssh", "--help", "--version")
 _OPTIONS_WITH_VALUES: Final = (
     "--timeout",
+    "--log-level",
     "--profile",
     "--cacert",
     "--cert",
@@ -167,6 +168,8 @@ def _takes_value(word: str, name: str) -> bool:
 
 
 def _is_clients(word: str) -> bool:
+    if word.partition("=")[0] == "--l":  # it abbreviates a command's --limit or --lease, and never --log-level
+        return False
     return _abbreviates(word.partition("=")[0], (*_SWITCHES, *_OPTIONS_WITH_VALUES))
 
 
