@@ -189,7 +189,7 @@ class TextPrinter:
         table = []
         for row in rows:
             figures = (row.term, row.leader_id, row.commit_index, row.applied_index, row.last_log_index, row.keys)
-            role = "waiting" if row.error == AWAITS_USERS else row.role
+            role = "waiting" if row.awaits_users else row.role
             style = {"leader": "bold green", "unreachable": "red"}.get(role)
             shown = ["-"] * len(figures) if row.role == "unreachable" else map(str, figures)
             table.append(([str(row.id or "?"), row.address, role, *shown, row.version or "-"], style))
@@ -202,7 +202,7 @@ class TextPrinter:
                 self._write(
                     f"member {row.id} can't be reached from here, but member {row.seen_by} reaches it\n".encode()
                 )
-            if row.error == AWAITS_USERS:
+            if row.awaits_users:
                 self._write(f"the node at {row.address} runs, but {AWAITS_USERS}\n".encode())
             if row.awaits_init:
                 self._write(f"member {row.id} {AWAITS_INIT}\n".encode())

@@ -17,10 +17,19 @@ from google.protobuf.message import Message
 from raftkv.client.arguments import check_type
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, NotApplied, OutcomeUnknown, WrongValue
-from raftkv.client.failures import NO_EFFECT, NOT_ASKED, plain, received_error, split_details
+from raftkv.client.failures import (
+    NO_EFFECT,
+    NO_FAILURE,
+    OTHER_CLUSTER,
+    TIMED_OUT,
+    Cause,
+    MemberFailure,
+    plain,
+    received_error,
+    split_details,
+)
 from raftkv.client.known_member import KnownMember
-from raftkv.client.routes import NO_RELAY
-from raftkv.client.search import DISTANT_S, OTHER_CLUSTER, Backoff, same_cluster
+from raftkv.client.search import DISTANT_S, Backoff, same_cluster
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_INCARNATION
 from raftkv.rpc import StatusCode
@@ -30,7 +39,6 @@ from raftkv.wire import raft_pb2 as wire
 
 _NOT_TRANSFERRED: Final = (*NO_EFFECT, "RESOURCE_EXHAUSTED", "ABORTED")
 """With these statuses, the transfer has failed. ABORTED: the target has not taken over in time."""
-_SILENT: Final = "DEADLINE_EXCEEDED"
 _UNKNOWN: Final = "the change may have been made: look at the list of members"
 
 
@@ -77,6 +85,8 @@ class NodeStatus:
     """If it is unreachable for this client, but not down: the id of a member that is in contact with it."""
     awaits_init: bool = False
     """Whether it has no data, and waits for its cluster or for `raftkv init`."""
+    awaits_users: bool = field(default=False, compare=False)
+    """Whether it counts as unreachable because it serves only the administrator until `raftkv init` has completed."""
 
 
 _COPIED_FIELDS: Final = [
@@ -142,31 +152,38 @@ class Administration:
         self._cluster = cluster
 
     def status(self) -> list[NodeStatus]:
+        return [row for row, _ in self.status_and_failures()]
+
+    def status_and_failures(self) -> list[tuple[NodeStatus, MemberFailure]]:
+        """Return the rows of `status`, each with the failure that its `error` describes."""
         deadline = self._deadline(NOT_READ)
         statuses = self._cluster.statuses(deadline)
         replies = [reply for _, reply in statuses if reply is not None]
         if not replies:
-            return [NodeStatus(m.id, m.address, "unreachable", error=self._error_of(m)) for m, _ in statuses]
+            silent = [(member, self._failure_of(member)) for member, _ in statuses]
+            return [(_row(member.id, member.address, None, failure), failure) for member, failure in silent]
         relay, relayed = self._cluster.relayed_status(deadline) or (None, None)
         if relayed and not any(reply.id == relayed.id and same_cluster(reply, relayed) for reply in replies):
             replies.append(relayed)
         newest = _newest(replies, [reply for member, reply in statuses if reply is not None and member.is_given])
         by_id = {reply.id: reply for reply in replies if same_cluster(reply, newest)}
-        errors = {member.id: self._error_of(member) for member, reply in statuses if reply is None}
+        failures = {member.id: self._failure_of(member) for member, reply in statuses if reply is None}
         foreign = {member.address for member, reply in statuses if reply and not same_cluster(reply, newest)}
-        errors |= {member.id: OTHER_CLUSTER for member in newest.members if member.address in foreign}
+        failures |= {member.id: OTHER_CLUSTER for member in newest.members if member.address in foreign}
         voteless = without_vote(by_id.values())
-        has_leader_failed = relay is not None and relayed is None and relay.error != NO_RELAY
+        has_leader_failed = relay is not None and relayed is None and relay.failure.kind is not Cause.NO_RELAY
         seen_by = {} if has_leader_failed else witnesses(by_id.values())
-        return [
-            replace(
-                _row(m.id, m.address, by_id.get(m.id), errors.get(m.id, "")),
+        rows = []
+        for m in sorted(newest.members, key=lambda m: m.id):
+            failure = NO_FAILURE if m.id in by_id else failures.get(m.id, TIMED_OUT)
+            row = replace(
+                _row(m.id, m.address, by_id.get(m.id), failure),
                 lacks_vote=m.id in voteless,
                 relayed_by=str(relay.address) if relay and relayed and relayed is by_id.get(m.id) else "",
                 seen_by=0 if m.id in by_id else seen_by.get(m.id, 0),
             )
-            for m in sorted(newest.members, key=lambda m: m.id)
-        ]
+            rows.append((row, failure))
+        return rows
 
     def members(self) -> list[ClusterMember]:
         _, reply = self._confirmed_leader(self._deadline(NOT_READ), NOT_READ)
@@ -234,9 +251,9 @@ class Administration:
                 raise NotApplied._because(f"{leader.address}: {reason}", meaning + advice, code) from None
             raise OutcomeUnknown(f"{leader.address}: {reason}; it may have been done", code) from None
 
-    def _error_of(self, member: KnownMember) -> str:
-        error = self._cluster.search.error_of(member)
-        return _SILENT if error in ("", NOT_ASKED) else error
+    def _failure_of(self, member: KnownMember) -> MemberFailure:
+        failure = self._cluster.search.failure_of(member)
+        return failure if failure.has_occurred else TIMED_OUT
 
     def _deadline(self, meaning: str) -> float:
         self._cluster.check(meaning)
@@ -285,9 +302,10 @@ class Administration:
             self._pause(backoff, deadline, NotApplied._because(reason, NOT_DONE, "UNAVAILABLE"))
 
 
-def _row(member_id: int, address: str, reply: wire.StatusReply | None, error: str) -> NodeStatus:
+def _row(member_id: int, address: str, reply: wire.StatusReply | None, failure: MemberFailure) -> NodeStatus:
     if reply is None:
-        return NodeStatus(member_id, address, "unreachable", error=error or _SILENT)
+        awaits_users = failure.kind is Cause.AWAITS_USERS
+        return NodeStatus(member_id, address, "unreachable", error=str(failure), awaits_users=awaits_users)
     fields: dict[str, Any] = {name: getattr(reply, name) for name in _COPIED_FIELDS}
     return NodeStatus(reply.id, address, **fields)
 

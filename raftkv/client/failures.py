@@ -6,7 +6,7 @@ of 0.1.0 send nothing else, and neither do gRPC, TLS and the system.
 
 from __future__ import annotations
 
-from enum import Enum
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from raftkv.client.errors import Error
@@ -23,16 +23,6 @@ may have ended because the member was just being stopped."""
 REFUSALS: Final = StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED
 NO_EFFECT: Final = ("INVALID_ARGUMENT", "FAILED_PRECONDITION", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED")
 """With these statuses, the leader has done nothing. FAILED_PRECONDITION may mean that it no longer leads."""
-CONNECTION_REFUSED: Final = "connection refused"
-"""The error of a member (`NodeStatus.error`) if no program listens at its address."""
-_NO_CONNECTIONS: Final = "too many clients are connected for its limit of open files (ulimit -Hn)"
-_NO_FILES: Final = "out of open files (ulimit -Hn)"
-_ADDRESS_FULL: Final = "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)"
-AT_LIMIT: Final = {_NO_CONNECTIONS: "connections", _NO_FILES: "open_files", _ADDRESS_FULL: "connections_per_address"}
-"""The error of a member that runs, but accepts no further client -> its limit (protocol/capacity.py)."""
-NOT_A_NODE: Final = "not a raftkv node"
-NOT_ASKED: Final = "not asked yet"
-UNRESOLVED: Final = "cannot resolve {host}"
 _HANDSHAKE_ENDED: Final = "during the TLS handshake"
 
 
@@ -64,9 +54,43 @@ class FailureKind(Enum):
     HANDSHAKE_ENDED = (_HANDSHAKE_ENDED,)
 
 
+class Cause(Enum):
+    """The kind of a `MemberFailure`. Code branches on this; the failure's texts are only for people."""
+
+    NONE = auto()
+    """The member has responded."""
+    NOT_ASKED = auto()
+    UNRESOLVED = auto()
+    CONNECTION_REFUSED = auto()
+    """No program listens at the address."""
+    NOT_A_NODE = auto()
+    UNAVAILABLE = auto()
+    """The call has ended with this gRPC status, and nothing more is known."""
+    CLOCK_BEHIND = auto()
+    """TLS has failed as it does if the clock of one side is behind the other's certificate."""
+    TOKEN_REFUSED = auto()
+    AWAITS_USERS = auto()
+    OTHER_CLUSTER = auto()
+    NO_RELAY = auto()
+    NO_CONNECTIONS = auto()
+    NO_FILES = auto()
+    ADDRESS_FULL = auto()
+    OTHER = auto()
+    """Any failure that needs no treatment of its own."""
+
+
+AT_LIMIT: Final = {
+    Cause.NO_CONNECTIONS: "connections",
+    Cause.NO_FILES: "open_files",
+    Cause.ADDRESS_FULL: "connections_per_address",
+}
+"""The failure of a member that runs, but accepts no further client -> its limit (protocol/capacity.py)."""
+
+
 class MemberFailure(NamedTuple):
     """Why a member has not responded. As a text, this is `NodeStatus.error`."""
 
+    kind: Cause
     reason: str
     advice: str = ""
     """What to do, if the client and the member do not accept each other."""
@@ -74,6 +98,20 @@ class MemberFailure(NamedTuple):
     def __str__(self) -> str:
         return f"{self.reason}; {self.advice}" if self.advice else self.reason
 
+    @property
+    def has_occurred(self) -> bool:
+        """Whether a call has failed. It is False if the member has responded, or has not been asked yet."""
+        return self.kind not in (Cause.NONE, Cause.NOT_ASKED)
+
+
+NO_FAILURE: Final = MemberFailure(Cause.NONE, "")
+NOT_ASKED: Final = MemberFailure(Cause.NOT_ASKED, "not asked yet")
+CONNECTION_REFUSED: Final = MemberFailure(Cause.CONNECTION_REFUSED, "connection refused")
+OTHER_CLUSTER: Final = MemberFailure(Cause.OTHER_CLUSTER, "belongs to another cluster")
+TIMED_OUT: Final = MemberFailure(Cause.OTHER, StatusCode.DEADLINE_EXCEEDED.name)
+_NOT_A_NODE: Final = MemberFailure(Cause.NOT_A_NODE, "not a raftkv node")
+_CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")
+"""What OpenSSL reports if this machine's clock, or the member's, is behind the other's certificate."""
 
 _UNKNOWN_CA: Final = (
     "give the CA certificate that signed the server's certificate (ca, --cacert), or the latest copy of your profile"
@@ -104,16 +142,20 @@ _ADVICE: Final = {
 }
 """Part of a failed call's details -> what to do."""
 _KNOWN_FAILURES: Final = {
-    "cannot resolve": UNRESOLVED,
+    "cannot resolve": MemberFailure(Cause.UNRESOLVED, "cannot resolve {host}"),
     "connection refused": CONNECTION_REFUSED,
-    AWAITS_USERS: AWAITS_USERS,
-    "not a grpc server": NOT_A_NODE,
-    "can't start new thread": "can't start new thread",
-    "max_connections_per_address": _ADDRESS_FULL,
-    "too many clients are connected": _NO_CONNECTIONS,
-    "the node is out of open files": _NO_FILES,
+    AWAITS_USERS: MemberFailure(Cause.AWAITS_USERS, AWAITS_USERS),
+    "not a grpc server": _NOT_A_NODE,
+    "can't start new thread": MemberFailure(Cause.OTHER, "can't start new thread"),
+    "max_connections_per_address": MemberFailure(
+        Cause.ADDRESS_FULL, "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)"
+    ),
+    "too many clients are connected": MemberFailure(
+        Cause.NO_CONNECTIONS, "too many clients are connected for its limit of open files (ulimit -Hn)"
+    ),
+    "the node is out of open files": MemberFailure(Cause.NO_FILES, "out of open files (ulimit -Hn)"),
 }
-"""Part of a failed call's details, in lower case -> reason. The gRPC status alone does not distinguish a wrong host
+"""Part of a failed call's details, in lower case -> failure. The gRPC status alone does not distinguish a wrong host
 name or port from a stopped server."""
 
 
@@ -140,7 +182,14 @@ def split_details(details: str) -> tuple[str, str]:
 def _with_advice(details: str) -> MemberFailure | None:
     """Add advice to a failed call's details. Returns None if they are not about TLS, users or a proxy."""
     advice = next((advice for part, advice in _ADVICE.items() if part in details), "")
-    return MemberFailure(without_advice(details), advice) if advice else None
+    return _refusal(details, advice) if advice else None
+
+
+def _refusal(details: str, advice: str = "") -> MemberFailure:
+    reason = without_advice(details)
+    if any(text in reason for text in _CLOCK_IS_BEHIND):
+        return MemberFailure(Cause.CLOCK_BEHIND, reason, advice)
+    return MemberFailure(Cause.TOKEN_REFUSED if is_token_refused(reason) else Cause.OTHER, reason, advice)
 
 
 def without_advice(text: str) -> str:
@@ -149,17 +198,23 @@ def without_advice(text: str) -> str:
 
 
 def member_failure(address: str, code: StatusCode, details: str) -> MemberFailure:
+    """Classify and describe a failed call to the member at this address."""
     if details.startswith(PROXY_ERROR):
-        return MemberFailure(details)
+        return MemberFailure(Cause.OTHER, details)
     if "it responds with 'HTTP/1.1 400" in details:  # as nginx does to plain text at a port with TLS
-        return MemberFailure(f"{PROXY_ERROR} 400", "check the port, and whether it expects TLS (ca, --cacert)")
+        return MemberFailure(
+            Cause.OTHER, f"{PROXY_ERROR} 400", "check the port, and whether it expects TLS (ca, --cacert)"
+        )
     if code in (StatusCode.OK, StatusCode.INTERNAL, StatusCode.UNIMPLEMENTED):
-        return MemberFailure(NOT_A_NODE)
+        return _NOT_A_NODE
     if advised := _with_advice(details):
         return advised
-    host, text = address.rpartition(":")[0], details.lower()
-    known = next((words.format(host=host) for part, words in _KNOWN_FAILURES.items() if part in text), "")
-    return MemberFailure(known or (without_advice(details) if code in REFUSALS else code.name))
+    for part, failure in _KNOWN_FAILURES.items():
+        if part in details.lower():
+            return failure._replace(reason=failure.reason.format(host=address.rpartition(":")[0]))
+    if code in REFUSALS:
+        return _refusal(details)
+    return MemberFailure(Cause.UNAVAILABLE if code is StatusCode.UNAVAILABLE else Cause.OTHER, code.name)
 
 
 def count_refusals(code: StatusCode, details: str, has_user: bool, before: int) -> int:

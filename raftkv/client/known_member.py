@@ -6,7 +6,7 @@ from enum import IntEnum
 from typing import Final
 
 from raftkv.client.access.relay import RelayAddress
-from raftkv.client.failures import NOT_ASKED, UNRESOLVED, MemberFailure
+from raftkv.client.failures import NOT_ASKED, Cause
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc.sockets.connecting import resolves_slowly
 from raftkv.wire.raft_pb2 import StatusReply
@@ -49,12 +49,10 @@ class KnownMember:
         """The status in its last response."""
         self.call: MemberCall | None = None
         """The call in progress that asks for its status."""
-        self.error = NOT_ASKED
-        """The reason if it did not respond the last time, as in `NodeStatus.error`; otherwise empty."""
-        self.failure = MemberFailure(NOT_ASKED)
-        """The parts of `error`, if that has the same text."""
+        self.failure = NOT_ASKED
+        """Why it did not respond the last time; NO_FAILURE if it did."""
         self.other_origin = b""
-        """If the error is OTHER_CLUSTER: the origin of that cluster; empty if the node has no cluster id yet."""
+        """If the failure is OTHER_CLUSTER: the origin of that cluster; empty if the node has no cluster id yet."""
         self.refusals = 0
         """The result of `count_refusals`. If it is at least `CERTAIN`, the member and the client do not accept each
         other, and another attempt would fail."""
@@ -78,6 +76,11 @@ class KnownMember:
         """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
         self.relay: KnownMember | None = None
         """The leader as it is reached through this address."""
+
+    @property
+    def error(self) -> str:
+        """The text of `failure`, as in `NodeStatus.error`; empty if the member has responded."""
+        return str(self.failure)
 
     def estimate_load(self) -> None:
         """Call this after a response. The time by which it was slower than the fastest was spent in queues."""
@@ -107,7 +110,7 @@ class KnownMember:
     @property
     def awaits_name_server(self) -> bool:
         """Whether its last call has ended before the lookup of its name."""
-        return self.error == UNRESOLVED.format(host=self.address.rpartition(":")[0]) and resolves_slowly(self.address)
+        return self.failure.kind is Cause.UNRESOLVED and resolves_slowly(self.address)
 
     @property
     def status_timeout_s(self) -> float:

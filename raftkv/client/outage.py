@@ -13,7 +13,8 @@ from typing import Final, TypeVar
 
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied
-from raftkv.client.search import OTHER_CLUSTER, Backoff
+from raftkv.client.failures import OTHER_CLUSTER, Cause
+from raftkv.client.search import Backoff
 from raftkv.client.tasks import sleep
 
 T = TypeVar("T")
@@ -67,7 +68,7 @@ class Outage:
     def follow_restore(self) -> None:
         """Raises NotApplied if a foreign cluster has taken the place of the client's."""
         members = self._cluster.search.members
-        others = [member for member in members if member.error == OTHER_CLUSTER and member.other_origin]
+        others = [member for member in members if member.failure.kind is Cause.OTHER_CLUSTER and member.other_origin]
         if 2 * len(others) <= len(members) or not all(member.error for member in members):
             return
         if all(member.other_origin != self._cluster.search.origin for member in others):

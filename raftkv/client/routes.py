@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.client.failures import NOT_ASKED
+from raftkv.client.failures import NOT_ASKED, Cause, MemberFailure
 from raftkv.client.known_member import KnownMember, Route, is_own_address
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply
@@ -23,8 +23,8 @@ _CROWDED_HEAD_START_S: Final = 1.0
 """The same for a leader that was reachable, and may be busy with TLS handshakes, to which a relay would add."""
 ATTEMPTS_PER_MEMBER: Final = 8
 """To reach a certain member behind a load balancer, connect at most this many times for each member."""
-NO_RELAY: Final = "a relay needs a version after 1.2.0 on both members"
-LEADER_CHANGED: Final = "the leader has changed"
+NO_RELAY: Final = MemberFailure(Cause.NO_RELAY, "a relay needs a version after 1.2.0 on both members")
+LEADER_CHANGED: Final = MemberFailure(Cause.OTHER, "the leader has changed")
 
 
 def route_to(member: KnownMember, status: StatusReply) -> Route:
@@ -57,7 +57,7 @@ def _may_reach_leader(member: KnownMember, follower: StatusReply, distance_s: fl
     if member.call is not None and waited_s > _HEAD_START_S:
         return False
     if member.error or member.status is None:
-        return member.error == NOT_ASKED
+        return member.failure.kind is Cause.NOT_ASKED
     # An advertised address such as 127.0.0.1:50051 may lead to quite another node on the client's machine.
     return member.status.id == member.id and follower.cluster_id in (b"", member.status.cluster_id)
 
@@ -81,11 +81,11 @@ def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> Kn
     return idle[0] if idle else None
 
 
-def relay_failure(leader_id: int, status: StatusReply) -> str:
-    """Why the response to a relayed status call is not that leader's; empty if it is."""
+def relay_failure(leader_id: int, status: StatusReply) -> MemberFailure | None:
+    """Why the response to a relayed status call is not that leader's; None if it is."""
     if status.leader_id != leader_id:
         return LEADER_CHANGED
-    return "" if status.role == "leader" else NO_RELAY
+    return None if status.role == "leader" else NO_RELAY
 
 
 def why_out_of_reach(members: Sequence[KnownMember]) -> str:
@@ -94,11 +94,11 @@ def why_out_of_reach(members: Sequence[KnownMember]) -> str:
         leader = next((each for each in members if each.id == status.leader_id), None)
         if leader is None:
             continue
-        error = "no response from it" if leader.error in ("", NOT_ASKED) else leader.error
+        error = leader.error if leader.failure.has_occurred else "no response from it"
         text = f"{member.address} follows member {leader.id}, which this client can't reach at {leader.address}"
-        relay_error = member.relay.error if member.relay else ""
-        if not status.HasField("reachability") or relay_error == NO_RELAY:
+        failure = member.relay.failure if member.relay else NOT_ASKED
+        if not status.HasField("reachability") or failure.kind is Cause.NO_RELAY:
             return f"{text} ({error}), and {NO_RELAY}"
-        cause = "no response in time" if relay_error in ("", NOT_ASKED) else relay_error
+        cause = failure if failure.has_occurred else "no response in time"
         return f"{text} ({error}), nor by a relay ({cause})"
     return ""

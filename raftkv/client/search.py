@@ -20,7 +20,7 @@ leader, the client need not wait that long: a former leader that still runs refu
 the client asks all members again.
 
 A search changes only under the client's lock, and only the worker's thread runs its rounds. Any thread may call
-`why_no_leader` and `error_of`, without the lock.
+`why_no_leader` and `failure_of`, without the lock.
 """
 
 from __future__ import annotations
@@ -37,7 +37,16 @@ from google.protobuf.message import DecodeError
 from raftkv.client.access.access import Access
 from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.debug_log import DebugLog
-from raftkv.client.failures import CERTAIN, NOT_ASKED, MemberFailure, count_refusals, member_failure
+from raftkv.client.failures import (
+    CERTAIN,
+    NO_FAILURE,
+    OTHER_CLUSTER,
+    TIMED_OUT,
+    Cause,
+    MemberFailure,
+    count_refusals,
+    member_failure,
+)
 from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
 from raftkv.client.routes import may_ask, next_relay, relay_failure, route_to, why_out_of_reach
 from raftkv.client.worker import Worker
@@ -76,11 +85,9 @@ DISTANT_S: Final = 0.25
 _FILES_S: Final = 5.0
 """How often a client that gets responses reads its files again (access/renewal.py)."""
 _FILES_IN_OUTAGE_S: Final = 1.0
-_NO_LOGIN: Final = "cannot confirm the password, which may be wrong or new: it needs a leader for that"
-OTHER_CLUSTER: Final = "belongs to another cluster"
-_CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")
-"""What OpenSSL reports if this machine's clock, or the member's, is behind the other's certificate. After a boot, that
-lasts only until the clock is set."""
+_NO_LOGIN: Final = MemberFailure(
+    Cause.OTHER, "cannot confirm the password, which may be wrong or new: it needs a leader for that"
+)
 
 OnStatus = Callable[["KnownMember", "StatusReply | None", bool], object]
 
@@ -201,8 +208,8 @@ class Search:
     def is_refused(self) -> bool:
         """Whether a search is pointless: the members that can be reached do not accept this client, or it does not
         accept them."""
-        if any(text in member.error for member in self.members for text in _CLOCK_IS_BEHIND):
-            return False
+        if any(member.failure.kind is Cause.CLOCK_BEHIND for member in self.members):
+            return False  # after a boot, that lasts only until the clock is set
         # A round may still wait for a relay. If it ended after `reset`, the next call would fail without a new attempt.
         has_all_responses = self._round is None and all(member.call is None for member in self.members)
         # Not the property `has_found_none`: it is False while a leader is known, even one that refuses the client now.
@@ -227,7 +234,7 @@ class Search:
         responding = [m for m in self.members if not m.error]
         if not responding or not all(m.status and m.status.is_removed for m in responding):
             return ""
-        silent = ", ".join(f"{m.address} ({self.error_of(m)})" for m in self.members if m.error)
+        silent = ", ".join(f"{m.address} ({self.failure_of(m)})" for m in self.members if m.error)
         text = f"the node at {responding[0].address} was removed from its cluster"
         return f"{text}, and no member responds at {silent}" if silent else text
 
@@ -237,12 +244,12 @@ class Search:
         responding = {m.id: m.status for m in self.members if not (m.error or (m.status and m.status.is_removed))}
         if responding and all(status is not None and status.awaits_init for status in responding.values()):
             return "UNAVAILABLE", f"each member that responds {AWAITS_INIT}"
-        if not responding and any(member.error == AWAITS_USERS for member in self.members):
+        if not responding and any(member.failure.kind is Cause.AWAITS_USERS for member in self.members):
             return "UNAVAILABLE", f"each member that responds {AWAITS_USERS}"
         if not responding:
-            silent = [f"{m.address} ({self.error_of(m)})" for m in self.members]
+            silent = [f"{m.address} ({self.failure_of(m)})" for m in self.members]
             return "UNAVAILABLE", f"no member responds at {', '.join(silent)}"
-        if out_of_reach := why_out_of_reach([m for m in self.members if m.error != OTHER_CLUSTER]):
+        if out_of_reach := why_out_of_reach([m for m in self.members if m.failure.kind is not Cause.OTHER_CLUSTER]):
             return "UNAVAILABLE", out_of_reach + self._mixed_lists()
         if shared := next((m for m in self.members if m.is_shared and not m.error), None):
             return "UNAVAILABLE", f"several members respond at {shared.address}, and none leads"
@@ -252,10 +259,10 @@ class Search:
         why = "" if 2 * count > known else ": a majority has to be running"
         return "UNAVAILABLE", f"{count} of {known} members respond, and none leads{why}{self._mixed_lists()}"
 
-    def error_of(self, member: KnownMember) -> str:
-        """The reason why a member has not responded; empty if it has."""
+    def failure_of(self, member: KnownMember) -> MemberFailure:
+        """Why a member has not responded; NO_FAILURE if it has."""
         login = self._access.login
-        return _NO_LOGIN if login is not None and member.address in login.asked else member.error
+        return _NO_LOGIN if login is not None and member.address in login.asked else member.failure
 
     def reset(self) -> None:
         """Let the next search begin at once. Called when no caller needs the leader any more."""
@@ -315,7 +322,7 @@ class Search:
         named = follower.status.leader_id if follower.status and not follower.is_shared else 0
         return named not in (0, follower.id) and any(
             member.id == named
-            and member.error in ("", NOT_ASKED)
+            and not member.failure.has_occurred
             and (member.call is not None or member is self.leader)
             for member in self.members
         )
@@ -343,7 +350,7 @@ class Search:
         if current is not None and current is self._round:
             current.waiting.discard(member)
             for newcomer in self.members:
-                if newcomer.error == NOT_ASKED:
+                if newcomer.failure.kind is Cause.NOT_ASKED:
                     self._ask_in_round(current, newcomer)
             self._ask_relay(current)
             if not current.waiting:
@@ -366,7 +373,7 @@ class Search:
     def _follow(self, reply: StatusReply, member: KnownMember) -> None:
         if member.route is Route.DIRECT and (route := route_to(member, reply)) is not Route.DIRECT:
             alias, member = member, member.relay_to(reply.id)
-            member.route, member.status, member.error = route, reply, ""
+            member.route, member.status, member.failure = route, reply, NO_FAILURE
             member.response_s, member.responded_at = alias.response_s, alias.responded_at
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
         # driver would take this for a change of leader, and close the connection if a response is slow.
@@ -397,7 +404,8 @@ class Search:
                     if leader is None and addresses:
                         self._worker.post(lambda: self._give(addresses))
                     elif leader is not None and not self._worker.is_closed:
-                        renewal.present(leader.address, (m.address for m in self.members if m.error != OTHER_CLUSTER))
+                        ours = (m.address for m in self.members if m.failure.kind is not Cause.OTHER_CLUSTER)
+                        renewal.present(leader.address, ours)
             finally:
                 self._is_reading_files = False
 
@@ -451,14 +459,14 @@ class Search:
                     return  # a load balancer gave this call to a member that hangs, and a later call has succeeded
                 if reply is not None and not self._is_ours(reply):
                     member.other_origin = origin_of(reply.cluster_id)
-                    reply, failure = None, MemberFailure(OTHER_CLUSTER)
+                    reply, failure = None, OTHER_CLUSTER
                     avoid(member.address)
                 if reply is not None and member.route is not Route.DIRECT and (why := relay_failure(member.id, reply)):
-                    reply, failure = None, MemberFailure(why)
-                member.error = "" if reply is not None else str(failure)
+                    reply, failure = None, why
+                member.failure = NO_FAILURE if reply is not None else failure
                 if member.error and member.relay is not None:
-                    member.relay.error = member.error
-                member.failure, member.refusals = failure, refusals
+                    member.relay.failure = failure
+                member.refusals = refusals
                 now = monotonic()
                 if reply is not None:
                     member.response_s, member.responded_at, member.silence_s = now - asked_at, now, _SILENCE_S
@@ -466,8 +474,8 @@ class Search:
                 elif now - asked_at >= 0.9 * silence_s:
                     if is_search:
                         member.silence_s = min(2 * silence_s, CONNECT_S)
-                    elif failure.reason == StatusCode.UNAVAILABLE.name:
-                        member.error = StatusCode.DEADLINE_EXCEEDED.name
+                    elif failure.kind is Cause.UNAVAILABLE:
+                        member.failure = TIMED_OUT
                 if self._access.has_tls:
                     if reply is not None:
                         member.estimate_load()
@@ -513,12 +521,12 @@ class Search:
             # Forget silent members that were removed or have moved: rounds that find no leader would wait for them.
             addresses = {named.address for named in reply.members}
             self.members = tuple(
-                m for m in self.members if m.is_given or m.address in addresses or m.error in ("", NOT_ASKED)
+                m for m in self.members if m.is_given or m.address in addresses or not m.failure.has_occurred
             )
         # The response may list a member at another address than the client knows, for example with another host name.
         # The listed address is added only if the last attempt at the known one has failed: then the member may have
         # moved.
-        found = {known.id for known in self.members if known.error in ("", NOT_ASKED) and not known.is_shared}
+        found = {known.id for known in self.members if not known.failure.has_occurred and not known.is_shared}
         self.learn(m for m in reply.members if m.id not in found)
 
     def _mixed_lists(self) -> str:

@@ -16,7 +16,7 @@ _FULL: Final = 0.8
 def check_admission(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that have no connection left for DOCTOR either."""
     for member in view.silent:
-        if name := AT_LIMIT.get(member.error):
+        if name := AT_LIMIT.get(member.failure.kind):
             problem = f"{member.name} runs, but refuses new clients: {member.error}"
             ids = [member.id] if member.id else []
             yield Finding.of("limit_reached", problem, sentence(SHORTAGES[name].fix), ids)

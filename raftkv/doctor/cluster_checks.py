@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from raftkv.client.failures import AT_LIMIT, CONNECTION_REFUSED, UNRESOLVED
+from raftkv.client.failures import AT_LIMIT, Cause
 from raftkv.client.routes import NO_RELAY
-from raftkv.client.search import OTHER_CLUSTER
 from raftkv.doctor.finding_table import CRITICAL, NOTICE, WARNING
 from raftkv.doctor.report import Finding, lease_wait_text, sentence
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness
@@ -28,7 +27,7 @@ _IF_LOST: Final = ' If they are gone for good, see "Loss of a majority" in the m
 def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
     """Members with FOUNDING = init that serve no application yet."""
     if _awaits_init(view):
-        silent = [member for member in view.silent if member.error != AWAITS_USERS]
+        silent = [member for member in view.silent if member.failure.kind is not Cause.AWAITS_USERS]
         problem = f"each member that responds {AWAITS_INIT if view.responding else AWAITS_USERS}"
         advice = (
             "For a new cluster, start all members and run `raftkv init`. If it has run before, start the members that "
@@ -43,12 +42,14 @@ def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
 def _awaits_init(view: ExaminedCluster) -> bool:
     if view.responding:
         return all(member.reply.awaits_init for member in view.responding)
-    return any(member.error == AWAITS_USERS for member in view.silent)
+    return any(member.failure.kind is Cause.AWAITS_USERS for member in view.silent)
 
 
 def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     """Whether a majority responds, and whether there would still be one if another member failed."""
-    full = [member for member in view.silent if member.error in AT_LIMIT]  # they run, as `check_admission` reports
+    full = [
+        member for member in view.silent if member.failure.kind in AT_LIMIT
+    ]  # they run, as `check_admission` reports
     if _awaits_init(view) or (full and not view.responding):
         return
     if view.only_removed:
@@ -58,7 +59,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     if not view.responding:
         tried = ", ".join(f"{member.address} ({member.error})" for member in view.silent)
         advice = _advice_on(view.silent, "")
-        if any(member.advice for member in view.silent):
+        if any(member.failure.advice for member in view.silent):
             yield Finding.of("refused", f"the members and this program do not accept each other: {tried}", advice)
         else:
             yield Finding.of("no_majority", f"no member responds: {tried}", advice)
@@ -89,7 +90,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     for member in down:
         is_last = member.id in voters and working == needed
         more = "; the cluster stops if one more fails" if is_last else ""
-        what = OTHER_CLUSTER if member.error == OTHER_CLUSTER else f"does not respond: {member.error}"
+        what = member.error if member.failure.kind is Cause.OTHER_CLUSTER else f"does not respond: {member.error}"
         problem = f"{member.name} {what}{more}"
         yield Finding.of("unreachable", problem, _advice_on([member]), [member.id])
     if not silent and len(voters) == needed:
@@ -104,12 +105,13 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
 def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that run, but that this program can't reach at their addresses."""
     hidden, relayed = view.out_of_reach, [member for member in view.responding if member.relayed_by]
-    if hidden and all(member.error in AT_LIMIT for member in view.silent):
+    if hidden and all(member.failure.kind in AT_LIMIT for member in view.silent):
         return
-    fix = next((sentence(member.advice) for member in hidden if member.advice), "")
+    fix = next((sentence(member.failure.advice) for member in hidden if member.failure.advice), "")
     if (leader := view.hidden_leader) is not None:
         problem = f"this program can't reach {_names(view.silent)}, but a member reports that member {leader.id} leads"
-        advice = f"Run DOCTOR where it reaches the leader, or again if that has only just failed. {sentence(NO_RELAY)}"
+        advice = "Run DOCTOR where it reaches the leader, or again if that has only just failed. "
+        advice += sentence(NO_RELAY.reason)
         yield Finding.of("out_of_reach", problem, fix or advice, [member.id for member in view.silent])
     elif hidden or relayed:
         facts = [f"reaches the leader, {member.name}, only through {member.relayed_by}" for member in relayed]
@@ -133,14 +135,14 @@ def _last_resort(view: ExaminedCluster) -> str:
 
 def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str:
     """What to do about members that do not respond. Only a cluster with a majority can replace one."""
-    errors = {member.error for member in silent}
-    if advice := next((member.advice for member in silent if member.advice), ""):
+    causes = {member.failure.kind for member in silent}
+    if advice := next((member.failure.advice for member in silent if member.failure.advice), ""):
         return sentence(advice)
-    if errors == {CONNECTION_REFUSED}:
+    if causes == {Cause.CONNECTION_REFUSED}:
         return f"Start the node (a new member with --join); the last line of its log says why it has stopped.{if_gone}"
-    if any(member.error == UNRESOLVED.format(host=member.address.rpartition(":")[0]) for member in silent):
+    if Cause.UNRESOLVED in causes:
         return "Correct the name in DNS or /etc/hosts, or give the member another address (MEMBER MOVE id=address)."
-    if OTHER_CLUSTER in errors:
+    if Cause.OTHER_CLUSTER in causes:
         return 'A node of another cluster listens there. Before you stop it, see "Two clusters" in the manual.'
     return "Check whether the node runs, what its log says, and whether the network or a firewall is in the way."
 

@@ -9,7 +9,7 @@ from dataclasses import asdict
 from queue import Empty, SimpleQueue
 from typing import Any, Final
 
-from raftkv.client.search import OTHER_CLUSTER
+from raftkv.client.failures import OTHER_CLUSTER
 from raftkv.client.threads import start
 from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember, examine
@@ -53,7 +53,7 @@ class Findings:
     def _examine(self, id: int, address: str) -> ExaminedMember:
         member, ours = examine(id, address, self._status), self._cluster_id()
         is_foreign = ours and member.reply.cluster_id not in (b"", ours)
-        return ExaminedMember(id, address, error=OTHER_CLUSTER) if is_foreign else member
+        return ExaminedMember(id, address, failure=OTHER_CLUSTER) if is_foreign else member
 
     def _status(self, id: int, request: StatusRequest) -> bytes:
         ends: SimpleQueue[tuple[bytes, RpcError]] = SimpleQueue()

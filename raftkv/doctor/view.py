@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client.access.relay import RelayAddress
-from raftkv.client.administration import NodeStatus, without_vote, witnesses
-from raftkv.client.failures import MemberFailure, member_failure
+from raftkv.client.administration import Administration, NodeStatus, without_vote, witnesses
+from raftkv.client.failures import NO_FAILURE, Cause, MemberFailure, member_failure
 from raftkv.client.internal import cluster_of
 from raftkv.client.known_member import KnownMember
 from raftkv.client.routes import ATTEMPTS_PER_MEMBER
@@ -55,18 +55,21 @@ class ExaminedMember:
     address: str
     reply: StatusReply = field(default_factory=StatusReply)
     """Empty if the member does not respond."""
-    error: str = ""
+    failure: MemberFailure = NO_FAILURE
     """Why it does not."""
     clocks: Sequence[ClockReading] = ()
     """Two readings, if it responds."""
-    advice: str = ""
-    """What to do about `error`, if this program and the member do not accept each other."""
     relayed_by: str = ""
     """As in `NodeStatus`."""
 
     @property
     def name(self) -> str:
         return f"member {self.id} ({self.address})" if self.id else self.address
+
+    @property
+    def error(self) -> str:
+        """The reason of `failure`, for people."""
+        return self.failure.reason
 
     def metric(self, name: str, default: float = 0.0, /, **labels: object) -> float:
         """The value of a metric, or `default` if the member does not report it. Raises LookupError if the metric is not
@@ -160,15 +163,15 @@ def look(client: Client) -> ExaminedCluster:
 
 def ask_members(client: Client, ask: Callable[[int, str, CallStatus], ExaminedMember]) -> list[ExaminedMember]:
     """Call `ask` with the id and the address of each member that responds, all at the same time."""
-    rows = client.status()
     cluster = cluster_of(client)
+    statuses = Administration(cluster).status_and_failures()
+    rows = [row for row, _ in statuses]
     members = cluster.search.members
     # A node that was started with a wrong id claims the id of another member, which is known by its address.
     listed = {(row.id, row.address) for row in rows}
     responding = [(m.status.id, m) for m in members if m.status and not m.error]
     known = dict(sorted(responding, key=lambda each: (each[0], each[1].address) in listed))
     known |= {row.id: KnownMember(RelayAddress(row.relayed_by), row.id) for row in rows if row.relayed_by}
-    failures = {str(member.failure): member.failure for member in members}
 
     def call(id: int, request: StatusRequest) -> bytes:
         deadline = time.monotonic() + cluster.timeout
@@ -178,13 +181,12 @@ def ask_members(client: Client, ask: Callable[[int, str, CallStatus], ExaminedMe
                 return data
         raise RpcError(StatusCode.UNAVAILABLE, "other members respond at its address")
 
-    def look_at(row: NodeStatus) -> ExaminedMember:
+    def look_at(row: NodeStatus, failure: MemberFailure) -> ExaminedMember:
         if row.role == "unreachable" or row.id not in known:
-            reason, advice = failures.get(row.error, MemberFailure(row.error))
-            return ExaminedMember(row.id, row.address, error=reason, advice=advice)
+            return ExaminedMember(row.id, row.address, failure=failure)
         return replace(ask(row.id, row.address, call), relayed_by=row.relayed_by)
 
-    return [each.result() for each in [start(look_at, row) for row in rows]]
+    return [each.result() for each in [start(look_at, row, failure) for row, failure in statuses]]
 
 
 def examine(id: int, address: str, call: CallStatus, names_clients: bool = False) -> ExaminedMember:
@@ -198,10 +200,10 @@ def examine(id: int, address: str, call: CallStatus, names_clients: bool = False
             request = StatusRequest(examine=True, certificates=wants_clients, clients=_CLIENTS * wants_clients)
             reply = StatusReply.FromString(call(id, request))
             if not reply.HasField("examination"):
-                return ExaminedMember(id, address, error="too old", advice=f"member {id} {TOO_OLD}")
+                failure = MemberFailure(Cause.OTHER, "too old", f"member {id} {TOO_OLD}")
+                return ExaminedMember(id, address, failure=failure)
             found = reply.examination
             clocks.append(ClockReading(asked, time.monotonic(), found.time_us / 1e6, found.steady_us / 1e6))
     except RpcError as error:
-        reason, advice = member_failure(address, error.code, error.details)
-        return ExaminedMember(id, address, error=reason, advice=advice)
-    return ExaminedMember(id, address, reply, "", clocks)
+        return ExaminedMember(id, address, failure=member_failure(address, error.code, error.details))
+    return ExaminedMember(id, address, reply, clocks=clocks)

@@ -10,7 +10,6 @@ import pytest
 
 from raftkv.cli.responses import TextPrinter
 from raftkv.client.administration import ClusterMember, NodeStatus
-from raftkv.protocol.founding import AWAITS_USERS
 from tests.cli.test_client import json_replies, run
 from tests.support.addresses import IPV6_HOSTS
 from tests.support.fake_cluster import FakeCluster
@@ -53,8 +52,7 @@ def test_table_shows_ipv6_addresses_unchanged(capsys):
 
 
 def test_status_does_not_call_a_node_unreachable_that_waits_for_init(capsys):
-    errors = AWAITS_USERS, "connection refused"
-    TextPrinter(sys.stdout).value([NodeStatus(0, "h:1", "unreachable", error=error) for error in errors])
+    TextPrinter(sys.stdout).value([NodeStatus(0, "h:1", "unreachable", awaits_users=waits) for waits in (True, False)])
     _, *rows, reason = capsys.readouterr().out.splitlines()
     assert [row.split()[2] for row in rows] == ["waiting", "unreachable"]
     assert "raftkv init" in reason

@@ -14,12 +14,13 @@ import grpc
 import pytest
 
 from raftkv.client.client import Client, NotApplied
-from raftkv.client.failures import member_failure
-from raftkv.client.search import NOT_ASKED, Search
+from raftkv.client.failures import Cause, member_failure
+from raftkv.client.search import Search
 from raftkv.client.worker import Worker
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.stream import Stream
+from raftkv.server.failures import INVALID_TOKEN, ONLY_ADMINISTRATOR
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, Member, StatusReply
 from tests.client.timeouts import timeout_of, times_out
 from tests.support.fake_cluster import (
@@ -64,7 +65,7 @@ def test_hanging_member_does_not_delay_the_search(cluster: FakeCluster, monkeypa
     cluster.members[2].pause()
     with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "value")
-        assert client._cluster.search.members[1].error == NOT_ASKED, "its first call has not ended yet"
+        assert client._cluster.search.members[1].failure.kind is Cause.NOT_ASKED, "its first call has not ended yet"
 
 
 @pytest.mark.parametrize("hint", [True, False])
@@ -323,6 +324,24 @@ def test_wrong_host_name_is_named() -> None:
 )
 def test_failed_status_call_is_explained_in_plain_words(code: str, details: str, says: str) -> None:
     assert str(member_failure("a:1", StatusCode[code], details)) == says
+
+
+@pytest.mark.parametrize(
+    ("code", "details", "kind"),
+    [
+        ("UNAVAILABLE", "cannot resolve a: Name or service not known", Cause.UNRESOLVED),
+        ("UNAVAILABLE", "Connection refused", Cause.CONNECTION_REFUSED),
+        ("UNAVAILABLE", "Connection reset by peer", Cause.UNAVAILABLE),
+        ("UNAVAILABLE", ONLY_ADMINISTRATOR.details, Cause.AWAITS_USERS),
+        ("UNIMPLEMENTED", "Method not found!", Cause.NOT_A_NODE),
+        ("PERMISSION_DENIED", "not accepted: certificate is not yet valid", Cause.CLOCK_BEHIND),
+        ("PERMISSION_DENIED", "it has ended the connection: bad certificate", Cause.CLOCK_BEHIND),
+        ("PERMISSION_DENIED", "not accepted: certificate has expired", Cause.OTHER),
+        ("UNAUTHENTICATED", INVALID_TOKEN.details, Cause.TOKEN_REFUSED),
+    ],
+)
+def test_failed_status_call_has_a_kind(code: str, details: str, kind: Cause) -> None:
+    assert member_failure("a:1", StatusCode[code], details).kind is kind
 
 
 def test_other_program_at_the_address_is_recognized() -> None:

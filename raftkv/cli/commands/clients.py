@@ -7,7 +7,7 @@ from typing import Final
 from raftkv.cli.responses import BusyKey, ClientList
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied
-from raftkv.client.failures import is_token_refused
+from raftkv.client.failures import NO_FAILURE, Cause, MemberFailure, member_failure
 from raftkv.doctor.client_load import describe_denials, merge_clients, merge_programs
 from raftkv.doctor.view import CallStatus, ExaminedMember, ask_members
 from raftkv.rpc.errors import RpcError
@@ -18,6 +18,7 @@ PROCESSES_SHOWN: Final = 3
 _KEYS_SHOWN: Final = 10
 _MAX_ASKED: Final = 1 << 20
 """The totals of a program need all its processes, so each member is asked for as many as it will list."""
+_TOO_OLD: Final = MemberFailure(Cause.OTHER, "too old for CLIENTS: upgrade it")
 _ATTEMPTS: Final = 3
 """An overloaded leader responds late, and it has most clients."""
 
@@ -30,8 +31,8 @@ def clients(client: Client, limit: int | None = None) -> ClientList:
         try:
             reply = wire.StatusReply.FromString(call(id, request))
         except RpcError as error:
-            return ExaminedMember(id, address, error=error.details)
-        return ExaminedMember(id, address, reply, "" if reply.HasField("load") else "too old for CLIENTS: upgrade it")
+            return ExaminedMember(id, address, failure=member_failure(address, error.code, error.details))
+        return ExaminedMember(id, address, reply, NO_FAILURE if reply.HasField("load") else _TOO_OLD)
 
     for _ in range(_ATTEMPTS):
         members = ask_members(client, ask)
@@ -45,8 +46,9 @@ def clients(client: Client, limit: int | None = None) -> ClientList:
         if not member.reply.HasField("load")
     ]
     if not loads:
-        advice = next((f"; {member.advice}" for member in members if member.advice), "")
-        code = "UNAUTHENTICATED" if any(is_token_refused(member.error) for member in members) else "UNAVAILABLE"
+        advice = next((f"; {member.failure.advice}" for member in members if member.failure.advice), "")
+        needs_login = any(member.failure.kind is Cause.TOKEN_REFUSED for member in members)
+        code = "UNAUTHENTICATED" if needs_login else "UNAVAILABLE"
         raise NotApplied(f"no member has listed its clients: {'; '.join(missing)}{advice}", code)
     rows = merge_clients(loads)
     programs = merge_programs(rows, PROCESSES_SHOWN if limit is None else limit)

@@ -38,7 +38,6 @@ from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.client import Client, NodeStatus
 from raftkv.doctor.diagnosis import diagnose
-from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.protocol.paths import parse_path
 
 
@@ -698,6 +697,6 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"FAILED shows at most {FAILED_SHOWN} jobs, unless --limit N is given"
     if name == "STATUS" and isinstance(value, list):
         rows = [row for row in value if isinstance(row, NodeStatus) and row.role == "unreachable"]
-        errors = dict.fromkeys(row.error for row in rows if row.error != AWAITS_USERS)
+        errors = dict.fromkeys(row.error for row in rows if not row.awaits_users)
         return f"unreachable: {', '.join(errors)}" if errors else ""
     return ""

@@ -18,7 +18,7 @@ from raftkv.cli.shell.command_table import ParsedCommand
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client, NodeStatus, NotApplied, OutcomeUnknown
 from raftkv.client.errors import NOT_DONE, NOT_READ
-from raftkv.client.failures import NO_EFFECT, NOT_A_NODE, NOT_ASKED, member_failure, received_error
+from raftkv.client.failures import NO_EFFECT, Cause, member_failure, received_error
 from raftkv.client.internal import cluster_of
 from raftkv.client.known_member import KnownMember
 from raftkv.client.search import Backoff, gave_up
@@ -47,10 +47,11 @@ def find_lab(client: Client) -> LabCluster | None:
     """Return the lab cluster at the client's addresses, if there is one. This sends nothing unless the client has
     tried all its addresses, and has found no real node but some other server."""
     members = cluster_of(client).search.members
-    if any(member.status is not None or member.error == NOT_ASKED for member in members):
+    if any(member.status is not None or member.failure.kind is Cause.NOT_ASKED for member in members):
         return None
     for member in members:
-        if member.error == NOT_A_NODE and not isinstance(status := _status_of(client, member.address), str):
+        is_foreign = member.failure.kind is Cause.NOT_A_NODE
+        if is_foreign and not isinstance(status := _status_of(client, member.address), str):
             return LabCluster(status.members)
     return None
 

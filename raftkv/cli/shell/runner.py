@@ -23,7 +23,7 @@ from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
-from raftkv.client.failures import CONNECTION_REFUSED
+from raftkv.client.failures import Cause
 from raftkv.client.internal import cluster_of, parts_of, reopened, settings_of
 from raftkv.client.threads import start
 from raftkv.doctor.report import Report
@@ -270,7 +270,7 @@ class _WaitNotice:
 
     def _hint(self, client: Client) -> None:
         members = cluster_of(client).search.members
-        if self._has_hinted or any(member.error != CONNECTION_REFUSED for member in members):
+        if self._has_hinted or any(member.failure.kind is not Cause.CONNECTION_REFUSED for member in members):
             return
         self._has_hinted = True
         hint = f"nothing responds at {', '.join(member.address for member in members)} yet; the client goes on trying"

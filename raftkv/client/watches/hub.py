@@ -23,10 +23,10 @@ from raftkv.client.access.relay import RelayAddress
 from raftkv.client.background import poll
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
-from raftkv.client.failures import FailureKind, kind_of, plain, received_error
+from raftkv.client.failures import OTHER_CLUSTER, Cause, FailureKind, kind_of, plain, received_error
 from raftkv.client.known_member import Route
 from raftkv.client.outage import STALL
-from raftkv.client.search import OTHER_CLUSTER, Backoff
+from raftkv.client.search import Backoff
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, Task, current_scheduler, sleep, spawn
 from raftkv.client.watches.stream import MemberStream, StreamEnded, race_streams
@@ -501,7 +501,7 @@ class RemoteWatchHub:
     def _replaced(self) -> Replaced | None:
         """The error for all watches if only members of another cluster respond, as after a restore from a backup."""
         members = self._store.cluster.search.members
-        foreign = next((member for member in members if member.error == OTHER_CLUSTER), None)
+        foreign = next((member for member in members if member.failure.kind is Cause.OTHER_CLUSTER), None)
         if foreign is not None and all(member.error for member in members):
             text = f"{foreign.address} {OTHER_CLUSTER} now: if it was restored from a backup, create a new client"
             return Replaced(text, "FAILED_PRECONDITION")

@@ -49,7 +49,7 @@ ROWS = {
     "b": {"role": "follower", "leader_id": 9, "applied_index": 7777},  # behind, and catching up
     "w": {"role": "follower", "leader_id": 9, "lacks_vote": True},
     "c": {"role": "pre-candidate"},
-    "-": {"role": "unreachable", "error": CONNECTION_REFUSED, "seen_by": 9},
+    "-": {"role": "unreachable", "error": str(CONNECTION_REFUSED), "seen_by": 9},
     "s": {"role": "unreachable", "error": "no response, {really}", "seen_by": 9},
 }
 

@@ -2,15 +2,17 @@
 
 import pytest
 
-from raftkv.client.failures import AT_LIMIT
 from raftkv.protocol.capacity import SHORTAGES
+from raftkv.rpc.server import TOO_MANY_CLIENTS
 from tests.cli.doctor.test_findings import cluster, findings, silent
 from tests.support.long_tests import quick_test
 
 pytestmark = quick_test
 
 
-@pytest.mark.parametrize("error", AT_LIMIT)
+@pytest.mark.parametrize(
+    "error", [TOO_MANY_CLIENTS, "the node is out of open files", "see MAX_CONNECTIONS_PER_ADDRESS"]
+)
 @pytest.mark.parametrize("full", [[1], [2], [2, 3], [1, 2], [1, 2, 3]])
 def test_member_without_connections_is_not_taken_for_a_failed_one(error, full):
     seen = [silent(member, error) if member.id in full else member for member in cluster()]

@@ -5,9 +5,11 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.client.failures import CONNECTION_REFUSED, Cause, MemberFailure, member_failure
 from raftkv.config import NodeConfig
 from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import ClockReading, ExaminedCluster, ExaminedMember
+from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import Examination, Member, StatusReply
 
 NOW = 1_800_000_000.0
@@ -43,7 +45,7 @@ def cluster(size=3):
         reply.commit_index = reply.last_log_index = 5000
         reply.state_bytes, reply.quota_bytes = 10, 100
         reply.examination.CopyFrom(Examination(metrics=HEALTHY, has_client_tls=True, has_member_tls=True, is_open=True))
-        seen.append(ExaminedMember(member.id, member.address, reply, "", clocks))
+        seen.append(ExaminedMember(member.id, member.address, reply, clocks=clocks))
     seen[0].reply.role, seen[0].reply.serving = "leader", True
     seen[0].reply.reachability.SetInParent()
     return seen
@@ -55,7 +57,8 @@ def findings(seen):
 
 
 def silent(member, error="connection refused"):
-    return replace(member, reply=StatusReply(), error=error, clocks=())
+    failure = member_failure(member.address, StatusCode.UNAVAILABLE, error)
+    return replace(member, reply=StatusReply(), failure=failure, clocks=())
 
 
 def test_a_check_can_read_any_number_among_the_settings():
@@ -83,12 +86,13 @@ def test_members_that_are_too_old_are_named_before_the_symptoms(version):
 
 
 def test_no_member_responds():
-    seen = [ExaminedMember(0, "10.0.0.1:50051", error="connection refused")]
+    seen = [ExaminedMember(0, "10.0.0.1:50051", failure=CONNECTION_REFUSED)]
     assert findings(seen) == [("critical", "no_majority", [])]
 
 
 def test_member_refuses_this_program():
-    seen = [ExaminedMember(0, "10.0.0.1:50051", error="this port needs TLS", advice="name the file (--cacert)")]
+    failure = MemberFailure(Cause.OTHER, "this port needs TLS", "name the file (--cacert)")
+    seen = [ExaminedMember(0, "10.0.0.1:50051", failure=failure)]
     assert findings(seen) == [("critical", "refused", [])]
     text = report_on(ExaminedCluster(seen)).text()
     assert "do not accept each other: 10.0.0.1:50051 (this port needs TLS)\n    Name the file (--cacert)." in text
@@ -99,6 +103,13 @@ def test_member_whose_name_is_unknown_gets_advice_on_dns():
     one, two, three = cluster()
     three = silent(replace(three, address="kv3:50051"), "cannot resolve kv3")
     assert "Correct the name in DNS" in report_on(ExaminedCluster([one, two, three])).text()
+
+
+def test_advice_depends_on_the_kind_of_a_failure_and_not_on_its_words():
+    for kind, says_start in (Cause.CONNECTION_REFUSED, True), (Cause.OTHER, False):
+        for reason in "connection refused", "other words":
+            seen = [ExaminedMember(0, "10.0.0.1:50051", failure=MemberFailure(kind, reason))]
+            assert ("Start the node" in report_on(ExaminedCluster(seen)).text()) == says_start
 
 
 def test_majority_is_missing():

@@ -11,8 +11,8 @@ import pytest
 
 from raftkv import Client, NotApplied, RaftNode
 from raftkv.client.errors import WrongValue
+from raftkv.client.failures import OTHER_CLUSTER
 from raftkv.client.internal import reopened
-from raftkv.client.search import OTHER_CLUSTER
 from raftkv.doctor.certificates import ask_members, recent_clients
 from raftkv.rpc.tls.der import parse_pem
 from tests.support.certificates import Authority
@@ -148,7 +148,7 @@ def test_client_refuses_another_cluster_at_the_new_addresses(site):
     with site.node(site.new, "other"):
         site.point_to(site.new)
         site.client().set("key", "of another cluster")
-        wait_until(lambda: OTHER_CLUSTER in failure(client), "the client has tried the new address")
+        wait_until(lambda: str(OTHER_CLUSTER) in failure(client), "the client has tried the new address")
         with site.node(site.old):
             wait_until(lambda: not failure(client), "its own cluster is back")
 

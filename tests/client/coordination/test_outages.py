@@ -15,10 +15,11 @@ from raftkv import AsyncClient, Client, NotApplied
 from raftkv.cli.admin import CONFIRMATION
 from raftkv.client.access import login
 from raftkv.client.coordination import leases
+from raftkv.client.failures import CONNECTION_REFUSED, NO_FAILURE, OTHER_CLUSTER
+from raftkv.client.known_member import KnownMember
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline import driver
 from raftkv.client.pipeline.driver import Driver
-from raftkv.client.search import OTHER_CLUSTER
 from tests.client.timeouts import timeout_of
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
@@ -221,15 +222,16 @@ def test_waiter_goes_on_if_the_leader_stops_or_is_deposed_just_before_a_timeout(
 
 
 def test_one_stray_cluster_among_the_addresses_is_not_followed():
-    errors = OTHER_CLUSTER, "connection refused", "connection refused"
-    members = [SimpleNamespace(error=error, other_origin=b"ours") for error in errors]
+    members = [KnownMember(address) for address in "abc"]
+    for member, failure in zip(members, [OTHER_CLUSTER, CONNECTION_REFUSED, CONNECTION_REFUSED], strict=True):
+        member.failure, member.other_origin = failure, b"ours"
     starts = []
     outage = Outage(SimpleNamespace(search=SimpleNamespace(members=members, origin=b"ours")), lambda: starts.append(1))
     outage.follow_restore()
-    members[1].error, members[2].error = OTHER_CLUSTER, ""
+    members[1].failure, members[2].failure = OTHER_CLUSTER, NO_FAILURE
     outage.follow_restore()
     assert not starts
-    members[2].error = "connection refused"
+    members[2].failure = CONNECTION_REFUSED
     outage.follow_restore()
     assert starts
 

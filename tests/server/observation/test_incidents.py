@@ -20,6 +20,7 @@ from raftkv.cli.client import main
 from raftkv.cli.commands.clients import clients
 from raftkv.cli.commands.locks import _scan_for_locks, locks
 from raftkv.cli.commands.queues import queues
+from raftkv.client.failures import Cause, MemberFailure
 from raftkv.client.internal import run_on_store
 from raftkv.doctor import application_checks, client_checks, view
 from raftkv.doctor.applications import longest_locks
@@ -304,11 +305,12 @@ def test_key_with_a_low_rate_is_listed_without_luck(members, alice, monkeypatch)
 
 @merge_test
 def test_clients_asks_a_late_leader_again_and_says_first_that_it_is_missing(say, monkeypatch):
+    late = MemberFailure(Cause.OTHER, "late")
     is_late = iter([True] * 4 + [False])
 
     def ask_members(client, ask):
         found, role = view.ask_members(client, ask), "leader" if next(is_late) else None
-        return [view.ExaminedMember(m.id, m.address, error="late") if m.reply.role == role else m for m in found]
+        return [view.ExaminedMember(m.id, m.address, failure=late) if m.reply.role == role else m for m in found]
 
     monkeypatch.setattr("raftkv.cli.commands.clients.ask_members", ask_members)
     assert say("-c", "CLIENTS").splitlines()[0].endswith("which leads and has most of them: late")

@@ -10,10 +10,9 @@ from google.protobuf.message import DecodeError, Message
 
 from raftkv.client.access.access import Access
 from raftkv.client.cluster import Cluster
-from raftkv.client.failures import REFUSALS, member_failure
+from raftkv.client.failures import REFUSALS, Cause, member_failure
 from raftkv.client.known_member import KnownMember
 from raftkv.client.threads import start
-from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
@@ -109,15 +108,16 @@ def _relay(found: Survey) -> str:
 
 
 def _is_refusal(error: RpcError) -> bool:
-    return error.code in (*REFUSALS, StatusCode.FAILED_PRECONDITION) or AWAITS_USERS in error.details
+    cause = member_failure("", error.code, error.details).kind
+    return error.code in (*REFUSALS, StatusCode.FAILED_PRECONDITION) or cause is Cause.AWAITS_USERS
 
 
 def _reason(address: str, error: RpcError) -> str:
-    if AWAITS_USERS in error.details:
+    cause, reason, advice = member_failure(address, error.code, error.details)  # its advice names the client's options
+    if cause is Cause.AWAITS_USERS:
         return "the profile's certificate is not that of the user root"
     if error.code is StatusCode.UNIMPLEMENTED:
         return "not the clients' port of a node, or its version is too old"
     if error.code is StatusCode.FAILED_PRECONDITION:
         return error.details
-    reason, advice = member_failure(address, error.code, error.details)  # its advice names the client's options
     return reason + "; check the profile, and that this is its cluster's port for clients" * bool(advice)

@@ -12,7 +12,7 @@ from raftkv.cli.cluster.folder import CLIENT_CA, Description, read_certificates
 from raftkv.cli.cluster.planning.observed import MemberState, ObservedState
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, WrongValue
-from raftkv.client.failures import CONNECTION_REFUSED
+from raftkv.client.failures import Cause
 from raftkv.doctor.certificates import MemberCertificates, is_issued_by, recent_clients, reported_by
 from raftkv.doctor.folder_checks import peer_addresses
 from raftkv.doctor.view import ExaminedCluster, look
@@ -36,7 +36,7 @@ def with_members(now: ObservedState, admin: Path) -> ObservedState:
     if (leader := view.leader) is None:
         return now
     # For a moment, the leader still counts a member that has stopped as reachable.
-    up = {each.id for each in view.out_of_reach if each.error != CONNECTION_REFUSED}
+    up = {each.id for each in view.out_of_reach if each.failure.kind is not Cause.CONNECTION_REFUSED}
     up |= {each.id for each in view.responding if each.reply.leader_id == leader.id}
     up -= {id for id, state in now.machines.items() if not state.is_running}
     replies, wiped = {each.id: each.reply for each in view.responding}, {each.id for each in view.wiped}
