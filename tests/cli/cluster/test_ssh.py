@@ -93,6 +93,13 @@ def test_no_other_user_is_tried_after_another_error(error, ssh):
     assert logins() == ["deploy@a"]
 
 
+def test_first_refusal_is_reported_if_the_second_attempt_is_blocked(ssh):
+    Path("error-for-deploy").write_text(DENIED)
+    Path("error-for-root").write_text("Connection refused")
+    with pytest.raises(Unreachable, match=r"Permission denied.*Connection refused"):
+        echo(RootShell("a", ssh, SudoPasswords()))
+
+
 def test_each_jump_host_gets_one_connection_even_if_it_is_a_member(ssh):
     Path("config").write_text("User deploy\nHost b c\nProxyJump a\nHost d\nProxyJump a,guest@[::1]:2222")
     for host in "bacd":

@@ -16,7 +16,10 @@ from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
 from raftkv.cli.cluster.scripts.ask_cluster import restart_risk
 from raftkv.doctor.folder_checks import differences
 
-NO_LEADER: Final = "no leader responds; a majority of the members must be running, and must be able to reach each other"
+NO_LEADER: Final = (
+    "no leader responds; a majority of the members must be running, and this computer must reach their port for "
+    "clients, directly or through ssh"
+)
 _NO_LOCKS: Final = "this run can't lock a majority of the machines"
 
 

@@ -81,6 +81,10 @@ class RootShell:
                 return self._start(code, *arguments)
             except (LoginRefused, NotRoot) as error:
                 refusals.append(error)
+            except Unreachable as error:
+                if not refusals:
+                    raise
+                refusals.append(error)  # the first refusal may have caused this, as with fail2ban
         not_root = next((each for each in refusals if isinstance(each, NotRoot)), None)
         raise not_root or LoginRefused(f"{'. '.join(map(str, refusals))}, or give another --ssh-user")
 
