@@ -11,7 +11,7 @@ from typing import Any
 from raftkv.client.cluster import Cluster
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall, as_lone
 from raftkv.client.pipeline.driver import IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
-from raftkv.client.tasks import EVENT_LOOP, RUNNER, wake_tasks
+from raftkv.client.tasks import EVENT_LOOP, RUNNER, asyncio_loop, wake_tasks
 from raftkv.client.waiting import NEVER, call_soon
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
@@ -34,7 +34,7 @@ class LoopDriver(Driver):
             return await self._finish_in_background(call)
         try:
             if call.outcome is PENDING:
-                loop = asyncio.get_running_loop()
+                loop = asyncio._get_running_loop() or asyncio_loop()
                 call.future = loop.create_future()
                 self._begin(call, loop)
                 # A task that repeats a call which fails at once must not starve the others.
@@ -47,7 +47,7 @@ class LoopDriver(Driver):
         return call.result()
 
     async def wait_for(self, call: PendingCall, seconds: float) -> bool:
-        self._begin(call, asyncio.get_running_loop())
+        self._begin(call, asyncio_loop())
         if call.outcome is not PENDING:
             await asyncio.sleep(0)
         return await call.ended(seconds)
