@@ -83,11 +83,11 @@ class Network:
         lines = [f"{self.public[machine]} {name} kv\n" for name, machine in names.items()]
         self._hosts.write_text("127.0.0.1 localhost\n" + "".join(lines))
 
-    def start(self, machine: str, *words: str) -> subprocess.Popen[bytes]:
+    def start(self, machine: str, *words: str, stderr: int | None = None) -> subprocess.Popen[bytes]:
         """Start a node on the machine, which has its name as host name."""
         node = [sys.executable, str(ROOT / "raft_node.py"), *words, "--data-dir", f"{self._hosts.parent}/{machine}"]
         shell = ["unshare", "--uts", "sh", "-c", 'hostname "$0"; exec "$@"', machine]
-        return subprocess.Popen(["ip", "netns", "exec", machine, *shell, *node])
+        return subprocess.Popen(["ip", "netns", "exec", machine, *shell, *node], stderr=stderr)
 
 
 def main(directory: Path) -> None:
@@ -153,7 +153,10 @@ def main(directory: Path) -> None:
         wait_until(lambda: has_all(2), "it has everything", SECONDS)
 
         print("node 4 joins with the same command", flush=True)
-        assert network.start("kv-3", *words).wait() == 1, "it has to be added first"
+        refused = network.start("kv-3", *words, stderr=subprocess.PIPE)
+        _, log = refused.communicate()
+        assert refused.returncode == 1, log
+        assert b"node 4 is not one of its members" in log, log
         client.add_member(4, "kv-3.kv:7001")
         names["kv-3.kv"] = "kv-3"
         network.name(names)

@@ -86,7 +86,8 @@ def test_old_members_stop_beside_a_new_cluster_until_undone(make_cluster: MakeCl
         client.set("key", "newer")
     new.kill()
     old[2].start(wait=False)
-    assert old[2].wait(60).status == 1, "it has not forgotten the new cluster"
+    assert old[2].wait(60).status == 1
+    assert f"delete {old[2].data_dir / 'superseded'}" in old[2].latest_log, "it has not forgotten the new cluster"
     for node in old[2], old[3]:
         (node.data_dir / "superseded").unlink()
     old.start([old[2], old[3]])

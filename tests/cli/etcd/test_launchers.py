@@ -14,6 +14,7 @@ import grpc
 import pytest
 import yaml
 
+from raftkv import Client, NotApplied
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls
 from tests.support.etcd_program import READY, Machine
@@ -127,7 +128,14 @@ def test_kubeadms_command_probes_and_certificates(machine):
     trusting = ["etcdctl", "--cacert=pki/etcd/ca.crt", f"--endpoints=https://127.0.0.1:{port}"]
     apiserver = [*trusting, "--cert=pki/apiserver-etcd-client.crt", "--key=pki/apiserver-etcd-client.key"]
     machine.run(*apiserver, "put", "key", "value")
-    assert machine.start(*trusting, "get", "key", ETCDCTL_COMMAND_TIMEOUT="1s").process.wait(90) != 0
+    refused = machine.start(*trusting, "get", "key", ETCDCTL_COMMAND_TIMEOUT="1s")
+    assert refused.process.wait(90) == 1
+    assert "context deadline exceeded" in refused.output  # etcdctl does not show the reason, but the library does
+    with (
+        Client(f"127.0.0.1:{port}", 60, ca=machine.directory / "pki/etcd/ca.crt") as client,
+        pytest.raises(NotApplied, match="a client's certificate"),
+    ):
+        client.get("key")
     [member] = json.loads(machine.run(*apiserver, "member", "list", "-w", "json"))["members"]
     assert (member["name"], member["peerURLs"]) == ("control-1", [f"https://127.0.0.2:{port + 1}"])
     assert member["clientURLs"] == [f"https://127.0.0.2:{port}"]
