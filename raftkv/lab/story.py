@@ -45,7 +45,7 @@ _EVENTS: Final = {
     "stop": "stops for good",
 }
 _OF_TIMERS: Final = ("Followers 2", "Leaders 1")
-"""A departure from these rules can cost progress, but can't explain a violation of safety."""
+"""The lab has no clock, so a departure from these rules can't explain the violation of any other."""
 _LAST_STEPS: Final = 5
 _MAX_PRINTED: Final = 10
 
@@ -171,7 +171,7 @@ class Story(Cluster):
 
     def hints(self, violation: Violation | None) -> list[str]:
         """Return the hints of the told steps, without those that can't have a part in the violation."""
-        if violation is None or violation.rule.startswith(("Progress", *_OF_TIMERS)):
+        if violation is None or violation.rule in _OF_TIMERS:
             unrelated: tuple[str, ...] = ()
         elif violation.rule == "Entries of earlier terms":
             unrelated = (*_OF_TIMERS, "Leader's state")
