@@ -221,7 +221,7 @@ def _reason_to_refuse(member: Member, request: RequestVote) -> str:
         return f"term {request.term} has begun already"
     if request.term > member.current_term:
         # A member adopts the later term of a vote before it responds, unless the request `is_disruptive`.
-        if not request.pre_vote or (request.last >= member.log.last and _has_vote_for(member, request)):
+        if not request.pre_vote or (_has_vote_for(member, request) and request.last >= member.log.last):
             return "the voter leads, or hears the leader"
     elif member.voted_for not in (0, request.sender):
         return f"the voter has voted for {member.voted_for}"
