@@ -16,6 +16,7 @@ from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import reason_and_advice
 from raftkv.rpc.headers import PROXY_ERROR
+from raftkv.rpc.sockets.connecting import BLOCKED
 
 CERTAIN: Final = 3
 """If a member ends this many connections in a row during the TLS handshake, no node with TLS is there. A single one
@@ -63,6 +64,8 @@ class Cause(Enum):
     UNRESOLVED = auto()
     CONNECTION_REFUSED = auto()
     """No program listens at the address."""
+    BLOCKED = auto()
+    """A guard in this process, such as pytest-socket, has refused the connection."""
     NOT_A_NODE = auto()
     UNAVAILABLE = auto()
     """The call has ended with this gRPC status, and nothing more is known."""
@@ -199,6 +202,8 @@ def without_advice(text: str) -> str:
 
 def member_failure(address: str, code: StatusCode, details: str) -> MemberFailure:
     """Classify and describe a failed call to the member at this address."""
+    if details.startswith(BLOCKED):
+        return MemberFailure(Cause.BLOCKED, details)
     if details.startswith(PROXY_ERROR):
         return MemberFailure(Cause.OTHER, details)
     if "it responds with 'HTTP/1.1 400" in details:  # as nginx does to plain text at a port with TLS

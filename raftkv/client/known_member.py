@@ -70,6 +70,8 @@ class KnownMember:
         """When `call` began."""
         self.is_shared = False
         """Several members have responded at this address, so it is probably that of a load balancer."""
+        self.is_proxied = False
+        """An HTTP proxy has accepted the last call of a search."""
         self.may_be_shared = False
         """The client reaches the leader through this address, and cannot rule out a load balancer there."""
         self.route = Route.DIRECT

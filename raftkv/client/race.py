@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
+from raftkv.protocol.member_call import CONNECT_S
+
 MAX_CANDIDATES: Final = 6
 """The most connections that are open at once. A further one replaces the oldest."""
 _HEAD_START_S: Final = 0.15
@@ -37,6 +39,12 @@ class ConnectionRace(Generic[C]):
         self._response_s = response_s
         self._head_start_s = _HEAD_START_S
         self._next_at = 0.0
+
+    @property
+    def expires_at(self) -> float:
+        """When to end the race if no call needs it any more. It outlasts a call's timeout, since a renewal is retried
+        at once, and would otherwise begin the handshakes anew each time."""
+        return self._next_at + CONNECT_S
 
     def poll(self, now: float) -> float:
         """Open another connection if one is due. Returns when to call this again."""

@@ -69,7 +69,15 @@ def may_ask(member: KnownMember) -> bool:
     waited_s = monotonic() - member.asked_at
     if member.is_shared or member.call.is_proxied:
         return waited_s > _HEAD_START_S + 2 * member.response_s
-    return member.may_be_shared and waited_s > member.status_timeout_s + member.backoff_s
+    return member.may_be_shared and waited_s > member.status_timeout_s
+
+
+def search_address(member: KnownMember, last_leader: KnownMember | None) -> str:
+    """Where a search asks this member. If it is the load balancer that led to the last leader, the call asks for a
+    relay at once. That saves each client a connection when the leader changes, and all of them search together."""
+    if last_leader is None or last_leader.route is Route.DIRECT or last_leader.address != member.address:
+        return member.address
+    return last_leader.address if (member.is_shared or member.is_proxied) and not member.error else member.address
 
 
 def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> KnownMember | None:

@@ -48,7 +48,7 @@ from raftkv.client.failures import (
     member_failure,
 )
 from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
-from raftkv.client.routes import may_ask, next_relay, relay_failure, route_to, why_out_of_reach
+from raftkv.client.routes import may_ask, next_relay, relay_failure, route_to, search_address, why_out_of_reach
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
@@ -56,7 +56,7 @@ from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
-from raftkv.rpc.sockets.connecting import BLOCKED, avoid
+from raftkv.rpc.sockets.connecting import avoid
 from raftkv.rpc.sockets.portable import start_thread
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2 import StatusReply
@@ -137,6 +137,7 @@ class Search:
         """That of the first `identity` (protocol/cluster_ids.py). The client follows no cluster of another origin."""
         self.leader: KnownMember | None = None
         """The leader that was found last; None after `suspect`."""
+        self._last_leader: KnownMember | None = None
         self._leader_term = 0
         self._heard_at = 0.0
         """When the leader last responded."""
@@ -224,7 +225,7 @@ class Search:
     def why_no_leader(self, waited: float) -> tuple[str, str]:
         """Return the name of a gRPC status and a text for an error. `waited` is in seconds."""
         if (refusing := self._refusing()) is not None:
-            code = "PERMISSION_DENIED" if refusing.error.startswith(BLOCKED) else "UNAUTHENTICATED"
+            code = "PERMISSION_DENIED" if refusing.failure.kind is Cause.BLOCKED else "UNAUTHENTICATED"
             return code, f"{refusing.address}: {refusing.error}"
         code, text = self._why_none_leads()
         return code, gave_up(text, waited)
@@ -339,6 +340,8 @@ class Search:
             self._ask_in_round(current, relay)
 
     def _take_status(self, member: KnownMember, reply: StatusReply | None, identifies_cluster: bool) -> None:
+        if member.call is not None and reply is not None:
+            member.is_proxied = member.call.is_proxied
         member.call, current = None, self._round
         if reply is not None and reply.role == "leader" and reply.cluster_id and identifies_cluster:
             # A new cluster's first leader has no cluster id until it has committed one. The client does not follow it
@@ -378,7 +381,7 @@ class Search:
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
         # driver would take this for a change of leader, and close the connection if a response is slow.
         if self.leader is None or self.leader.id != member.id or self.leader.error or member.route < self.leader.route:
-            self.leader = member
+            self.leader = self._last_leader = member
             self.log.add("found the leader: node %d in term %d, at %s", reply.id, reply.term, member.address)
         self._leader_term = reply.term
         self._heard_at = monotonic()
@@ -431,6 +434,7 @@ class Search:
         arguments are the member, its response, and whether this response may identify the client's cluster. The
         response is None after a failure, or if the member belongs to another cluster."""
         asked_at, is_search = monotonic(), bool(silence_s)
+        address = search_address(member, self._last_leader) if is_search else member.address
         # A new member may be as far away.
         expected_s = member.response_s or max(other.response_s for other in self.members)
         silence_s = max(silence_s, _SILENCE_S, min(expected_s, CONNECT_S))
@@ -447,7 +451,7 @@ class Search:
             failure = member_failure(member.address, status.code, status.details)
             # The user's name in a failed login may be a misplaced password.
             reason = status.code.name if status.code is StatusCode.UNAUTHENTICATED else failure.reason
-            self._log_status(member.address, reply, reason, monotonic() - asked_at)
+            self._log_status(address, reply, reason, monotonic() - asked_at)
             with suppress(RuntimeError):  # the system cannot start a thread
                 self._worker.post(lambda: on_response(reply, failure, refusals, identifies_cluster))
 
@@ -483,7 +487,7 @@ class Search:
                         member.is_crowded = member.call is None or not member.call.is_proxied
                 on_status(member, reply, identifies_cluster)
 
-        return self._access.call(member.address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)
+        return self._access.call(address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)
 
     def _log_status(self, address: str, reply: StatusReply | None, reason: str, seconds: float) -> None:
         if reply is None:

@@ -150,7 +150,7 @@ class HealthCheck:
         elif is_reachable or connection.leader.may_be_shared:
             connection.silent_since = min(connection.silent_since, now)
         allowed_s += connection.leader.response_s + session.upload_s()
-        if not connection.is_balanced:  # else a slow status may only mean that the proxy has tried a hung member first
+        if not connection.leader.may_be_shared:  # a slow status may mean that a proxy has tried a hung member first
             allowed_s += connection.leader.backoff_s
         return is_reachable and now - connection.silent_since > self._backoff * allowed_s
 

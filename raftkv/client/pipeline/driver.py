@@ -492,6 +492,8 @@ class Driver(ABC):
             self._is_supervised = True
             self._run_own_step(lambda: wake_at.append(self._supervise(now)), self._session.waited(now) >= TICK_S)
             session = self._session
+            if self._race is not None and not self._is_busy and now >= self._race.expires_at:
+                self._end_race()
             self._is_supervised = self._is_busy and not self._is_left_to_callers(now)
             if self._is_busy and not self._is_supervised:  # until now `submit` has relied on the next tick
                 self._is_supervised = any(call.needs_worker for call in self._inbox.copy())
@@ -499,6 +501,8 @@ class Driver(ABC):
                 self._closes_when_idle = False
                 self.close()
             if not self._is_supervised:
+                if self._race is not None:
+                    return max(self._race.expires_at, now + TICK_S)
                 return now + IDLE_TICK_S if self.waits and self._connection and not self._readable else NEVER
             return min(*wake_at, session.next_deadline, now + self._tick_s(session.waited(now)))
 
@@ -552,7 +556,6 @@ class Driver(ABC):
         if session.is_idle():
             self._search.reset()
             self._stand_by(None)
-            self._end_race()
             return NEVER
         if now < session.retry_at:
             return session.retry_at

@@ -255,8 +255,9 @@ class RemoteWatchHub:
                 tried.add(address)
                 if await self._serve(address, is_retry):
                     tried, backoff = {address}, Backoff()
-                    if self._watchers and self._prefers_leader and self._may_be_relayed():
-                        await self._revision_now()  # a connection that precedes the new leader would be replaced again
+                    if self._watchers and self._may_be_relayed():
+                        # All clients may be reconnecting. Their renewals go first, and they learn of a new leader.
+                        await self._revision_now()
                 elif self._saw_foreign_cluster:
                     self._saw_foreign_cluster = False
                     await self._revision_now()

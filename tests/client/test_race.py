@@ -1,0 +1,120 @@
+"""Connections through a load balancer that gives many of them in a row to a member that hangs."""
+
+import itertools
+from dataclasses import dataclass
+from unittest.mock import Mock
+
+import pytest
+
+from raftkv import Client, NotApplied
+from raftkv.client.access import access
+from raftkv.client.access.relay import RelayAddress
+from raftkv.client.failures import NO_FAILURE
+from raftkv.client.known_member import KnownMember
+from raftkv.client.race import MAX_CANDIDATES, ConnectionRace
+from raftkv.client.routes import search_address
+from raftkv.rpc.stream import Stream
+from tests.support.hidden_cluster import hidden_cluster
+from tests.support.long_tests import quick_test, slow_test
+from tests.support.processes import wait_until
+
+
+@dataclass
+class Attempt:
+    responds_at: float
+    is_open: bool = True
+
+    def cancel(self):
+        self.is_open = False
+
+
+def run_race(delays, expected_s):
+    """The connections respond after these times. Returns when the race is won, and how many it has opened."""
+
+    def connect():
+        attempts.append(Attempt(now + next(delays)))
+        return attempts[-1]
+
+    now, attempts, race = 0.0, [], ConnectionRace(connect, expected_s)
+    while not (winner := next((each for each in attempts if each.is_open and each.responds_at <= now), None)):
+        race.poll(now)
+        now += 0.01
+        assert now < 100
+        assert sum(each.is_open for each in attempts) <= MAX_CANDIDATES
+    race.end(winner)
+    assert [each for each in attempts if each.is_open] == [winner]
+    return now, len(attempts)
+
+
+@quick_test
+def test_ten_hung_connections_in_a_row_take_less_than_half_the_default_timeout():
+    seconds, _ = run_race(iter([1000] * 10 + [0.01]), 0.01)
+    assert seconds < 5
+
+
+@quick_test
+@pytest.mark.parametrize("delay", [0.01, 1, 5])
+def test_link_that_is_as_slow_as_expected_needs_one_connection(delay):
+    assert run_race(itertools.repeat(delay), delay)[1] == 1
+
+
+@quick_test
+@pytest.mark.parametrize("delay", [1, 5, 15])
+def test_link_that_has_become_slow_still_gets_a_connection(delay):
+    seconds, _ = run_race(itertools.repeat(delay), 0.01)
+    assert seconds < 2 * delay
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with hidden_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def hanging(monkeypatch):
+    """Maps a method's name to silent streams, which its next calls get instead of real ones."""
+
+    def open_stream(address, method, *arguments, **options):
+        silent = streams.get(method.rpartition("/")[2])
+        return silent.pop() if silent else Stream(address, method, *arguments, **options)
+
+    streams = {}
+    monkeypatch.setattr(access, "Stream", open_stream)
+    return streams
+
+
+@pytest.mark.builtin_transport
+def test_write_and_watch_get_past_many_hung_connections_and_close_them(cluster, hanging):
+    proxy, silent = cluster.proxy(1, 2, 3), [Mock() for _ in range(16)]
+    with Client(proxy.address, 60) as client, client.mirror("count") as mirror:
+        client.incr("count")
+        wait_until(lambda: b"1" in mirror.values(), "the watch has begun")
+        hanging.update(ServeClientStream=silent[:8], Watch=silent[8:])
+        proxy.stall()
+        assert client.incr("count") == 2
+        wait_until(lambda: b"2" in mirror.values(), "the watch goes on")
+        assert [(each.send.call_count, each.cancel.called) for each in silent] == [(1, True)] * 16
+
+
+@quick_test
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_search_asks_for_a_relay_at_once_only_at_the_balancer_that_led_to_the_last_leader(is_shared):
+    member = KnownMember("proxy:1")
+    member.is_shared, member.failure = is_shared, NO_FAILURE
+    leaders = member.relay_to(2), KnownMember("other:1").relay_to(2), member, None
+    relayed = [isinstance(search_address(member, leader), RelayAddress) for leader in leaders]
+    assert relayed == [is_shared, False, False, False]
+
+
+@slow_test
+@pytest.mark.builtin_transport
+def test_write_is_not_in_doubt_if_all_connections_hang(cluster, hanging):
+    hanging["ServeClientStream"] = [*(silent := [Mock() for _ in range(100)])]
+    with Client(cluster.proxy(1, 2, 3).address, 5) as client:
+        wait_until(lambda: client.status() and client._cluster.search.members[0].is_shared, "it sees the balancer")
+        with pytest.raises(NotApplied, match="no response in time"):
+            client.set("key", "value")
+        wait_until(lambda: all(each.cancel.called for each in silent if each.send.called), "all are closed")
+        hanging.clear()
+        assert client.get("key") is None
