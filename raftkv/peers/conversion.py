@@ -180,6 +180,7 @@ def reply_to_wire(
             priority=reply.priority,
             has_resigned=reply.has_resigned,
             backlog_ms=reply.backlog_ms,
+            sync_us=reply.sync_us,
         )
     if isinstance(reply, TimeoutNowReply):
         return wire.TimeoutNowReply(term=reply.term, accepted=reply.accepted)
@@ -216,6 +217,7 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             priority=reply.priority,
             has_resigned=reply.has_resigned,
             backlog_ms=reply.backlog_ms,
+            sync_us=reply.sync_us,
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

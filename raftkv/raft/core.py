@@ -101,7 +101,7 @@ class Raft(Member):
     """The longest time between two calls of `heartbeat_during_apply` for the last Ready. The first has the sync."""
     is_sync_deferred = False
     """Whether the last Ready has left new entries unsynced, although it may have sent them. The driver then has to go
-    on with `resume` and `ready`, and must not call `step`: a reply could commit entries that are not durable here."""
+    on with `resume` and `ready`, and must not call `step`: the replies to those entries have to wait for the sync."""
     _deferred_at = 0.0
 
     # ---- inputs ------------------------------------------------------------------------------------------------------
@@ -483,7 +483,8 @@ class Raft(Member):
             self.step(heartbeat, now)
         role = self.role
         if isinstance(role, Leader) and self.now >= role.heartbeat_due:
-            replication.begin_round(self, role)
+            # The next Ready may follow further inputs, so replies to new entries could arrive before their sync.
+            replication.begin_round(self, role, may_send_entries=self.log.is_durable)
         is_durable = self.log.is_durable and self.hard_state is self.durable_hard_state
         durable_term = self.durable_hard_state.term
         sent: list[Message] = []

@@ -14,12 +14,14 @@ from raftkv.raft.tracker.lease import LeaderLease
 def check_state(member: Member) -> None:
     """Raise InvariantBroken if the state is impossible."""
     log, role, applying = member.log, member.role, member.applying_index
-    committed, last = log.committed_index, log.last_index
+    committed, durable, last = log.committed_index, log.durable_index, log.last_index
     if not log.previous.index <= applying <= committed <= last:
         indexes = f"applying {applying} <= committed {committed} <= last {last}"
         raise InvariantBroken(f"compacted up to {log.previous.index} <= {indexes}")
-    if not log.durable_index <= last:
-        raise InvariantBroken(f"durable {log.durable_index} <= last {last}")
+    if not durable <= last:
+        raise InvariantBroken(f"durable {durable} <= last {last}")
+    if not committed <= durable:
+        raise InvariantBroken(f"committed {committed} <= durable {durable}")
     if not log.configurations.latest_index <= last:
         raise InvariantBroken("the latest configuration must be in the log")
     if isinstance(role, (Candidate, Leader)) and not member.hard_state.voted_for == member.id:

@@ -60,6 +60,7 @@ class AppendEntries(Envelope):
         priority: int = 0,
         has_resigned: bool = False,
         backlog_ms: int = 0,
+        sync_us: int = 0,
     ) -> AppendEntriesReply:
         return AppendEntriesReply(
             self.recipient,
@@ -72,6 +73,7 @@ class AppendEntries(Envelope):
             priority=priority,
             has_resigned=has_resigned,
             backlog_ms=backlog_ms,
+            sync_us=sync_us,
             call=self.call,
         )
 
@@ -105,6 +107,9 @@ class AppendEntriesReply(Envelope):
     backlog_ms: int = 0
     """On success: how long the follower expects to need to apply its log (tracker/backlog.py). Releases up to 1.3.0 do
     not say, and so count as up to date."""
+    sync_us: int = 0
+    """On success: how long a sync of the follower's log takes (tracker/disk_speed.py). Releases up to 1.5.0 do not say,
+    and are judged by `own_delay_ms`, which includes the time to apply."""
 
 
 @dataclass(frozen=True, slots=True)

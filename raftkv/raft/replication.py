@@ -52,7 +52,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     delay_ms = member.own_delays.longest_ms(member.now)
     has_resigned = member.now < member.resigned_until or member.now < member.disk_speed.declines_until
     priority, backlog_ms = member.config.priority, member.backlog.ms
-    member.send(request.accepted(member.current_term, verified, delay_ms, priority, has_resigned, backlog_ms))
+    sync_us = math.ceil(member.disk_speed.sync_time * 1e6)
+    member.send(request.accepted(member.current_term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us))
 
 
 def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
@@ -122,7 +123,7 @@ def _forget_longer_promise(member: Member, duration_ms: int) -> None:
 # ---- the leader sends ------------------------------------------------------------------------------------------------
 
 
-def begin_round(member: Member, leader: Leader) -> None:
+def begin_round(member: Member, leader: Leader, may_send_entries: bool = True) -> None:
     """Begin a round: send a request to every follower, with entries if it needs some. Its reply acknowledges the round
     (tracker/lease.py)."""
     leader.rounds.begin(member.now)
@@ -136,7 +137,7 @@ def begin_round(member: Member, leader: Leader) -> None:
     for peer, progress in leader.progress.items():
         if progress.is_overdue(member.now, member.config.append_timeout):
             _check_arrival(member, leader, peer, progress)
-        if not _send_entries(member, leader, peer, progress):
+        if not (may_send_entries and _send_entries(member, leader, peer, progress)):
             is_replicating = progress.state is ProgressState.REPLICATE
             prev = progress.match_index if is_replicating else progress.next_index - 1
             # If the entry at `prev` was compacted, its term may be unknown. Then use index 0, which matches every log.
@@ -263,6 +264,7 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         renew_lease(member, leader)
     if reply.success:
         progress.own_delay = reply.own_delay_ms / 1000
+        progress.sync_time = reply.sync_us / 1e6
         progress.has_resigned = reply.has_resigned
         backlog = reply.backlog_ms / 1000
         progress.backlog = backlog if backlog > member.config.election_timeout else 0.0
@@ -382,11 +384,10 @@ def commit_by_quorum(member: Member, leader: Leader) -> None:
     matches = {peer: progress.match_index for peer, progress in leader.progress.items() if progress.is_trusted}
     matches[member.id] = log.durable_index
     index = reached_by_quorum(log.configurations.latest.voters, matches)
+    # The dissertation does not require the leader's own copy (10.2.1). But recovery, backups and the detection of
+    # damage rely on a member having every entry that it has committed.
+    index = min(index, matches[member.id])
     if index > log.committed_index and log.term(index) == member.hard_state.term:
-        if index > matches[member.id]:
-            # The dissertation allows this (10.2.1), but recovery, backups and the detection of damage rely on a member
-            # having every entry that it has committed.
-            raise InvariantBroken(f"a leader would commit entry {index} before its own copy is durable")
         begins_to_serve = not member.is_serving
         _commit(member, index)
         for peer in leader.progress:

@@ -24,6 +24,7 @@ from raftkv.raft.elections import start_election
 from raftkv.raft.member import Follower, Leader, Member, Transfer
 from raftkv.raft.messages import TimeoutNow, TimeoutNowReply
 from raftkv.raft.replication import begin_round
+from raftkv.raft.tracker.progress import Progress
 from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import Leadership
 
@@ -215,7 +216,11 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
     seconds, index = member.own_delays.lasting(leader.judged_from, member.now)
     if not seconds or leader.transfer is not None:
         return
-    faster = _much_faster_voters(member, leader, seconds, index)
+    faster = {
+        peer: progress.own_delay
+        for peer, progress in _voters_with_entry(member, leader, index).items()
+        if _MUCH_FASTER * progress.own_delay <= seconds
+    }
     if is_quorum(member.configuration.voters, faster):
         with suppress(TransferRefused):
             begin_transfer(member, leader, min(faster, key=lambda peer: (leader.progress[peer].backlog, faster[peer])))
@@ -231,13 +236,17 @@ def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
     if not disk.has_new_sync:
         return
     seconds = disk.sync_time
+    voters = _voters_with_entry(member, leader, leader.reviewed_index)
+    sync_times = {peer: progress.sync_time or progress.own_delay for peer, progress in voters.items()}
     faster = {
-        peer: delay
-        for peer, delay in _much_faster_voters(member, leader, seconds, leader.reviewed_index).items()
-        if member.round_trips.get(peer, 0.0) < seconds  # otherwise writes wait for the network anyway
+        peer: sync_time
+        for peer, sync_time in sync_times.items()
+        if _MUCH_FASTER * sync_time <= seconds
+        and member.round_trips.get(peer, 0.0) < seconds  # otherwise writes wait for the network anyway
     }
     lags = seconds >= _NOTICEABLE_SYNC and is_quorum(member.configuration.voters, faster)
-    willing = [peer for peer in faster if not (leader.progress[peer].has_resigned or leader.progress[peer].backlog)]
+    stall = member.config.election_timeout / 2
+    willing = [p for p in faster if not (voters[p].has_resigned or voters[p].backlog or voters[p].own_delay >= stall)]
     if disk.compared(lags, member.current_term, member.now) and willing:
         with suppress(TransferRefused):
             begin_transfer(member, leader, min(willing, key=lambda peer: (-_priority_of(leader, peer), faster[peer])))
@@ -248,14 +257,13 @@ def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
             disk.resigned(member.now)
 
 
-def _much_faster_voters(member: Member, leader: Leader, seconds: float, index: int) -> dict[int, float]:
-    """Voter -> its delay, for those that respond, have the entry at `index`, and report much less than `seconds`."""
+def _voters_with_entry(member: Member, leader: Leader, index: int) -> dict[int, Progress]:
+    """The progress of the other voters that respond, and have the entry at `index`."""
     return {
-        peer: progress.own_delay
+        peer: progress
         for peer, progress in leader.progress.items()
         if peer in member.configuration.voters
         and progress.match_index >= index
-        and _MUCH_FASTER * progress.own_delay <= seconds
         and leader.rounds.has_responded_since(peer, max(progress.failed_at, member.now - member.election_timeout))
     }
 

@@ -164,8 +164,8 @@ class Replica:
         """A heap of (index, number, query): the query waits until the entry at `index` is applied."""
         self._received: list[SnapshotReceived] = []
         """Received snapshots. The next Ready says which of them to install."""
-        self._saved: SnapshotSaved | None = None
-        """This member's own snapshot, which the next round adopts."""
+        self._saved: list[SnapshotSaved] = []
+        """This member's own snapshots, which the next round adopts."""
         self._next_token = 1
         self._transfer: TransferRequest | None = None
         """The leadership transfer in progress, with the target that the algorithm has chosen."""
@@ -213,9 +213,8 @@ class Replica:
         Returns whether another round has to follow at once. If `raft.is_sync_deferred`, that round gets no inputs. If
         this raises StorageError or InvariantBroken, the member has to stop without sending anything more.
         """
-        if self._saved is not None:
-            saved, self._saved = self._saved, None
-            self._snapshots.saved(saved)
+        while self._saved:
+            self._snapshots.saved(self._saved.pop(0))
         # Process inputs before timeouts: after a stall, the inputs may include the messages whose absence would cause a
         # timeout.
         self.step(grouped(inputs) if self._may_group() else inputs, now)
@@ -235,7 +234,7 @@ class Replica:
             if ready.committed and (self.machine.leases.deadlines.count or self.machine.quotas.has_work):
                 self._timekeeper.keep_time(self.raft.now)
             is_more = self.raft.has_ready()
-        if self.raft.is_sync_deferred or self._saved is not None:
+        if self.raft.is_sync_deferred or self._saved:
             return True
         if self._damage.is_pending:
             is_more = self._snapshots.repair(now) or is_more
@@ -264,7 +263,7 @@ class Replica:
     def _process_saved(self, item: SnapshotSaved, now: float) -> None:
         if self.raft.disk_speed.is_slow:
             # Adopting takes five syncs. Reads under the lease go on meanwhile only if this round's commits are applied.
-            self._saved = item
+            self._saved.append(item)
         else:
             self._snapshots.saved(item)
 

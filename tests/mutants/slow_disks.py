@@ -42,8 +42,13 @@ SLOW_DISKS = [
     *(one_change(name, *patch, "tests/raft/test_lagging_disk.py") for name, patch in _OF_HANDOVERS.items()),
     one_change(
         "a leader commits beyond its durable index",
-        *("raft/replication.py", "commit_by_quorum", "index > matches[member.id]", "False"),
+        *("raft/replication.py", "commit_by_quorum", "min(index, matches[member.id])", "index"),
         "tests/raft/test_paper_5_3.py",
+    ),
+    one_change(
+        "a pause for heartbeats sends entries that are not synced",
+        *("raft/core.py", "Raft.heartbeat_during_apply", "entries=self.log.is_durable", "entries=True"),
+        "tests/raft/test_busy_driver.py",
     ),
     one_change(
         "a lock-free Range ignores that authentication has been enabled",

@@ -92,14 +92,14 @@ TIMEOUTS = (
             (
                 "a leader hands over to followers as slow",
                 _TRANSFER,
-                "_much_faster_voters",
+                "transfer_if_slow",
                 "_MUCH_FASTER * progress",
                 "0 * progress",
             ),
             (
                 "an outdated report of a follower counts",
                 _TRANSFER,
-                "_much_faster_voters",
+                "_voters_with_entry",
                 "progress.match_index >= index",
                 "True",
             ),

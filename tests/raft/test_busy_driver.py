@@ -1,7 +1,7 @@
 """Heartbeats go on while the driver applies a long entry."""
 
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply
-from tests.support.lone_member import LoneMember, at
+from tests.support.lone_member import LoneMember, at, text
 
 
 def busy_for(lone, seconds):
@@ -28,6 +28,14 @@ def test_busy_leader_sends_heartbeats_and_goes_on_leading():
     assert sum(message.recipient == 2 for message in sent) >= 3 * config.election_timeout / config.heartbeat_interval
     lone.tick()
     assert (lone.role, lone.raft.is_transferring, lone.has_lease()) == ("leader", False, False)
+
+
+def test_busy_leader_sends_no_entry_that_it_has_yet_to_sync():
+    lone = LoneMember()
+    lone.serve(by=[2, 3])
+    lone.raft.propose(*text("SET k v"), lone.now)
+    assert {message.entries for message in busy_for(lone, 0.2)} == {()}
+    assert any(message.entries for message in lone.tick())
 
 
 def test_leader_without_responses_steps_down_after_its_work():

@@ -4,7 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.peers.conversion import reply_from_wire, reply_to_wire
 from tests.raft.test_slow_conditions import serving
+from tests.support.lone_member import LoneMember
 
 FAST = {2: {"own_delay_ms": 3}, 3: {"own_delay_ms": 2}}
 STEP = 0.25
@@ -34,7 +36,11 @@ def test_leader_hands_over_to_the_fastest_follower_after_a_minute(steps_per_writ
     assert lone.notes[-1] == "its disk has been much slower than those of a majority for 60 s: a sync takes 30 ms"
 
 
-@pytest.mark.parametrize("reply", [{"priority": -1}, {"has_resigned": True}, {"backlog_ms": 5000}], ids=str)
+@pytest.mark.parametrize(
+    "reply",
+    [{"priority": -1}, {"has_resigned": True}, {"backlog_ms": 5000}, {"sync_us": 1, "own_delay_ms": 400}],
+    ids=str,
+)
 def test_fastest_follower_is_passed_over_for_a_better_successor(reply):
     lone = serving()
     assert work(lone, 90, replies=FAST | {3: reply})
@@ -61,6 +67,15 @@ def test_leader_stays_if_writes_wait_longer_for_the_network():
     for peer in FAST:
         lone.raft.measured_round_trip(peer, 0.08)
     assert work(lone, 90) is None
+
+
+def test_followers_are_judged_by_their_syncs_even_if_they_apply_for_long():
+    follower = LoneMember(term=1)
+    for _ in range(3):
+        follower.raft.carried_out(follower.now, 0.002)
+    [reply] = follower.step(follower.append(2))
+    sync_us = reply_from_wire(reply_to_wire(reply), 1, 2).sync_us
+    assert work(serving(), 90, replies={peer: {"own_delay_ms": 40, "sync_us": sync_us} for peer in FAST})
 
 
 def test_spikes_do_not_add_up():

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from raftkv.raft.core import NotLeaderError
-from raftkv.raft.log import InvariantBroken
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply
 from raftkv.raft.tracker.progress import ProgressState
 from raftkv.raft.types import ORIGIN, Config, LogPosition
@@ -103,17 +102,18 @@ def test_leaders_own_copy_counts_once_it_is_durable() -> None:
 def test_majority_of_followers_must_not_commit_before_the_leaders_own_disk() -> None:
     """Dissertation, 10.2.1: 'The leader may even commit an entry before it has been written to its own disk, if a
     majority of followers have written it to their disks; this is still safe.' Here recovery relies on the leader's
-    copy, so the driver processes no reply before the sync, and the algorithm asserts that."""
+    copy, so the leader waits for it."""
     lone = LoneMember()
     lone.serve(by=[2, 3])
 
     lone.raft.propose(*text("SET k v"), lone.now)
-    lone.raft.step(lone.ack(2, match=2), lone.now)
-    with pytest.raises(InvariantBroken, match="before its own copy is durable"):
-        lone.raft.step(lone.ack(3, match=2), lone.now)
+    for peer in (2, 3):
+        lone.raft.step(lone.ack(peer, match=2), lone.now)
 
     assert lone.raft.log.durable_index == 1
     assert lone.raft.committed_index == 1
+    lone.settle()
+    assert lone.raft.committed_index == 2
 
 
 def test_committing_an_entry_commits_all_before_it() -> None:

@@ -97,6 +97,15 @@ def test_no_reply_is_processed_between_sending_and_syncing():
         lone.run_round(lone.ack(2))
 
 
+def test_leader_stops_rather_than_apply_an_entry_that_its_disk_lacks():
+    lone = leader_with_uncommitted_writes()
+    lone.replica.step([lone.write()[0]], lone.now)
+    lone.replica.raft.log.committed_index = 3
+    with pytest.raises(InvariantBroken, match="committed 3 <= durable 2"):
+        lone.run_round()
+    assert lone.events == SENT
+
+
 def test_follower_syncs_before_it_applies():
     lone = LoneReplica()
     lone.run_round(lone.append_of_term_2(LogPosition(0, 0), [2]))

@@ -37,6 +37,8 @@ class DiskSpeed:
         """Whether most of the recent syncs took at least `slow_sync`."""
         self._slow_count = 0
         self._recent = deque([0.0] * 3, maxlen=3)
+        self.sync_time = 0.0
+        """The shortest of the last three syncs, so that a single slow one does not count."""
         self.has_new_sync = False
         """Whether there has been a sync since the last call of `compared`."""
         self._compared_at = -math.inf
@@ -50,14 +52,10 @@ class DiskSpeed:
         self.declines_until = -math.inf
         """Until when this member asks not to be handed the leadership; inf until its disk has recovered."""
 
-    @property
-    def sync_time(self) -> float:
-        """The shortest of the last three syncs, so that a single slow one does not count."""
-        return min(self._recent)
-
     def add_sync(self, seconds: float) -> None:
         """Record the duration of a sync."""
         self._recent.append(seconds)
+        self.sync_time = min(self._recent)
         self.has_new_sync = True
         count = self._slow_count + (1 if seconds >= self._slow_sync else -1)
         if 0 <= count <= _SYNCS_TO_SWITCH:

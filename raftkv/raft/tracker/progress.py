@@ -62,6 +62,8 @@ class Progress:
     """How long the follower took to respond to the last request with entries, in seconds."""
     own_delay: float = 0.0
     """`AppendEntriesReply.own_delay_ms` of the follower's last successful reply, in seconds."""
+    sync_time: float = 0.0
+    """Likewise its `sync_us`, in seconds."""
     has_resigned: bool = False
     """`AppendEntriesReply.has_resigned` of the same reply."""
     backlog: float = 0.0
