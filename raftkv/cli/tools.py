@@ -30,7 +30,9 @@ TOOLS_BY_TASK: Final = {
             ("--no-browser",),
         ),
     ),
-    "learn Raft": (Tool("lab", "write a Raft node, and get its mistakes as short stories", "raftkv.lab.main"),),
+    "learn Raft": (
+        Tool("lab", "write a Raft node, have it judged, and run it as a cluster", "raftkv.lab.main", ("--json",)),
+    ),
     "set up a secured cluster": (
         Tool(
             "setup",
