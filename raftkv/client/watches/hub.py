@@ -333,7 +333,7 @@ class RemoteWatchHub:
         cluster.search.log.add("%s: connecting for %d watches", address, len(self._watchers))
         for member in cluster.search.members:
             if member.address == address and member.may_be_shared and (is_retry or member.is_shared):
-                return await race_streams(address, cluster.access.open, member.response_s)
+                return await race_streams(address, cluster.access.open, member.response_s, self._any_key())
         return MemberStream(address, cluster.access.open)
 
     async def _serve(self, address: str, is_retry: bool) -> bool:

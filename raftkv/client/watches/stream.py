@@ -22,8 +22,6 @@ _MAX_WAITING_BYTES: Final = 4 << 20
 """If this many bytes wait for the loop, the thread stops reading."""
 _CHECK_INTERVAL_S: Final = 1.0
 """How often the waiting thread checks whether the loop has been closed."""
-_PING: Final = WatchRequest(create_request=WatchCreateRequest(key=b"a", range_end=b"a"))
-"""A member refuses this empty range at once. It would ignore a progress request on a stream without watches."""
 
 
 class StreamEnded(Exception):
@@ -96,12 +94,16 @@ class MemberStream:
         self._news.set()
 
 
-async def race_streams(address: str, open_stream: OpenStream, response_s: float) -> MemberStream:
-    """Return a stream through a load balancer on which a member has responded (race.py). Raises StreamEnded."""
+async def race_streams(address: str, open_stream: OpenStream, response_s: float, key: bytes) -> MemberStream:
+    """Return a stream through a load balancer on which a member has responded (race.py). Raises StreamEnded.
+
+    `key` is one that the client watches. The member would report a key that the user may not read as a denial."""
+    # A member refuses a negative revision at once. It would ignore a progress request on a stream without watches.
+    ping = WatchRequest(create_request=WatchCreateRequest(key=key, start_revision=-1))
 
     def connect() -> MemberStream:
         stream = MemberStream(address, open_stream, news)
-        stream.send(_PING)
+        stream.send(ping)
         return stream
 
     news, race, winner = Signal(), ConnectionRace(connect, response_s), None
