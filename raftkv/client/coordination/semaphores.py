@@ -132,7 +132,8 @@ class AsyncSemaphore(AsyncReleasing):
         order only within such a scope: FastAPI runs the halves of a dependency with `yield` on any of its threads."""
         flag = inspect.CO_GENERATOR if self._renewer.for_threads else inspect.CO_ASYNC_GENERATOR
         frame = inspect.currentframe()
-        while frame is not None and not frame.f_code.co_flags & flag:
+        # A generator expression has no blocks: it can only enter one for its caller, as with an `ExitStack`.
+        while frame is not None and (not frame.f_code.co_flags & flag or frame.f_code.co_name == "<genexpr>"):
             frame = frame.f_back
         return self._caller() if frame is None else id(frame)  # the frame itself would keep its variables alive
 

@@ -133,3 +133,11 @@ def test_explicit_release_on_another_thread_frees_the_oldest_permit_at_once(clie
         thread.submit(semaphore.release).result()
         assert permit.locked()
         assert len(client.keys("explicit/holders/")) == 1
+
+
+def test_permit_that_a_generator_expression_has_entered_belongs_to_its_caller(client):
+    semaphore = client.semaphore("expression", 3)
+    with semaphore as outer:
+        with ExitStack() as stack:
+            inner = tuple(stack.enter_context(semaphore) for _ in range(2))
+        assert [permit.locked() for permit in (outer, *inner)] == [True, False, False]
