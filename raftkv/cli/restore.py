@@ -47,9 +47,9 @@ from raftkv.storage import Storage
 from raftkv.storage.damage import is_damage
 from raftkv.storage.data_directory import (
     IDENTITY,
-    METADATA,
     DataDirectory,
     NoStoppedNode,
+    enclosing_data_directory,
     stopped_node,
     without_system_files,
 )
@@ -330,11 +330,8 @@ def check_directory(directory: str) -> None:
         raise Failed(f"{directory}: holds the files of an interrupted restore; empty it, and restore again")
     if names:
         raise Failed(f"{directory}: is not empty, it holds {min(names)!r}; name a new directory")
-    outer = os.path.dirname(os.path.abspath(directory))
-    while outer != os.path.dirname(outer):
-        if all(os.path.lexists(os.path.join(outer, name)) for name in (IDENTITY, METADATA)):
-            raise Failed(f"{directory}: lies within the data directory of a node, {outer}; name another directory")
-        outer = os.path.dirname(outer)
+    if outer := enclosing_data_directory(directory):
+        raise Failed(f"{directory}: lies within the data directory of a node, {outer}; name another directory")
 
 
 def make_directory(

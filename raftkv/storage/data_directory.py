@@ -251,6 +251,16 @@ def without_system_files(names: Iterable[str]) -> list[str]:
     return [name for name in names if not name.startswith(".") and name not in _OF_VOLUMES]
 
 
+def enclosing_data_directory(path: str) -> str | None:
+    """Return the data directory of a node within which this path lies, if there is one."""
+    outer = os.path.dirname(os.path.abspath(path))
+    while outer != os.path.dirname(outer):
+        if all(os.path.lexists(os.path.join(outer, name)) for name in (IDENTITY, METADATA)):
+            return outer
+        outer = os.path.dirname(outer)
+    return None
+
+
 def files_of(directory: str) -> str:
     """The directory with the node's files: this one, or the one in it that `raftkv-etcd` uses."""
     nested = os.path.join(directory, NESTED)

@@ -23,7 +23,7 @@ from raftkv.lab.runner.node import RaftNode, Storage
 from raftkv.protocol.addresses import canonical, check_address, check_reachable, parse_members
 from raftkv.protocol.platforms import require_posix
 from raftkv.rpc.sockets.listening import CannotListen, bind
-from raftkv.storage.data_directory import make_directories, without_system_files
+from raftkv.storage.data_directory import enclosing_data_directory, make_directories, without_system_files
 from raftkv.storage.disk import OS_DISK, disk_errors, replace_file
 from raftkv.storage.interface import StorageError
 
@@ -109,6 +109,8 @@ def _open_storage(directory: Path, id: int, members: dict[int, str]) -> Storage:
         names = without_system_files(os.listdir(directory)) if directory.exists() else []
         if foreign := sorted(name for name in names if not name.startswith(_FILE_PREFIX)):
             raise StorageError(f"{directory}: holds {foreign[0]!r}, which is not a lab node's file", elsewhere)
+        if outer := enclosing_data_directory(str(directory)):
+            raise StorageError(f"{directory}: lies within the data directory of a real node, {outer}", elsewhere)
         make_directories(OS_DISK, str(directory))
         try:
             OS_DISK.lock(str(directory / f"{_FILE_PREFIX}lock"))

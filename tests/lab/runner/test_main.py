@@ -54,4 +54,5 @@ def test_directory_of_a_real_node_stays_as_it_is(new_lab, tmp_path):
     Storage(directory, member_id=1, members=dict(enumerate(lab.founders, 1))).close()
     files = {file: file.read_bytes() for file in directory.iterdir()}
     assert "not a lab node's file" in refusal(lab, 1, *lab.founders, "--data-dir", directory)
+    assert "lies within the data directory" in refusal(lab, 1, *lab.founders, "--data-dir", directory / "lab")
     assert {file: file.read_bytes() for file in directory.iterdir()} == files
