@@ -16,8 +16,9 @@ class TaskActivity:
     _latest_start: ClassVar[float] = 0.0
     """When this worker last started any task. Prefetched tasks are not stuck while it goes on starting others."""
 
-    def __init__(self, has_rate_limit: bool) -> None:
-        self._awaits_rate_limit = has_rate_limit
+    def __init__(self, bucket: Any) -> None:
+        """`bucket` is the token bucket of the task's rate limit, or None."""
+        self._bucket = bucket
         self._due_at = time.monotonic()
         self._started_at: float | None = None
 
@@ -29,11 +30,16 @@ class TaskActivity:
         """Return the task's state. The thread that renews the leases calls this, since the worker's own may hang."""
         if self._started_at is not None:
             return Activity(HoldReport.RUNNING, time.monotonic() - self._started_at)
-        if self._awaits_rate_limit:
+        if (bucket := self._bucket) is not None:
             # Celery sends no signal when the rate limit lets a task pass, but it then adds the task to this set.
-            if request not in state.reserved_requests:
-                return Activity(HoldReport.RESERVED)
-            self._awaits_rate_limit = False
-            self._due_at = time.monotonic()
+            if request in state.reserved_requests:
+                self._bucket = None
+                self._due_at = time.monotonic()
+            else:
+                # A healthy worker returns to the bucket when it has the next token. One whose main thread hangs, as
+                # with the pool solo, does not.
+                self._due_at = max(self._due_at, bucket.timestamp + 1 / bucket.fill_rate)
+                if time.monotonic() < self._due_at:
+                    return Activity(HoldReport.RESERVED)
         since = max(self._due_at, TaskActivity._latest_start)
         return Activity(HoldReport.PREFETCHED, time.monotonic() - since)

@@ -23,7 +23,7 @@ def guard(sender: Any, request: Any, **_: object) -> None:
     """The handler of the signal `task_received`."""
     if isinstance(request.message.channel, Channel):
         request.__class__, request.raftkv_consumer = _guarded(request.__class__), sender
-        activity = request.raftkv_activity = TaskActivity(sender.task_buckets.get(request.name) is not None)
+        activity = request.raftkv_activity = TaskActivity(sender.task_buckets.get(request.name))
         request.message.channel.note_waiting(request.message.delivery_tag, partial(activity.report, request))
 
 

@@ -183,6 +183,22 @@ def test_task_that_a_hung_worker_has_prefetched_goes_to_another_worker(app, work
     assert result.get(60) == 1
 
 
+def test_rate_limit_does_not_hide_the_tasks_of_a_hung_solo_worker(app, worker, admin, prefix, gate):
+    worker(*ONE_SLOT, "--pool", "solo", "--prefetch-multiplier", "100", ACKS_EARLY="1")
+    app.control.rate_limit("echo", "30/m", reply=True, limit=1, timeout=60)
+    for number in range(50):
+        app.tasks["echo"].delay(number)
+    app.tasks["wait"].delay(gate.name)
+    wait_until(lambda: gate.runs, "the worker hangs")
+
+    def prefetched():
+        [row] = queues(admin, f"{prefix}queues/celery".encode())
+        return [hold for hold in row.holds if hold.state == "prefetched"]
+
+    wait_until(lambda: len(prefetched()) > 1, "the overdue tasks count as prefetched", 40)
+    assert findings(admin, prefix, "has been held")
+
+
 def test_crashing_task_is_set_aside_by_an_id_that_it_no_longer_has(app, worker, admin, prefix, gate, monkeypatch):
     monkeypatch.setattr("raftkv.doctor.application_checks._MANY_ATTEMPTS", 2)
     gate.open()
