@@ -4,13 +4,29 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from raftkv.client.internal import cluster_of, settings_of
 
 if TYPE_CHECKING:
     from raftkv.client.client import Client  # which a node does not need
+
+_route_options: Final[list[str]] = []
+"""No client knows these, since ssh tunnels apply to the whole process."""
+
+
+@contextmanager
+def commands_with_route(options: Sequence[str]) -> Iterator[None]:
+    """Within this block, add options such as --ssh to each command. They must already be quoted for the shell."""
+    former = [*_route_options]
+    _route_options[:] = options
+    try:
+        yield
+    finally:
+        _route_options[:] = former
 
 
 def _shell_word(word: bytes) -> str:
@@ -29,7 +45,7 @@ def with_command(advice: str, client: Client | None, command: str, *names: bytes
         return f"{advice}. Pipe `{command}` and the name into raftkv, since a shell cannot pass the name's zero byte."
     connection = [] if client is None else [_shell_word(os.fsencode(word)) for word in _connection_arguments(client)]
     return f"{advice}:\n    " + " ".join(
-        ["raftkv", *connection, command, *(["--"] if names else []), *map(_shell_word, names)]
+        ["raftkv", *connection, *_route_options, command, *(["--"] if names else []), *map(_shell_word, names)]
     )
 
 

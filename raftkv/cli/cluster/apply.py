@@ -28,6 +28,7 @@ from raftkv.client.client import Client
 from raftkv.client.errors import Error
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.doctor.finding_table import CRITICAL
+from raftkv.doctor.remedies import commands_with_route
 
 _PROGRAM: Final = "raftkv apply"
 _ABOUT: Final = """\
@@ -139,9 +140,10 @@ def _roll_out(arguments: argparse.Namespace, cluster: Description) -> int:
             raise Failed("the cluster does not match the folder; fix the problems above, and repeat the command")
         if arguments.dry_run:
             return 0
-        if cluster.cluster_id:
-            return _examine(arguments.dir.absolute() / ADMIN)
         ssh = ssh_options(True, arguments.ssh_user) if site.needs_tunnels else []
+        if cluster.cluster_id:
+            with commands_with_route(ssh):
+                return _examine(arguments.dir.absolute() / ADMIN)
     init = " ".join(["raftkv init --profile", quote(str(arguments.dir / ADMIN)), *ssh])
     _say(f"The nodes wait until you found the cluster:\n  {init}")
     return 0

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.cli.cluster import setup
 from raftkv.cli.cluster.apply import main
 from raftkv.cli.cluster.editing.history import History
 from raftkv.cli.cluster.folder import read_certificates, read_description, write_description
@@ -67,6 +68,13 @@ def write_wheel(name):
     Path("wheels").mkdir(exist_ok=True)
     zipfile.ZipFile(path := Path("wheels", f"{name}-py3-none-any.whl"), "w").close()
     return path
+
+
+@pytest.mark.parametrize(("options", "printed"), [("--ssh", ""), ("--ssh-user deploy", " --ssh-user deploy")])
+def test_setup_passes_its_ssh_user_on_to_apply(options, printed):
+    set_up(DIR, "a")
+    done = run_main(setup.main, str(DIR), "--renew", *options.split())
+    assert f"`raftkv apply {DIR}{printed} --package WHEELS`" in done.out.decode()
 
 
 @pytest.mark.parametrize("form", ["systemd", "compose"])

@@ -122,6 +122,16 @@ def test_pasted_command_names_exactly_the_job(run, client, name):
     assert client.keys() == [name + b"/.failed/" + name]
 
 
+@pytest.mark.parametrize("options", ["--ssh", "--ssh-user deploy"])
+def test_pasted_command_takes_the_same_route_as_doctor(run, client, monkeypatch, options):
+    """A loopback address needs no tunnel, so this starts no ssh."""
+    monkeypatch.setattr("raftkv.doctor.application_checks._LONG_MS", 0)
+    monkeypatch.setattr("raftkv.doctor.view.PAUSE_S", 0)
+    with client.lock("report"):
+        assert f" {options} release --lease ".encode() in run("doctor", *options.split()).out
+        assert b"--ssh" not in run("doctor").out
+
+
 def test_pasted_command_has_the_user_but_no_password(node):
     with Client(f"raftkv://ann:secret@{node.addresses[0]}") as client:
         assert (

@@ -46,6 +46,7 @@ class Report:
         self._directory, self._cluster, self._before = directory, cluster, before
         self._profile = " ".join(["--profile", _word(directory / ADMIN), *ssh])
         self._setup = " ".join(["raftkv setup", _word(directory), *ssh])
+        self._apply = " ".join(["raftkv apply", _word(directory), *(word for word in ssh if word != "--ssh")])
 
     def lines(self, arguments: argparse.Namespace) -> Iterator[str]:
         """Yield the warnings, the result and the next steps for the command with these arguments."""
@@ -224,7 +225,7 @@ class Report:
         if cluster.form != "kubernetes" and not any(each.moving_from for each in cluster.members):
             is_new = not cluster.cluster_id or any(step.action is Action.ADD for step in steps)
             package = " --package WHEELS" if is_new and cluster.form == "systemd" else ""
-            yield f"Run `raftkv apply {_word(self._directory)}{package}`, or take its steps by hand:"
+            yield f"Run `{self._apply}{package}`, or take its steps by hand:"
         yield from self._by_hand(steps)
 
     def _by_hand(self, steps: Sequence[Step]) -> Iterator[str]:

@@ -17,10 +17,11 @@ from concurrent.futures import Future, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final
 
-from raftkv.cli.arguments import WrongUsage
+from raftkv.cli.arguments import WrongUsage, ssh_options
 from raftkv.cli.cluster.ssh.connections import Connection, Connections, Unreachable, spawn
 from raftkv.cli.program import Failed
 from raftkv.client.threads import start
+from raftkv.doctor.remedies import commands_with_route
 from raftkv.protocol.addresses import is_loopback, is_numeric
 from raftkv.protocol.platforms import Unsupported, require_posix
 from raftkv.rpc import stream
@@ -128,7 +129,7 @@ def through_ssh(program: str, arguments: argparse.Namespace, addresses: Iterable
             raise Failed(problems[0])
         for problem in problems:
             warn(problem)
-        with closing(Tunnels(machines, warn)):
+        with closing(Tunnels(machines, warn)), commands_with_route(ssh_options(True, arguments.ssh_user)):
             yield
 
 
