@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.cli.cluster.ssh import connections, root_shell
+from raftkv.cli.cluster.ssh import connections, root_shell, tunnels
 from raftkv.cli.cluster.ssh.connections import Connections, Unreachable
 from raftkv.cli.cluster.ssh.root_shell import NotRoot, RootShell, SudoPasswords
 from raftkv.cli.shell.command_line import split_literally, with_tool_first
@@ -126,6 +126,17 @@ def test_sudos_refusal_is_reported_if_root_cannot_log_in_either(typed, ssh, monk
     Path("error-for-root").write_text(DENIED)
     with pytest.raises(NotRoot, match=r"as deploy@a \(sudo: a password is required\)"):
         echo(RootShell("a", ssh, SudoPasswords()))
+
+
+def test_forbidden_port_does_not_end_the_tunnels_to_a_permitted_one(monkeypatch):
+    monkeypatch.setattr(tunnels, "_open_tunnel", Mock(side_effect=[PermissionError, "tunnel", PermissionError]))
+    monkeypatch.setattr(tunnels.connecting, "connect", Mock(return_value="direct"))
+    warnings = []
+    with closing(tunnels.Tunnels({"192.0.2.1:2379": Mock()}, warnings.append)) as routes:
+        taken = [routes.connect(("192.0.2.1", port), 1) for port in (2380, 2379, 2379, 2379)]
+    assert taken == ["direct", "tunnel", "direct", "direct"]
+    [warning] = warnings
+    assert "port 2379" in warning
 
 
 def test_control_sockets_are_private_and_end_with_a_killed_command():

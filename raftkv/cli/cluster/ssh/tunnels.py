@@ -44,7 +44,8 @@ class Tunnels:
         self._machines = {_place(address): connection for address, connection in machines.items()}
         self._warn = warn
         self._direct: set[Place] = set()
-        self._forbidding: set[Connection] = set()
+        self._forbidden: set[tuple[Connection, Place]] = set()
+        """For each destination, since PermitOpen may allow one port and forbid another."""
         self.is_used = False
         """Whether any connection has gone through ssh."""
         self._former_dialer = stream.connect, stream.route
@@ -68,7 +69,7 @@ class Tunnels:
         own = self._machines.get(place)
         # The machines reach each other's port for clients, so any can stand in for one whose ssh is down.
         for connection in dict.fromkeys([own, *self._machines.values()]):
-            if connection and connection not in self._forbidding and connection.reopen_if_lost():
+            if connection and (connection, place) not in self._forbidden and connection.reopen_if_lost():
                 try:
                     return self._connect_through(connection, place, seconds)
                 except PermissionError:
@@ -92,9 +93,10 @@ class Tunnels:
         return tunnel
 
     def _note_prohibition(self, connection: Connection, place: Place) -> None:
-        is_new = connection not in self._forbidding
-        self._forbidding.add(connection)
-        if is_new and place not in self._direct:
+        is_new = (connection, place) not in self._forbidden
+        self._forbidden.add((connection, place))
+        # The client also tries the member address of a new member, until that has advertised its address for clients.
+        if is_new and connection is self._machines.get(place) and place not in self._direct:
             self._warn(
                 f"the ssh server of {connection.host} forbids TCP forwarding; allow it (AllowTcpForwarding, "
                 f"PermitOpen), unless this computer can reach port {place[1]} in another way"
