@@ -306,7 +306,8 @@ class Search:
             if now > self.asked_at + _SAME_SEARCH_S:
                 self._backoff = Backoff()
             if self.leader is None:
-                self.log.add("searching for the leader at %d addresses", len(self.members))
+                noun = "address" if len(self.members) == 1 else "addresses"
+                self.log.add("searching for the leader at %d %s", len(self.members), noun)
             self._round, self.asked_at = _Round(now + self._round_s), now
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:

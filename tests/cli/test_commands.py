@@ -92,6 +92,7 @@ def test_blank_line_is_no_command(line):
         ("SUBSCRIBE k", r"do you mean WATCH key"),
         (r'SET "my key" "C:\Users\new\"', r'in double quotes \\" is a quote and \\\\ a backslash'),
         ("KYES", r"do you mean KEYS \[prefix\]\?"),
+        ("ALARM DISARM NOSPACE", "leave out the alarm's name"),
         ("GTE a", r"do you mean GET key\?"),
         ("SET 'k' 'v' 'EX' '5'", "expected SET key value; SET has no options, but PUT has --ttl SECONDS"),
     ],
@@ -109,6 +110,16 @@ def test_every_common_word_for_exit_ends_the_client(line):
 @pytest.mark.parametrize(
     ("line", "value", "said"),
     [
+        (
+            "CANCEL q --force",
+            False,
+            "--force was read as a name: CANCEL needs both the queue's name and the job's id",
+        ),
+        (
+            "RELEASE q --lease 1 --token 2",
+            False,
+            "'q' was read as a lock: to release a job, give its id after the queue's name",
+        ),
         ("KEYS *", [], "KEYS takes the beginning of the keys, not a pattern: KEYS alone lists all"),
         ("KEYS user:*", [], "KEYS user: lists them"),
         ("SET k v EX 10", "OK", "the value is 'v EX 10': SET has no options, but PUT has --ttl SECONDS"),

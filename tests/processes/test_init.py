@@ -32,9 +32,10 @@ from tests.api.access.test_every_call import ALLOWED, USER_PAGES
 from tests.support.long_tests import long_test, slow_test
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import wait_until
+from tests.support.programs import run_main
 from tests.support.secured_cluster import SecuredCluster, SecuredNode
 from tests.support.settings import FAIRLY_STEADY
-from tests.support.setup_folders import write_profile
+from tests.support.setup_folders import set_up, write_profile
 
 
 def host(number):
@@ -416,3 +417,11 @@ def test_backup_is_recovered_as_advised_on_a_machine_that_it_does_not_name(clust
     new.start()
     assert f"successor of {founded[:8]}" in init()
     check_shop(cluster)
+
+
+@pytest.mark.parametrize("options", [(), ("--ssh",)])
+def test_ssh_is_suggested_only_if_it_was_not_given(tmp_path, options):
+    set_up(tmp_path / "c", host(1))
+    done = run_main(command.main, "--profile", tmp_path / "c/admin", "--timeout", "0.1", *options)
+    assert b"start the nodes" in done.errors
+    assert (b"add --ssh" in done.errors) == (not options)

@@ -90,7 +90,8 @@ def _run(argv: Sequence[str]) -> list[str]:
     except WrongValue as error:
         raise Failed(str(error)) from None
     with locked(admin), through_ssh(PROGRAM, arguments, addresses), closing(Surveyor(addresses, access)) as surveyor:
-        founding, deadline = _Founding(admin, surveyor, arguments.abandon), time.monotonic() + arguments.timeout
+        founding = _Founding(admin, surveyor, arguments.abandon, bool(arguments.ssh or arguments.ssh_user))
+        deadline = time.monotonic() + arguments.timeout
         while True:
             try:
                 return [*founding.advance(), *(f"warning: {each}" for each in exposed_keys(admin))]
@@ -101,10 +102,11 @@ def _run(argv: Sequence[str]) -> list[str]:
 
 
 class _Founding:
-    def __init__(self, admin: Path, surveyor: Surveyor, abandoned: str) -> None:
+    def __init__(self, admin: Path, surveyor: Surveyor, abandoned: str, uses_ssh: bool) -> None:
         self._admin = admin
         self._surveyor = surveyor
         self._abandoned = abandoned.lower()
+        self._uses_ssh = uses_ssh
         self._description = read_description(admin)
         self._has_permitted = False
         self._adds_backup_user = False
@@ -123,7 +125,9 @@ class _Founding:
         except NoResponse as error:
             if error.is_final:
                 raise Failed(f"no member accepts this command: {error}") from None
-            fix = "start the nodes; if this computer cannot reach their port, add --ssh or give a forwarded port"
+            fix = "start the nodes"
+            if not self._uses_ssh:
+                fix += "; if this computer cannot reach their port, add --ssh or give a forwarded port"
             raise _NotYet(f"no member responds at {error}; {fix}") from None
         leader = self._leader(found)
         if leader is None:

@@ -75,6 +75,10 @@ def cancel_by_force(client: Client, name: bytes, id: bytes) -> bool:
             return True
         if monotonic() >= deadline:
             raise NotApplied(f"the job was replaced before each attempt to move it: try again; {NOT_DONE}", "ABORTED")
+    if client.exists(name + FAILED + id):
+        notify("this job is already among the failed jobs")
+    else:
+        notify(f"the queue '{printable(name)}' has no waiting or running job '{printable(id)}'; see QUEUES and FAILED")
     return False
 
 

@@ -606,6 +606,8 @@ def advice(command: Command, given: Sequence[str]) -> str:
         return f"; {_NO_OPTIONS}"
     if command.name == "EXPORT" and any(word.startswith(">") for word in given):
         return f"; to write a file, run this in your shell: {program_name()} ADDRESS EXPORT ... > FILE"
+    if command.name == "ALARM" and any(word.upper() in ("NOSPACE", "CORRUPT") for word in given):
+        return "; leave out the alarm's name: LIST and DISARM apply to all alarms"
     if command.name == "DEL":
         has_option = any(word.startswith("--") for word in given)
         return ("" if has_option else ", and quotes around a key with blanks in it") + f"; {_DELETE_SEVERAL}"
@@ -691,6 +693,10 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"the key that was looked for is {shown(first)}, with the semicolon"
     if name == "MGET" and first.startswith("--") and isinstance(value, list) and value[0] is None:
         return f"{shown(first.partition('=')[0])} was read as a key: put options before MGET, or after its keys"
+    if name == "CANCEL" and not value and b"--force" in request.words:
+        return "--force was read as a name: CANCEL needs both the queue's name and the job's id"
+    if name == "RELEASE" and not value and len(request.words) == 1:
+        return f"{shown(first)} was read as a lock: to release a job, give its id after the queue's name"
     if name == "CANCEL" and not value and not request.options:
         return "no job with this id is waiting: CANCEL --force also stops one that a worker holds"
     if name == "FAILED" and isinstance(value, list) and len(value) == FAILED_SHOWN and not request.options:

@@ -339,3 +339,7 @@ def test_description_of_format_1_still_opens():
     assert (cluster.cluster_id, cluster.memory_bytes) == ("ab" * 16, 8 << 30)
     assert {each.id: each.host for each in cluster.members} == {1: "kv-0", 3: "kv-2", 4: "kv-3", 5: "kv-4"}
     assert variables_in(DIR / "kv-0/node.env")["RAFTKV_MEMBERS"] == "kv-0:2380 kv-1:2380 kv-2:2380"
+
+
+def test_a_host_with_a_user_is_refused_with_the_option_to_use():
+    assert "--ssh-user" in refusal(DIR, "deploy@kv1")

@@ -23,7 +23,12 @@ def test_cancelled_job_survives_a_late_acknowledgement_and_can_be_retried(say, r
     queue.put("text", id="a", priority=5)
     job = queue.take()
     assert b"CANCEL --force" in run("cancel", "mail", "a").errors
-    assert say("CANCEL mail a --force", "CANCEL mail a --force") == "1\n0\n"
+    swapped = run("cancel", "a", "mail", "--force")
+    assert (swapped.status, swapped.out) == (0, b"0\n")
+    assert b"the queue 'a' has no waiting or running job 'mail'" in swapped.errors
+    assert say("CANCEL mail a --force") == "1\n"
+    twice = run("cancel", "mail", "a", "--force")
+    assert (twice.status, twice.out, twice.errors) == (0, b"0\n", b"this job is already among the failed jobs\n")
     assert client.keys("mail/") == [b"mail/.failed/a"]
     assert say("RETRY mail a") == "1\n"
     with pytest.raises(NotHeld):

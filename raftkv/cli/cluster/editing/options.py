@@ -236,6 +236,8 @@ def _machine(cluster: Description, id: int, text: str) -> Machine:
 def _on_host(id: int, text: str) -> Machine:
     with_port = re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,9})", text)
     host, port = (_host(with_port[1]), int(with_port[2])) if with_port else (_host(text), CLIENT_PORT)
+    if not host and "@" in text:
+        raise WrongUsage(f"{text!r}: leave out the user here, and give it to `raftkv apply` with --ssh-user")
     if not host:
         raise WrongUsage(f"{text!r} is not the name or IP address of a machine, as in kv1.example.com or 10.0.0.1:2379")
     if not 1024 <= port <= 65533:
