@@ -4,7 +4,9 @@ Each client is a process, since clients in one process tell each other that the 
 module forks them. They report each event as a line of JSON, and end when their standard input is closed.
 """
 
+import gc
 import json
+import logging
 import os
 import random
 import subprocess
@@ -107,8 +109,10 @@ def work(client, key):
 
 def main(address, access, *keys):
     os.nice(10)  # the clients stand for other machines, and must not take CPU time from the members
+    gc.freeze()  # else the garbage collector of each fork would copy the whole heap
     for key in keys:
         if not os.fork():
+            logging.basicConfig(level=logging.DEBUG, format=f"%(asctime)s {key} %(message)s")  # shown if a test fails
             threading.Thread(target=work, args=(Client(address, **json.loads(access)), key)).start()
             sys.stdin.read()
             os._exit(0)

@@ -4,6 +4,7 @@ A few clients would not do: a proxy gives only some connections to the broken me
 """
 
 import shutil
+import sys
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -20,12 +21,11 @@ from tests.stack.proxies import (
     cluster_with_tls,
     hung,
     plain_nginx,
-    start_again,
 )
 from tests.support.certificates import Authority
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import long_test
-from tests.support.processes import run, wait_until
+from tests.support.processes import ROOT, run, wait_until
 
 pytestmark = [long_test, pytest.mark.alone, pytest.mark.builtin_transport]
 
@@ -42,12 +42,16 @@ def with_role(cluster, role):
 
 @contextmanager
 def rolling_restart(cluster):
-    for node in cluster.nodes.nodes:
+    """Follow docs/operating/restart.md, without a pause between the nodes."""
+    nodes = cluster.nodes
+    doctor = [sys.executable, str(ROOT / "client.py"), *cluster.published.values(), f"--cacert={cluster.access['ca']}"]
+    for node in nodes.nodes:
+        nodes.config = nodes.config.with_name(f"{node.id}.ini")
+        print(run([*doctor, "DOCTOR"], nodes.directory).stdout)
+        print(run(node.command("--check"), nodes.directory))
         node.stop()
-        start_again(cluster, node)
-        url = f"https://{cluster.published[node.id]}/readyz"
-        ask = ["curl", "-s", "--noproxy", "*", "--cacert", str(cluster.access["ca"]), url]
-        wait_until(lambda ask=ask: run(ask, cluster.nodes.directory).stdout == "ok", f"{node} is ready")
+        node.start()
+        wait_until(lambda node=node: run(node.command("--health"), nodes.directory).status == 0, f"{node} serves")
     yield
 
 
