@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from enum import IntEnum
 from typing import Final
 
@@ -58,6 +59,8 @@ class KnownMember:
         other, and another attempt would fail."""
         self.response_s = 0.0
         """How long its last response took, on a new connection: two round trips, or three with TLS."""
+        self.max_response_s = math.inf
+        """An upper limit for `response_s` (`Search.limit_distance`)."""
         self.responded_at = 0.0
         self._fastest_s = _FARTHEST_S
         self.backoff_s = 0.0

@@ -38,23 +38,24 @@ class ConnectionRace(Generic[C]):
         self._connect = connect
         self._response_s = response_s
         self._head_start_s = _HEAD_START_S
-        self._next_at = 0.0
+        self.next_at = 0.0
+        """When the next connection is due."""
 
     @property
     def expires_at(self) -> float:
         """When to end the race if no call needs it any more. It outlasts a call's timeout, since a renewal is retried
         at once, and would otherwise begin the handshakes anew each time."""
-        return self._next_at + CONNECT_S
+        return self.next_at + CONNECT_S
 
     def poll(self, now: float) -> float:
         """Open another connection if one is due. Returns when to call this again."""
-        if now >= self._next_at:
+        if now >= self.next_at:
             if len(self.candidates) == MAX_CANDIDATES:
                 self.candidates.pop(0).cancel()
             self.candidates.append(self._connect())
-            self._next_at = now + self._head_start_s + self._response_s
+            self.next_at = now + self._head_start_s + self._response_s
             self._head_start_s = min(self._head_start_s * _GROWTH, _LONGEST_HEAD_START_S)
-        return self._next_at
+        return self.next_at
 
     def end(self, winner: C | None = None) -> None:
         """Close all connections except the winner."""

@@ -1,7 +1,7 @@
 """Decides when the client reaches the leader through another member, and when it returns to the direct route.
 
 The search (search.py) asks a follower to relay a status call if that follower names a leader whose own addresses fail
-or stay silent. If the leader responds, all calls take this route. Each later round still asks the leader's addresses.
+or stay silent. If the leader responds, all calls take this route. Later rounds still ask the leader's addresses.
 
 An address that the leader does not advertise may be that of a load balancer, whose next connection leads to another
 member. So calls to such an address always ask for a relay, which costs nothing if they do arrive at the leader.
@@ -21,6 +21,8 @@ _HEAD_START_S: Final = 0.25
 """How long the leader's own address may be silent before a relay is tried, besides twice the follower's time."""
 _CROWDED_HEAD_START_S: Final = 1.0
 """The same for a leader that was reachable, and may be busy with TLS handshakes, to which a relay would add."""
+_BYPASS_S: Final = 3.0
+"""The least time between two attempts at an address that `is_bypassed`."""
 ATTEMPTS_PER_MEMBER: Final = 8
 """To reach a certain member behind a load balancer, connect at most this many times for each member."""
 NO_RELAY: Final = MemberFailure(Cause.NO_RELAY, "a relay needs a version after 1.2.0 on both members")
@@ -78,6 +80,15 @@ def search_address(member: KnownMember, last_leader: KnownMember | None) -> str:
     if last_leader is None or last_leader.route is Route.DIRECT or last_leader.address != member.address:
         return member.address
     return last_leader.address if (member.is_shared or member.is_proxied) and not member.error else member.address
+
+
+def is_bypassed(member: KnownMember, last_leader: KnownMember | None) -> bool:
+    """Whether a round leaves out an address that has never worked and has just failed again, since another leads to
+    the cluster. Behind a proxy, such attempts would take much of the CPU time that a client needs to reconnect."""
+    if last_leader is None or not last_leader.may_be_shared or last_leader.error:
+        return False
+    is_useless = member.failure.has_occurred and not (member.is_given or member.responded_at)
+    return is_useless and monotonic() < member.asked_at + _BYPASS_S
 
 
 def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> KnownMember | None:

@@ -48,7 +48,15 @@ from raftkv.client.failures import (
     member_failure,
 )
 from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
-from raftkv.client.routes import may_ask, next_relay, relay_failure, route_to, search_address, why_out_of_reach
+from raftkv.client.routes import (
+    is_bypassed,
+    may_ask,
+    next_relay,
+    relay_failure,
+    route_to,
+    search_address,
+    why_out_of_reach,
+)
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
@@ -82,6 +90,8 @@ SHORTEST_ATTEMPT_S: Final = 0.1
 left. With less, a call might be sent and then time out: a definite failure would become an unknown outcome."""
 DISTANT_S: Final = 0.25
 """A member whose status takes longer than this is so far away that each round trip counts."""
+_ROUND_TRIPS: Final = 4
+"""The most round trips that a status takes on a new connection."""
 _FILES_S: Final = 5.0
 """How often a client that gets responses reads its files again (access/renewal.py)."""
 _FILES_IN_OUTAGE_S: Final = 1.0
@@ -167,9 +177,11 @@ class Search:
         """When a status of the client's cluster last arrived from this route's address, relayed or not."""
         return max(each.responded_at for each in (leader, *self.members) if each.address == leader.address)
 
-    def is_route_confirmed(self, leader: KnownMember) -> bool:
-        """Whether the address of this route has recently led to the client's cluster."""
-        return self.trusted() is leader or monotonic() - self.last_status_at(leader) < _ROUTE_TRUST_S
+    def is_route_confirmed(self, leader: KnownMember, is_racing: bool) -> bool:
+        """Whether the address of this route has recently led to the client's cluster. A race that has begun gets more
+        time, since most of the first period has passed when the client gives up a hung member."""
+        trust_s = 2 * _ROUTE_TRUST_S if is_racing else _ROUTE_TRUST_S
+        return self.trusted() is leader or monotonic() - self.last_status_at(leader) < trust_s
 
     def presumed_leader(self) -> KnownMember | None:
         """The member that a distant member has named as its leader, while it is being asked for its own status."""
@@ -189,6 +201,16 @@ class Search:
                 with suppress(RuntimeError):  # the system cannot start a thread
                     self._worker.post(self._read_files)
 
+    def limit_distance(self, leader: KnownMember, call_s: float) -> None:
+        """Limit `response_s` by the duration of a call through a load balancer. There a status may be slow because the
+        balancer has tried a hung member first. Taken for distance, that would delay each step away from this member."""
+        if monotonic() < leader.responded_at + _SAME_SEARCH_S:
+            return  # other clients may still be reconnecting, and then handshakes are slow although calls are not
+        for each in (leader, *self.members):
+            if each.address == leader.address:
+                each.max_response_s = max(_ROUND_TRIPS * call_s, DISTANT_S)
+                each.response_s = min(each.response_s, each.max_response_s)
+
     def is_own_cluster(self, etcd_id: int) -> bool:
         """Whether a response with this cluster id in its header is from the client's cluster. Safe from any thread."""
         identity = self.identity
@@ -199,6 +221,8 @@ class Search:
         if member is self.leader:
             self.leader, self._has_found_none = None, False
             self._next_round = 0.0
+            for each in (member, *self.members):
+                each.max_response_s = math.inf
 
     def learn(self, members: Iterable[wire.Member]) -> None:
         """Add the members whose addresses are not known yet: they are new, or have moved."""
@@ -311,6 +335,8 @@ class Search:
             self._round, self.asked_at = _Round(now + self._round_s), now
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:
+                if is_bypassed(member, self._last_leader):
+                    continue
                 if member.may_be_shared and member.relay is not None and not may_ask(member.relay):
                     self._round.waiting.add(member.relay)  # its response makes a call to the same address needless
                 elif not (member.is_backing_off(now) and self._awaits_leader_of(member)):
@@ -486,6 +512,7 @@ class Search:
                         member.estimate_load()
                     else:  # behind a proxy, a long wait would be one for a hung member, and not for a handshake
                         member.is_crowded = member.call is None or not member.call.is_proxied
+                member.response_s = min(member.response_s, member.max_response_s)
                 on_status(member, reply, identifies_cluster)
 
         return self._access.call(address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)

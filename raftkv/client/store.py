@@ -252,14 +252,14 @@ class RemoteStore:
         of_all = wire.RenewLeasesRequest(ids=ids, elections=elections, reports=reports)
         request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else of_all
         while True:
-            had_leader = self.cluster.search.leader is not None
+            was_connecting = self._driver.is_connecting
             seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
             try:
                 return _renewal_of(await self._call(method, request, NOT_DONE, monotonic() + seconds), is_single).ttls
             except Error as error:
                 if error.code != "DEADLINE_EXCEEDED" or monotonic() >= deadline:
                     raise
-            if not had_leader:  # the search has used the time, and a new leader has enough handshakes to do
+            if was_connecting:  # that has used the time, and a new leader has enough handshakes to do
                 continue
             # Large messages may block the shared connection for longer than the lease lasts. A restored copy of the
             # cluster may respond on a new one: it may have the lease, but not its keys.

@@ -9,10 +9,11 @@ import pytest
 from raftkv import Client, NotApplied
 from raftkv.client.access import access
 from raftkv.client.access.relay import RelayAddress
-from raftkv.client.failures import NO_FAILURE
+from raftkv.client.failures import NO_FAILURE, TIMED_OUT
 from raftkv.client.known_member import KnownMember
 from raftkv.client.race import MAX_CANDIDATES, ConnectionRace
-from raftkv.client.routes import search_address
+from raftkv.client.routes import is_bypassed, search_address
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import quick_test, slow_test
@@ -105,6 +106,19 @@ def test_search_asks_for_a_relay_at_once_only_at_the_balancer_that_led_to_the_la
     leaders = member.relay_to(2), KnownMember("other:1").relay_to(2), member, None
     relayed = [isinstance(search_address(member, leader), RelayAddress) for leader in leaders]
     assert relayed == [is_shared, False, False, False]
+
+
+@quick_test
+def test_unreachable_address_is_left_out_only_for_a_while_and_only_if_the_balancer_works():
+    proxy, hidden = KnownMember("proxy:1"), KnownMember("hidden:1", 2)
+    proxy.is_shared = True
+    leader = proxy.relay_to(2)
+    leader.failure, hidden.failure, hidden.asked_at = NO_FAILURE, TIMED_OUT, monotonic() + 600
+    assert is_bypassed(hidden, leader)
+    leader.failure = TIMED_OUT
+    assert not is_bypassed(hidden, leader)
+    leader.failure, hidden.asked_at = NO_FAILURE, monotonic() - 600
+    assert not is_bypassed(hidden, leader)
 
 
 @slow_test

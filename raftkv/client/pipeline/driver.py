@@ -175,6 +175,11 @@ class Driver(ABC):
         """The version of the cluster's state machine, by the leader's last status; 0: not known yet."""
         return self._session.state_version
 
+    @property
+    def is_connecting(self) -> bool:
+        """Whether calls wait for a search or a race."""
+        return self._search.leader is None or (self._race is not None and not self.io.is_suspended)
+
     def _quiet_s(self) -> float:
         """For how much longer only a response or a new call needs a step."""
         return max(self._quiet_until - monotonic(), 0.0) if self._is_busy and not self._inbox else 0.0
@@ -585,7 +590,9 @@ class Driver(ABC):
         self._stand_by(None)
         if self._race is not None and any(each.leader is not leader for each in self._race.candidates):
             self._end_race()
-        if not self._search.is_route_confirmed(leader):
+        if self._race is not None and now < self._race.next_at:
+            return self._race.next_at
+        if not self._search.is_route_confirmed(leader, self._race is not None):
             return self._search.poll()
         self._race = self._race or ConnectionRace(partial(self._open_candidate, leader), leader.response_s)
         return self._race.poll(now)
@@ -712,6 +719,8 @@ class Driver(ABC):
             self._breaker.waiting_since, self._breaker.why_open = now, ""
             if self._timeout >= NO_TIMEOUT_S:
                 self.outage.end()
+            if connection.leader.may_be_shared and self._session.response_s:
+                self._search.limit_distance(connection.leader, self._session.response_s)
         self._search.heard_from(connection.leader)
 
     def _handle_end(self, connection: Connection, status: RpcError) -> None:
@@ -724,7 +733,9 @@ class Driver(ABC):
         text = f"{connection.leader.address}: {words}"
         if self._is_busy:  # else no attempt has failed: a node ends the stream of an idle client, which ignores pings
             self._session.back_off("UNAVAILABLE" if code is StatusCode.OK else code.name, text, monotonic())
-        self._search.suspect(connection.leader)
+        # A load balancer may have chosen a member that is down, which says nothing about the leader.
+        if not (former is ConnectionState.RACING and code is StatusCode.UNAVAILABLE and self._search.trusted()):
+            self._search.suspect(connection.leader)
         is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
         if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:
             self._session.request_was_too_large(text)
