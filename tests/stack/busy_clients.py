@@ -20,6 +20,8 @@ from raftkv import Client, Error
 from tests.support.processes import ROOT, wait_until
 
 WRITE_INTERVAL_S = 2.0
+START_S = 8.0
+"""The clients start at random moments within this time."""
 
 
 @dataclass
@@ -32,12 +34,13 @@ class History:
     events: list = field(default_factory=list)
     failures: list = field(default_factory=list)
 
-    def longest_delay_s(self, events):
-        """Wait until a watch has delivered the writes so far. Returns the longest time from a write to its event."""
+    def longest_delay_s(self, events, began_at=0.0):
+        """Wait until a watch has delivered the writes so far. Returns the longest time from a write to its event.
+        For a write that preceded the watch, the time counts from `began_at`."""
         writes = self.writes.copy()
         wait_until(lambda: len(events) >= len(writes), f"the watch of {self.key} catches up", 30)
         assert [value for value, _ in events[: len(writes)]] == [*range(1, len(writes) + 1)]
-        return max(seen_at - at for (_, seen_at), (_, at) in zip(events, writes, strict=False))
+        return max(seen_at - max(at, began_at) for (_, seen_at), (_, at) in zip(events, writes, strict=False))
 
 
 def await_writes(clients, count):
@@ -94,6 +97,7 @@ def work(client, key):
         os.write(1, json.dumps([key, kind, value, time.monotonic()]).encode() + b"\n")
 
     pauses = random.Random(key)
+    time.sleep(pauses.uniform(0, START_S))
     lock = client.lock(f"locks/{key}", on_lost=lambda: report("failures", "the lock is lost"))
     try:
         with lock, client.watch(key) as watch:

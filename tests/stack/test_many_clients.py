@@ -1,11 +1,13 @@
 """Sixty clients behind each proxy of the manual, while members restart, die and hang. All timeouts are the defaults.
 
 A few clients would not do: a proxy gives only some connections to the broken member, and rarely several in a row.
+The tests need two cores for themselves.
 """
 
 import shutil
 import sys
 from contextlib import ExitStack, contextmanager
+from itertools import product
 
 import pytest
 
@@ -15,7 +17,6 @@ from tests.stack.busy_clients import WRITE_INTERVAL_S, await_writes, busy_client
 from tests.stack.proxies import (
     Haproxy,
     Nginx,
-    Traefik,
     TraefikTcp,
     as_in_manual,
     cluster_with_tls,
@@ -48,7 +49,7 @@ def rolling_restart(cluster):
     for node in nodes.nodes:
         nodes.config = nodes.config.with_name(f"{node.id}.ini")
         print(run([*doctor, "DOCTOR"], nodes.directory).stdout)
-        print(run(node.command("--check"), nodes.directory))
+        assert run(node.command("--check"), nodes.directory).status == 0
         node.stop()
         node.start()
         wait_until(lambda node=node: run(node.command("--health"), nodes.directory).status == 0, f"{node} serves")
@@ -66,26 +67,29 @@ def hung_follower(cluster):
 
 
 def check_work_goes_on(clients, other_watchers=()):
-    """`other_watchers` has the events of further watches of the first client's counter."""
+    """`other_watchers` has the events of further watches of the first client's counter, from before the fault on."""
     await_writes(clients, 1 + TTL_S / WRITE_INTERVAL_S)  # by then, a lock that is not renewed is lost
     assert [f"{each.key}: {text}" for each in clients for text, _ in each.failures] == []
     delays = [each.longest_delay_s(each.events) for each in clients]
-    delays += map(clients[0].longest_delay_s, other_watchers)
+    delays += [clients[0].longest_delay_s(events, began_at=events[0][1]) for events in other_watchers]
     slowest_s = max(seconds for each in clients for seconds, _ in each.writes)
     print(f"slowest write: {slowest_s:.1f} s, slowest event: {max(delays):.1f} s")
     assert max(delays) < WATCH_DELAY_S
 
 
-@pytest.mark.parametrize("fault", [rolling_restart, killed_leader, hung_follower])
-@pytest.mark.parametrize("kind", [Nginx, Haproxy, TraefikTcp, Traefik])
+PROMISED = [(Nginx, rolling_restart), *product([Nginx, Haproxy, TraefikTcp], [killed_leader, hung_follower])]
+"""The cases that pass according to the table in docs/operating/tls.md."""
+
+
+@pytest.mark.parametrize(("kind", "fault"), PROMISED)
 def test_no_call_fails_no_lock_is_lost_and_watches_resume(kind, fault, tmp_path, tmp_path_factory):
     if not shutil.which("etcdctl"):
         pytest.skip("etcdctl is not there: scripts/install_clients.sh")
     authority = Authority(tmp_path_factory.mktemp("authority"))
     # etcdctl does not check its member, so it relies on the proxy to end the watch. The manual has these limits.
-    serves_etcdctl = kind is Haproxy or (kind is not Traefik and fault is not hung_follower)
+    serves_etcdctl = kind is Haproxy or fault is not hung_follower
     with (
-        cluster_with_tls(tmp_path_factory.mktemp("cluster"), authority, **DEFAULTS) as cluster,
+        cluster_with_tls(tmp_path_factory.mktemp("cluster"), authority, has_own_sessions=True, **DEFAULTS) as cluster,
         as_in_manual(kind, cluster, authority, tmp_path) as proxy,
         busy_clients(CLIENTS, proxy.address, ca=authority.ca) as clients,
         ExitStack() as stack,
@@ -98,7 +102,10 @@ def test_no_call_fails_no_lock_is_lost_and_watches_resume(kind, fault, tmp_path,
 
 @pytest.mark.parametrize("login", [{}, {"user": "root", "password": "secret"}], ids=["anonymous", "password"])
 def test_clients_get_past_a_hung_follower_that_the_proxy_keeps_choosing(tmp_path, login):
-    with hidden_cluster(tmp_path, DEFAULTS) as cluster, plain_nginx(tmp_path, *cluster.published.values()) as address:
+    with (
+        hidden_cluster(tmp_path, DEFAULTS, has_own_sessions=True) as cluster,
+        plain_nginx(tmp_path, *cluster.published.values()) as address,
+    ):
         if login:
             with cluster.inside() as client:
                 client.users.add(*login.values())

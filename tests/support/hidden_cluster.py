@@ -11,11 +11,13 @@ from tests.support.stalling_proxy import stalling_proxy
 
 
 class HiddenCluster:
-    def __init__(self, stack, directory, settings, access, programs):
+    def __init__(self, stack, directory, settings, access, programs, has_own_sessions):
         self._stack, self.access = stack, access
         addresses = free_addresses(9)
         self.published, self.advertised = dict(enumerate(addresses[3:6], 1)), dict(enumerate(addresses[6:], 1))
         self.nodes = nodes = stack.enter_context(Cluster(directory, addresses=addresses[:3], is_forked=not programs))
+        if has_own_sessions:
+            nodes.launcher = lambda _: ["setsid"]
         current = nodes.program
         for id in self.published:
             own = {"CLIENT_LISTEN": self.published[id], "CLIENT_ADVERTISE": self.advertised[id]}
@@ -73,7 +75,8 @@ class HiddenCluster:
 
 
 @contextmanager
-def hidden_cluster(directory, settings=None, access=None, programs=None):
-    """Member 2 leads. `access` has the arguments of a client with all rights; `programs` those of other releases."""
+def hidden_cluster(directory, settings=None, access=None, programs=None, has_own_sessions=False):
+    """Member 2 leads. `access` has the arguments of a client with all rights; `programs` those of other releases.
+    `has_own_sessions` is as in `SecuredCluster`."""
     with ExitStack() as stack:
-        yield HiddenCluster(stack, directory, settings or {}, access or {}, programs or {})
+        yield HiddenCluster(stack, directory, settings or {}, access or {}, programs or {}, has_own_sessions)
