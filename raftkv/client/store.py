@@ -89,6 +89,12 @@ class RemoteStore:
         """Functions that forget what belonged to the former cluster."""
         self.reset(cluster, driver)
 
+    def __copy__(self) -> RemoteStore:
+        """Return a store that shares this one's connections. Without this method, `copy` would call `__reduce__`."""
+        store = object.__new__(type(self))
+        vars(store).update(vars(self))
+        return store
+
     def __reduce__(self) -> NoReturn:
         """All these objects refer to the store. The same method in their own classes would break `copy.copy`."""
         raise WrongType(
