@@ -94,7 +94,8 @@ OPTIONS_OF_A_RANGE = {
 )
 @example(b"k", [b"old", b"new"], 0, {})
 @example(b"k", [b"v"], -1, {"keys_only": True})
-def test_encoded_range_has_the_bytes_of_the_usual_response(key, values, lease, options):
+@pytest.mark.parametrize("has_lease", [False, True])
+def test_encoded_range_has_the_bytes_of_the_usual_response(has_lease, key, values, lease, options):
     machine = Machine()
     machine.revision = 126  # the next ones need a second byte
     machine.leases[lease] = LeaseRecord(10)
@@ -102,6 +103,8 @@ def test_encoded_range_has_the_bytes_of_the_usual_response(key, values, lease, o
         machine.revision += 1
         machine.put(key or b"other", value, lease, machine.revision)
     host, replies = leader_with(machine), []
+    host.state = machine
+    host.read_with_revision = lambda key: (machine.find(key), machine.revision) if has_lease else None
     kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
     for method in (kv.range, kv.encoded_range):
         serve(method, rpc.RangeRequest(key=key, **options), UNCHECKED, replies.append)
