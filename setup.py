@@ -10,10 +10,12 @@ import os
 from itertools import chain
 from pathlib import Path
 from runpy import run_path
-from tempfile import TemporaryDirectory
+from shutil import rmtree
 
 from setuptools import Extension, setup
 
+BUILD = "build/package"
+"""setuptools refuses sources with an absolute path, so this cannot be a temporary directory."""
 GROUPS = {
     "raftkv._rpc": """
         rpc/call rpc/channel rpc/connection rpc/counting/calls rpc/counting/limits rpc/counting/tally rpc/frames
@@ -62,11 +64,12 @@ def compiled_modules(directory: str) -> list[Extension]:
     )
 
 
-with TemporaryDirectory(prefix="raftkv-build-") as directory:
-    setup(
-        ext_modules=compiled_modules(directory) if os.environ.get("RAFTKV_COMPILE") == "yes" else [],
-        long_description=run_path("scripts/description.py")["describe"](Path()),
-        long_description_content_type="text/markdown",
-        # setuptools never cleans its default directory, build/, and would pack the files of earlier builds too.
-        options={"build": {"build_base": f"{directory}/setuptools"}, "build_ext": {"parallel": os.cpu_count()}},
-    )
+# setuptools never cleans its directory, and would pack the files of earlier builds too.
+if os.path.exists(BUILD):
+    rmtree(BUILD)
+setup(
+    ext_modules=compiled_modules(BUILD) if os.environ.get("RAFTKV_COMPILE") == "yes" else [],
+    long_description=run_path("scripts/description.py")["describe"](Path()),
+    long_description_content_type="text/markdown",
+    options={"build": {"build_base": BUILD}, "build_ext": {"parallel": os.cpu_count()}},
+)
