@@ -122,11 +122,11 @@ def files_that_docker_gets(tmp_path: Path) -> Path:
 @slow_test
 def test_wheel_has_nothing_of_an_earlier_build(tmp_path: Path) -> None:
     source = files_that_docker_gets(tmp_path)
-    stale = source / "build/lib/raftkv"
-    stale.mkdir(parents=True)
-    for name in "removed.py", "version.py":
-        (stale / name).write_text("# of another release\n")
-        os.utime(stale / name, (2**32, 2**32))  # setuptools copies only files that are newer
+    for stale in source / "build/lib/raftkv", source / "build/package/lib/raftkv":
+        stale.mkdir(parents=True)
+        for name in "removed.py", "version.py":
+            (stale / name).write_text("# of another release\n")
+            os.utime(stale / name, (2**32, 2**32))  # setuptools copies only files that are newer
     done = run([sys.executable, "-m", "pip", "wheel", "--no-deps", str(source)], tmp_path, SECONDS)
     assert done.status == 0, done.stderr
     [built] = tmp_path.glob("*.whl")

@@ -230,6 +230,7 @@ NEED_REAL_TIME = {
     "tests/processes/test_catching_up.py": ["the time in which real nodes catch up"],
     "tests/processes/test_deadlines.py": ["a key expires in other processes"],
     "tests/processes/test_failover.py": ["the time in which real nodes fail over"],
+    "tests/stack/busy_clients.py": ["the processes of a load start at different times"],
 }
 """The reason for each line that may depend on real time."""
 

@@ -67,7 +67,7 @@ class Machine:
         for version in ("3.10", "3.13", "3.15"):
             python(home / "conda" / version, version)
         script(self.programs / "micromamba", MICROMAMBA)
-        for name in "strace", "ip", "nft", "mkfs.ext4", "mkfs.xfs", "mmdebstrap", "systemd-nspawn", "ssh":
+        for name in "strace", "ip", "nft", "mkfs.ext4", "mkfs.xfs", "mmdebstrap", "systemd-nspawn", "ssh", "shellcheck":
             script(self.programs / name, "")
         for name in TOOLS.split():
             (self.programs / name).symlink_to(shutil.which(name))

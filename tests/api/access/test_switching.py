@@ -87,11 +87,11 @@ def test_request_that_arrives_after_authentication_was_enabled_is_checked():
 @pytest.mark.parametrize("user", ["root", None])
 @pytest.mark.parametrize(
     ("method", "message"),
-    [(b"Range", rpc.RangeRequest(key=b"a/1")), (b"LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=7))],
+    [(b"Range", rpc.RangeRequest(key=b"a/", range_end=b"a0")), (b"LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=7))],
 )
 def test_read_is_repeated_if_authentication_is_enabled_again_before_its_response(monkeypatch, user, method, message):
     """The stream of a logged-in client outlives both changes. A client without a user is refused when it repeats the
-    read."""
+    read. A Range of a single key needs no lock, and is tested in test_guard.py."""
     enabling = []
 
     def respond_once_enabled(reader, outcome):
