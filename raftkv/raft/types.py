@@ -200,7 +200,7 @@ class Config:
     """The payload of the entries that one Ready returns to be applied. While a member applies them, its other
     inputs wait. So this limit keeps the wait short if the member has many entries to apply."""
     slow_sync: float = 0.001
-    """If most syncs take this long, a leader applies and responds before it starts the next one (`Raft.ready`). The
+    """If its syncs take this long, a leader applies and responds before it starts the next one (`Raft.ready`). The
     additional Ready and the driver's thread switches cost a lone writer about 0.2 ms, a tenth on a fast local disk."""
     repairs: bool = True
     """Whether a leader passes the vote of a member that has lost its data to the member's new incarnation."""

@@ -50,9 +50,17 @@ def test_order_of_a_round_depends_on_the_disk(sync, order):
 
 def test_order_changes_only_after_several_syncs():
     lone = leading()
-    for seconds, count, is_slow in (1.0, 2, False), (SYNC, 8, True), (0.0002, 2, True), (0.0002, 8, False):
+    for seconds, count, is_slow in (1.0, 2, False), (SYNC, 8, True), (0.0002, 1, True), (0.0002, 1, False):
         measure(lone, seconds, count)
         assert lone.replica.raft.disk_speed.is_slow == is_slow
+
+
+def test_disk_with_frequent_fast_syncs_is_not_slow():
+    lone = leading()
+    for _ in range(20):
+        measure(lone, SYNC, 3)
+        assert not lone.replica.raft.disk_speed.is_slow
+        measure(lone, 0.0002, 1)
 
 
 def test_commit_mark_precedes_the_early_response():

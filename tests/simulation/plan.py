@@ -251,7 +251,7 @@ def _with_slow_syncs(plan: Plan, rng: random.Random) -> Plan:
     if plan.seed < SLOW_SYNCS_FROM or (plan.seed - SLOW_SYNCS_FROM) % SLOW_SYNCS_EVERY:
         return plan
     sync_time = 0.02 * plan.step
-    slow_sync = sync_time * rng.choice([0.0, 0.0, 0.5])
+    slow_sync = sync_time * rng.choice([0.0, 0.0, 0.2])
     return replace(
         plan,
         has_slow_syncs=True,

@@ -12,8 +12,10 @@ import math
 from collections import deque
 from typing import Final
 
-_SYNCS_TO_SWITCH: Final = 4
-"""By how many the slow syncs have to outnumber the fast ones, or the reverse, before `is_slow` changes."""
+_SYNCS_TO_SWITCH: Final = 8
+"""After this many slow syncs, the disk counts as slow until fast ones have cancelled all of them."""
+_FAST_SYNC_WEIGHT: Final = 4
+"""A fast sync cancels this many slow ones. On a busy machine many syncs only seem slow, as the thread awaits a CPU."""
 _LAG_TIMEOUTS: Final = 120
 """For how many configured election timeouts the disk has to lag before the first handover."""
 _FEWEST_COMPARISONS: Final = 12
@@ -34,7 +36,7 @@ class DiskSpeed:
         self._slow_sync = slow_sync
         self._timeout = election_timeout
         self.is_slow = False
-        """Whether most of the recent syncs took at least `slow_sync`."""
+        """Whether nearly all recent syncs took at least `slow_sync`."""
         self._slow_count = 0
         self._recent = deque([0.0] * 3, maxlen=3)
         self.sync_time = 0.0
@@ -57,10 +59,9 @@ class DiskSpeed:
         self._recent.append(seconds)
         self.sync_time = min(self._recent)
         self.has_new_sync = True
-        count = self._slow_count + (1 if seconds >= self._slow_sync else -1)
-        if 0 <= count <= _SYNCS_TO_SWITCH:
-            self._slow_count = count
-            self.is_slow = count == _SYNCS_TO_SWITCH or (self.is_slow and count > 0)
+        count = self._slow_count + (1 if seconds >= self._slow_sync else -_FAST_SYNC_WEIGHT)
+        self._slow_count = min(max(count, 0), _SYNCS_TO_SWITCH)
+        self.is_slow = count >= _SYNCS_TO_SWITCH or (self.is_slow and count > 0)
         if self._recovered_below and max(self._recent) < self._recovered_below:
             self._recovered_below = 0.0
             self.declines_until = self._resigned_at + self._declines_for
