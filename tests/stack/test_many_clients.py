@@ -17,6 +17,7 @@ from tests.stack.busy_clients import WRITE_INTERVAL_S, await_writes, busy_client
 from tests.stack.proxies import (
     Haproxy,
     Nginx,
+    Traefik,
     TraefikTcp,
     as_in_manual,
     cluster_with_tls,
@@ -77,7 +78,10 @@ def check_work_goes_on(clients, other_watchers=()):
     assert max(delays) < WATCH_DELAY_S
 
 
-PROMISED = [(Nginx, rolling_restart), *product([Nginx, Haproxy, TraefikTcp], [killed_leader, hung_follower])]
+PROMISED = [
+    *product([Nginx, Haproxy, Traefik], [rolling_restart, killed_leader, hung_follower]),
+    *product([TraefikTcp], [killed_leader, hung_follower]),  # its rolling restart sometimes loses locks
+]
 """The cases that pass according to the table in docs/operating/tls.md."""
 
 
@@ -87,7 +91,7 @@ def test_no_call_fails_no_lock_is_lost_and_watches_resume(kind, fault, tmp_path,
         pytest.skip("etcdctl is not there: scripts/install_clients.sh")
     authority = Authority(tmp_path_factory.mktemp("authority"))
     # etcdctl does not check its member, so it relies on the proxy to end the watch. The manual has these limits.
-    serves_etcdctl = kind is Haproxy or fault is not hung_follower
+    serves_etcdctl = kind is Haproxy or (kind is not Traefik and fault is not hung_follower)
     with (
         cluster_with_tls(tmp_path_factory.mktemp("cluster"), authority, has_own_sessions=True, **DEFAULTS) as cluster,
         as_in_manual(kind, cluster, authority, tmp_path) as proxy,
