@@ -225,7 +225,10 @@ def _check(program: NodeProgram, start: Start) -> int:
 def _refusal(program: NodeProgram, error: Exception) -> str:
     """Say why the node cannot start, with a status code if a later start may succeed by itself."""
     codes = {NotAMember: node_status.NOT_ADDED, NoMajority: node_status.NO_MAJORITY}
-    return " ".join([program.reword(error), *(code for kind, code in codes.items() if isinstance(error, kind))])
+    code = "".join(f" {code}" for kind, code in codes.items() if isinstance(error, kind))
+    # The code goes before the advice, which may end with a command that people copy.
+    problem, separator, advice = program.reword(error).partition("; ")
+    return problem + code + separator + advice
 
 
 def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | None, is_auto: bool) -> int:
