@@ -16,7 +16,7 @@ import pytest
 from raftkv.cli.commands.programs import disable_fork_handlers
 from tests.support.compiled import IS_COMPILED, Patches
 from tests.support.long_tests import LONG
-from tests.support.platforms import needs_linux
+from tests.support.platforms import IS_WINDOWS, needs_linux
 from tests.support.ports import free_addresses
 
 pytest_plugins = ["tests.support.tiers"]
@@ -31,7 +31,7 @@ disable_fork_handlers()
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell ignores it for background processes, and the programs that get a Ctrl-C from tests would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+if not IS_WINDOWS and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     # The same under nohup. A handler is not inherited.
     signal.signal(signal.SIGHUP, lambda *_: None)
 

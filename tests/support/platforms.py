@@ -1,4 +1,4 @@
-"""Marks for tests that need what macOS lacks, and imitations of other systems."""
+"""Marks for tests that need what macOS or Windows lacks, and imitations of other systems."""
 
 import socket
 import sys
@@ -15,6 +15,8 @@ def _has_more_loopback_addresses():
 
 
 IS_LINUX = sys.platform == "linux"
+IS_WINDOWS = sys.platform == "win32"
+needs_posix = pytest.mark.skipif(IS_WINDOWS, reason="needs POSIX's signals, file modes, links or limits")
 needs_linux = pytest.mark.skipif(not IS_LINUX, reason="needs /proc or prlimit")
 needs_loopback_addresses = pytest.mark.skipif(
     not IS_LINUX and not _has_more_loopback_addresses(), reason="127.0.0.2 is no address of this machine"

@@ -4,10 +4,10 @@ They lie below the range from which the kernel takes ports for outgoing connecti
 Each is locked while this process lives, so that two test runs on one machine get different ones.
 """
 
-import fcntl
 import os
 import random
 import socket
+import sys
 import tempfile
 from functools import cache
 from pathlib import Path
@@ -16,6 +16,23 @@ from typing import Final
 _FIRST_PORT: Final = 15000
 _END_PORT: Final = 32000
 _held_ports: set[int] = set()
+
+if sys.platform == "win32":
+    import msvcrt
+
+    _USER = "user"  # each user has a temporary directory of their own
+
+    def _set_lock(port: int, is_locked: bool) -> None:
+        os.lseek(_port_locks(), port, os.SEEK_SET)
+        msvcrt.locking(_port_locks(), msvcrt.LK_NBLCK if is_locked else msvcrt.LK_UNLCK, 1)
+
+else:
+    import fcntl
+
+    _USER = str(os.getuid())
+
+    def _set_lock(port: int, is_locked: bool) -> None:
+        fcntl.lockf(_port_locks(), fcntl.LOCK_EX | fcntl.LOCK_NB if is_locked else fcntl.LOCK_UN, 1, port)
 
 
 def free_port() -> int:
@@ -34,16 +51,16 @@ def free_ports_in_a_row(count: int) -> int:
 
 
 def _take_port(port: int) -> bool:
-    locks = _port_locks()
+    _port_locks()  # an error in opening the file must not count as a locked port
     try:
-        fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+        _set_lock(port, is_locked=True)
     except OSError:
         return False
     try:
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", port))
     except OSError:
-        fcntl.lockf(locks, fcntl.LOCK_UN, 1, port)
+        _set_lock(port, is_locked=False)
         return False
     return True
 
@@ -52,7 +69,7 @@ def _take_port(port: int) -> bool:
 def _port_locks() -> int:
     """One file in which each process locks a byte for each of its ports, since a file for each port would take too many
     descriptors. The locks end when the process closes the file, so it never does."""
-    path = Path(tempfile.gettempdir()) / f"raftkv-test-ports-{os.getuid()}.locks"
+    path = Path(tempfile.gettempdir()) / f"raftkv-test-ports-{_USER}.locks"
     return os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)  # a file object would warn at exit
 
 

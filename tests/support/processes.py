@@ -8,7 +8,6 @@ No test sleeps for a fixed time: `wait_until` checks a condition until it holds,
 from __future__ import annotations
 
 import os
-import resource
 import signal
 import subprocess
 import tempfile
@@ -91,6 +90,8 @@ class Node(StandaloneNode):
                 return forks.Fork(command, stdin=nothing.fileno(), **how)
         process = subprocess.Popen(tied_to_this_process(command), stdin=subprocess.DEVNULL, **how)
         if self._open_files:
+            import resource  # Windows lacks it
+
             resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (self._open_files, self._open_files))
         return process
 
