@@ -1,4 +1,4 @@
-"""A cluster with a slow or a full disk, as docs/operating/disk-faults.md describes it."""
+"""A cluster with a slow or a full disk, as docs/operating/guarantees.md describes it."""
 
 from __future__ import annotations
 
