@@ -53,10 +53,10 @@ from raftkv.storage.data_directory import (
     make_directories,
     read_identity,
 )
-from raftkv.storage.disk import OS_DISK, disk_errors
+from raftkv.storage.disk import OS_DISK, disk_errors, share_access
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.interface import Identity, StorageError
-from raftkv.storage.replacement import locked, member_files, replace_files, share_access
+from raftkv.storage.replacement import locked, member_files, replace_files
 from raftkv.storage.superseded import SUPERSEDED
 
 PROGRAM: Final = "raftkv recover"

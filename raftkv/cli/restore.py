@@ -17,7 +17,6 @@ over from the first would be taken for one of the second.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -53,7 +52,7 @@ from raftkv.storage.data_directory import (
     stopped_node,
     without_system_files,
 )
-from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors, read_file
+from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors, lock_descriptor, read_file
 from raftkv.storage.interface import Identity, OtherVersion, StorageError
 from raftkv.storage.metadata import Metadata
 from raftkv.storage.segment_format import decode_segment_header
@@ -164,7 +163,7 @@ def _locked(path: str) -> Iterator[None]:
     """A running etcd holds the lock of its database, and may change any page while it is being read."""
     with open(path, "rb") as file:
         try:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            lock_descriptor(file.fileno(), shared=True)
         except BlockingIOError:
             raise Failed(f"{path}: is in use; stop etcd first, or use `etcdctl snapshot save`") from None
         except OSError:

@@ -1,7 +1,7 @@
 """All file operations of the storage.
 
 `Disk` is the interface, so that tests and the simulator can lose unsynced writes, fill the disk and let any call fail.
-`OsDisk` is the real one.
+`OsDisk` is the real one. On Windows, it calls the functions of windows.py in place of those of `os`.
 
 * Written data are durable after `File.sync`, not before. A new, renamed or deleted *name* is durable after
   `sync_directory` of its directory.
@@ -13,15 +13,24 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
+import stat
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 from typing import Final, Protocol
 
 from raftkv.storage.interface import Damaged, StorageError
 
+if sys.platform == "win32":
+    from raftkv.storage import windows as _system
+else:
+    import os as _system
+
 try:
     import fcntl
-except ImportError:  # Windows runs no node, but the client imports this module
+except ImportError:  # Windows and Pyodide
     fcntl = None  # type: ignore[assignment]
 
 
@@ -78,7 +87,7 @@ class Disk(Protocol):
         """Open an existing file. Raises FileNotFoundError."""
 
     def replace(self, source: str, target: str) -> None:
-        """Rename atomically. An existing `target` is replaced."""
+        """Rename atomically. An existing `target` is replaced, and must not be open: Windows refuses that."""
 
     def remove(self, path: str) -> None: ...
 
@@ -91,7 +100,7 @@ class Disk(Protocol):
 
     def lock(self, path: str, *, shared: bool = False) -> Lock:
         """Lock a file, and create it first if it does not exist. With `shared`, it must exist, and other shared locks
-        are allowed. Never waits: raises BlockingIOError if another lock conflicts."""
+        are allowed. Does not wait for a running process: raises BlockingIOError if another lock conflicts."""
 
 
 _NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
@@ -101,7 +110,7 @@ def _sync(descriptor: int) -> None:
     """Make a file or a directory durable. On macOS, fsync leaves the data in the drive's cache; F_FULLFSYNC flushes
     that too."""
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
-    if full_sync is not None:
+    if sys.platform != "win32" and full_sync is not None:
         try:
             fcntl.fcntl(descriptor, full_sync)
             return
@@ -110,7 +119,7 @@ def _sync(descriptor: int) -> None:
             # data that are lost.
             if error.errno not in _NOT_SUPPORTED:
                 raise
-    os.fsync(descriptor)
+    _system.fsync(descriptor)
 
 
 _datasync = _sync if hasattr(fcntl, "F_FULLFSYNC") else getattr(os, "fdatasync", _sync)
@@ -125,19 +134,19 @@ class _OsFile:
 
     def read(self, offset: int, length: int) -> bytes:
         parts: list[bytes] = []
-        while length > 0 and (part := os.pread(self._descriptor, length, offset)):
+        while length > 0 and (part := _system.pread(self._descriptor, length, offset)):
             parts.append(part)
             offset += len(part)
             length -= len(part)
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def write(self, offset: int, data: bytes) -> None:
-        written = os.pwrite(self._descriptor, data, offset)
+        written = _system.pwrite(self._descriptor, data, offset)
         while written < len(data):  # on a nearly full disk a part is written, and the next call fails
-            written += os.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
+            written += _system.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
 
     def truncate(self, length: int) -> None:
-        os.ftruncate(self._descriptor, length)
+        _system.ftruncate(self._descriptor, length)
 
     def sync(self) -> None:
         _datasync(self._descriptor)
@@ -145,17 +154,35 @@ class _OsFile:
     def begin_sync(self) -> None:
         # Linux starts to write pages that are declared as no longer needed. Unlike a sync, this causes no commit of the
         # file system's journal, which would block the syncs of the log.
-        try:
-            os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-        except (AttributeError, OSError):  # not supported here
+        if not self._release_pages():
             self.sync()
 
     def drop_cache(self) -> None:
-        with suppress(AttributeError, OSError):
-            os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+        self._release_pages()
+
+    def _release_pages(self) -> bool:
+        """Returns whether the system supports this."""
+        if sys.platform != "win32":
+            with suppress(AttributeError, OSError):
+                os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+                return True
+        return False
 
     def close(self) -> None:
         os.close(self._descriptor)
+
+
+def open_descriptor(path: str, flags: int) -> int:
+    """Like `os.open`. On every system, the file is binary, and may be renamed or deleted while it is open."""
+    return _system.open(path, flags, 0o600)
+
+
+def lock_descriptor(descriptor: int, *, shared: bool = False) -> None:
+    """Lock an open file until it is closed. Raises BlockingIOError if another lock conflicts."""
+    if sys.platform == "win32":
+        _system.lock(descriptor, shared)
+    else:
+        fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
 
 class _OsLock:
@@ -170,7 +197,10 @@ class _OsLock:
         if self in _held_locks:
             _held_locks.remove(self)
             with suppress(OSError):  # closing releases it too, unless a child has not closed its copy yet
-                fcntl.flock(self.descriptor, fcntl.LOCK_UN)
+                if sys.platform == "win32":
+                    _system.unlock(self.descriptor)
+                else:
+                    fcntl.flock(self.descriptor, fcntl.LOCK_UN)
             os.close(self.descriptor)
 
 
@@ -206,47 +236,51 @@ class OsDisk:
         return os.listdir(directory)
 
     def make_directory(self, directory: str) -> None:
-        os.mkdir(directory, 0o700)
+        _system.mkdir(directory, 0o700)
 
     def remove_directory(self, directory: str) -> None:
-        os.rmdir(directory)
+        _system.rmdir(directory)
 
     def sync_directory(self, directory: str) -> None:
-        descriptor = self._open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            _sync(descriptor)
-        finally:
-            os.close(descriptor)
+        if sys.platform == "win32":
+            _system.sync_directory(directory)
+        else:
+            descriptor = self._open(directory, os.O_RDONLY | os.O_DIRECTORY)
+            try:
+                _sync(descriptor)
+            finally:
+                os.close(descriptor)
         self._refill()
 
     def create(self, path: str) -> File:
         descriptor = self._open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
-        with suppress(PermissionError):  # only the owner of a file may change its mode
-            os.fchmod(descriptor, 0o600)  # an older file may be readable by others
+        if sys.platform != "win32":
+            with suppress(PermissionError):  # only the owner of a file may change its mode
+                os.fchmod(descriptor, 0o600)  # an older file may be readable by others
         return _OsFile(descriptor)
 
     def open(self, path: str, *, writable: bool = False) -> File:
         return _OsFile(self._open(path, os.O_RDWR if writable else os.O_RDONLY))
 
     def replace(self, source: str, target: str) -> None:
-        os.replace(source, target)
+        _system.replace(source, target)
 
     def remove(self, path: str) -> None:
-        os.remove(path)
+        _system.remove(path)
 
     def shorten(self, path: str, count: int) -> int:
         left = max(0, os.stat(path).st_size - count)
-        os.truncate(path, left)
+        _system.truncate(path, left)
         return left
 
     def space(self, directory: str) -> tuple[int, int]:
-        found = os.statvfs(directory)
-        return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+        usage = shutil.disk_usage(directory)
+        return usage.free, usage.total
 
     def lock(self, path: str, *, shared: bool = False) -> Lock:
         descriptor = self._open(path, os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT)
         try:
-            fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+            lock_descriptor(descriptor, shared=shared)
         except OSError:
             os.close(descriptor)
             raise
@@ -255,7 +289,7 @@ class OsDisk:
     def _open(self, path: str, flags: int) -> int:
         while True:
             try:
-                return os.open(path, flags, 0o600)
+                return open_descriptor(path, flags)
             except OSError as error:
                 # A new connection may take the descriptor that is closed here, so this may need several tries.
                 if error.errno not in (errno.EMFILE, errno.ENFILE) or not self._release_reserved():
@@ -278,6 +312,22 @@ class OsDisk:
 OS_DISK: Final = OsDisk()
 
 
+def share_access(model: os.stat_result, path: Path) -> None:
+    """Give a file or folder the owner and the group of `model`, as far as this user may, and durably. If that group
+    can write, as with Kubernetes' fsGroup, it gets the owner's rights."""
+    if sys.platform != "win32" and not os.geteuid() == model.st_uid != 0:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
+        try:
+            with suppress(PermissionError):
+                if model.st_mode & stat.S_IWGRP:
+                    mode = stat.S_IMODE(os.fstat(descriptor).st_mode)
+                    os.fchmod(descriptor, mode | (mode & stat.S_IRWXU) >> 3)
+                os.fchown(descriptor, -1 if os.geteuid() else model.st_uid, model.st_gid)
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
 READ_BYTES: Final = 1 << 20
 """How much is read at a time when a whole log or snapshot is read."""
 TEMPORARY_SUFFIX: Final = ".tmp"
@@ -293,6 +343,8 @@ _ADVICE: Final = {
     errno.EMFILE: "raise the limit of open files (ulimit -n), then start the node again",
     errno.ENFILE: "raise the system's limit of open files, then start the node again",
 }
+if sys.platform == "win32":
+    _ADVICE.update(_system.ADVICE)
 
 
 def disk_error(error: OSError, path: str) -> StorageError:
@@ -327,13 +379,11 @@ def replace_file(disk: Disk, path: str, data: bytes) -> File:
     Returns the new file, open for writing. Raises StorageError.
     """
     with disk_errors(path):
-        file = disk.create(path + TEMPORARY_SUFFIX)
-        try:
+        with closing(disk.create(path + TEMPORARY_SUFFIX)) as file:
             file.write(0, data)
             file.sync()
-            disk.replace(path + TEMPORARY_SUFFIX, path)
-            disk.sync_directory(os.path.dirname(path))
-        except BaseException:
-            file.close()
-            raise
-        return file
+        # On a Windows drive under WSL, a descriptor loses its file when that is renamed. So the file is opened again.
+        # If a connection takes the free descriptor meanwhile, `OsDisk` uses a reserved one.
+        disk.replace(path + TEMPORARY_SUFFIX, path)
+        disk.sync_directory(os.path.dirname(path))
+        return disk.open(path, writable=True)

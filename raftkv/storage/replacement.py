@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -20,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.storage.data_directory import IDENTITY, LOCK, RECOVERY, NoStoppedNode, is_data, is_replaced
-from raftkv.storage.disk import OS_DISK, disk_errors
+from raftkv.storage.disk import OS_DISK, disk_errors, share_access
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.superseded import SUPERSEDED
 
@@ -111,20 +110,3 @@ def _model(directory: Path) -> os.stat_result:
     """A file that the node has written shows its user. The root of a volume may show only its group."""
     paths = [*(directory / name for name in member_files(directory)), directory / LOCK, directory]
     return next((found for found in map(os.stat, paths) if found.st_uid), os.stat(directory))
-
-
-def share_access(model: os.stat_result, path: Path) -> None:
-    """Give a file or folder the owner and the group of `model`, as far as this user may, and durably. If that group
-    can write, as with Kubernetes' fsGroup, it gets the owner's rights."""
-    if os.geteuid() == model.st_uid != 0:
-        return
-    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
-    try:
-        with suppress(PermissionError):
-            if model.st_mode & stat.S_IWGRP:
-                mode = stat.S_IMODE(os.fstat(descriptor).st_mode)
-                os.fchmod(descriptor, mode | (mode & stat.S_IRWXU) >> 3)
-            os.fchown(descriptor, -1 if os.geteuid() else model.st_uid, model.st_gid)
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -34,7 +34,7 @@ SHARED = [
     ),
     Mutant(
         "two nodes share a directory",
-        (Patch("storage/disk.py", "OsDisk.lock", "fcntl.LOCK_SH if shared else fcntl.LOCK_EX", "fcntl.LOCK_SH"),),
+        (Patch("storage/disk.py", "lock_descriptor", "fcntl.LOCK_SH if shared else fcntl.LOCK_EX", "fcntl.LOCK_SH"),),
         ("tests/storage",),
     ),
     # What a restart finds
