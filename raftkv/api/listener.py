@@ -21,8 +21,6 @@ from __future__ import annotations
 
 import logging
 import math
-import resource
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -43,6 +41,7 @@ from raftkv.rpc.counting.address_limit import AddressLimit
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Methods, Run
 from raftkv.rpc.sockets.ports import Audience, Port
+from raftkv.rpc.sockets.system import raise_descriptor_limit
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import StorageError
@@ -55,8 +54,6 @@ _PEERS_AT_LEAST: Final = 8
 _OWN_DESCRIPTORS: Final = 1000
 """The number of file descriptors that are reserved for the disk and the peers. If the system allows fewer than twice
 this number, half of them are reserved."""
-_MOST_DESCRIPTORS: Final = 10_240 if sys.platform == "darwin" else 1 << 20
-"""On macOS, poll() fails with more than OPEN_MAX descriptors, and setrlimit() may refuse a higher limit."""
 _WAITING_FOR_EACH: Final = 4
 """The most waiting client calls for each one in progress. With 4 and the default limits, five clients can each begin as
 many calls as one connection allows (900). With 10, a burst of 9,900 calls could make the leader lose its leadership on
@@ -139,7 +136,7 @@ class Listener:
         self.run_call: Run = partial(self._submit, "client", self._note_bug)
         """Does the work of a call in the same pool. An exception is handled as in any other call."""
         self.methods = Methods(self._note_bug)
-        descriptors = _raise_descriptor_limit()
+        descriptors = raise_descriptor_limit()
         connections = self._max_connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
         per_address = min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1))
         self._per_address = AddressLimit(per_address, connections, has_users)
@@ -315,16 +312,3 @@ def _server_type(limits: ListenerLimits) -> Callable[..., rpc.RpcServer]:
     from raftkv.rpc.grpcio.server import GrpcioServer  # here, because importing grpcio takes 0.1 s
 
     return partial(GrpcioServer, http_address=limits.http_address)
-
-
-def _raise_descriptor_limit() -> int:
-    """Raise the limit on file descriptors as far as the system allows, since each connection needs one. (The default is
-    low only because select() can't handle more.) Returns the new limit."""
-    limit, highest = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _MOST_DESCRIPTORS if highest == resource.RLIM_INFINITY else min(highest, _MOST_DESCRIPTORS)
-    if limit == resource.RLIM_INFINITY or limit >= wanted:
-        return wanted
-    with suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, highest))
-        return wanted
-    return limit

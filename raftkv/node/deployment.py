@@ -24,7 +24,7 @@ def describe_deployment(config: NodeConfig, joins: bool, address: str, backup_ti
 
 def memory_limits(root: Path = Path("/")) -> Iterator[int]:
     """The machine's memory, and the limits of the control groups (version 1 or 2) that contain this process."""
-    with suppress(OSError, ValueError):
+    with suppress(AttributeError, OSError, ValueError):  # not every system has sysconf
         yield max(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), 0)
     with suppress(OSError, ValueError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():

@@ -10,12 +10,13 @@ from google.protobuf.message import DecodeError
 
 from raftkv.rpc import stream
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.sockets.system import REFUSAL_DELAY_S
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import stream_type
 from raftkv.wire import raft_pb2 as wire
 
 _TIMEOUT_S: Final = 0.3
-_CONNECT_S: Final = 2.0
+_CONNECT_S: Final = 2.0 + REFUSAL_DELAY_S
 """A refusal takes a round trip."""
 _ATTEMPTS: Final = 3
 

@@ -25,7 +25,9 @@ from raftkv.rpc.headers import RequestHeaders, attach, begin_response, end_with
 from raftkv.rpc.http2 import ERROR, Event
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import Account
+from raftkv.rpc.sockets.portable import DONT_WAIT
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
+from raftkv.rpc.sockets.system import AF_UNIX, tune
 from raftkv.rpc.tls.members import MEMBER
 from raftkv.rpc.tls.secure_socket import SecureSocket
 from raftkv.rpc.tls.server import ServerTls
@@ -236,9 +238,8 @@ class ServerConnection(Http2Connection):
         elif self.asked_at < self.heard_at:
             self.asked_at = now
             if self._has_only_idle_calls():
-                with suppress(OSError):  # a Unix socket
-                    for option, value in _IDLE_PROBES.items():
-                        self.socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+                for option, value in _IDLE_PROBES.items():
+                    tune(self.socket, socket.IPPROTO_TCP, option, value)
             self.write(frame(frames.PING, 0, 0, b"alive ? "))
         elif now - self.asked_at >= silence_s and not (self._has_only_idle_calls() or self._has_unread()):
             if self.out.is_blocked:
@@ -257,7 +258,7 @@ class ServerConnection(Http2Connection):
         """Whether data has arrived that the loop has not read. Without this check, all clients would seem silent after
         a hanging disk has blocked the loop for long."""
         with suppress(OSError):
-            return bool(self.socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))
+            return bool(self.socket.recv(1, socket.MSG_PEEK | DONT_WAIT))
         return False
 
     def go_away(self, is_last: bool) -> None:
@@ -439,7 +440,7 @@ class ServerConnection(Http2Connection):
         """Whether the client connects, without TLS, from the address to which it connects."""
         with suppress(OSError):
             if isinstance(self.socket, socket.socket):
-                is_unix = self.socket.family == socket.AF_UNIX
+                is_unix = self.socket.family == AF_UNIX
                 return is_unix or bool(self.socket.getpeername()[0] == self.socket.getsockname()[0])
         return False
 

@@ -16,12 +16,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
+from raftkv.rpc.sockets import system
+
 _LONGEST_READING_S: Final = 0.005
 """After this time, a round stops reading and processes the data. The next round reads the rest."""
-_WRITABLE: Final = select.POLLOUT
+_READABLE: Final = system.READABLE
+_WRITABLE: Final = system.WRITABLE
 _HAS_EPOLL: Final = hasattr(select, "epoll")
-"""Systems without epoll() have poll(), whose cost grows with the number of connections. Python's `selectors` would make
-the same choice, but a client's write of a key would take 3% longer."""
+"""Systems without epoll() have poll() or select(), whose cost grows with the number of connections. Python's
+`selectors` would make the same choice, but a client's write of a key would take 3% longer."""
 
 
 class Readable(Protocol):
@@ -67,11 +70,11 @@ class Loop:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        self._poll = select.epoll() if _HAS_EPOLL else select.poll()
+        self._poll = select.epoll() if _HAS_EPOLL else system.new_poll()
         self._awaken, self._awoken = socket.socketpair()
         self._awaken.setblocking(False)
         self._awoken.setblocking(False)
-        self._poll.register(self._awoken, select.POLLIN)
+        self._poll.register(self._awoken, _READABLE)
         self._thread.start()
 
     def stop(self) -> None:
@@ -112,7 +115,7 @@ class Loop:
     # Only for the loop's thread.
 
     def watch(self, readable: Readable) -> None:
-        self._poll.register(readable, select.POLLIN)
+        self._poll.register(readable, _READABLE)
         self._readables[readable.fileno()] = readable
 
     def has_capacity(self) -> bool:
@@ -120,7 +123,7 @@ class Loop:
         return self._max_connections is None or len(self._readables) < self._max_connections
 
     def watch_writing(self, readable: Readable, is_watched: bool) -> None:
-        self._poll.modify(readable, select.POLLIN | (_WRITABLE if is_watched else 0))
+        self._poll.modify(readable, _READABLE | (_WRITABLE if is_watched else 0))
 
     def forget(self, readable: Readable) -> None:
         self._poll.unregister(readable)

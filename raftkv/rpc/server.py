@@ -7,7 +7,6 @@ one that this method chooses (`Call.move`). Clients' TLS handshakes have a loop 
 
 from __future__ import annotations
 
-import errno
 import os
 import socket
 import threading
@@ -32,6 +31,7 @@ from raftkv.rpc.sockets.connecting import close_after_fork
 from raftkv.rpc.sockets.listening import bind, bind_unix, show_host
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.sockets.spare_files import SpareFiles
+from raftkv.rpc.sockets.system import OUT_OF_FILES, tune
 from raftkv.rpc.tls.server import ServerTls
 
 _ARRIVING_BYTES: Final = 256 << 20
@@ -49,7 +49,6 @@ may notice the stop only about 0.1 s later. If the server closed the connection 
 fail, although another server may be available."""
 _CLOSE_TIMEOUT_S: Final = 2.0
 """When the server stops, the loops get this much time to process the end of all connections."""
-_OUT_OF_FILES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _ENDED_AT_ONCE: Final = 16
 """The number of idle connections to close if there are no file descriptors left. The node needs some itself, to connect
 to other nodes."""
@@ -265,7 +264,7 @@ class RpcServer:
             try:
                 connected, place = listening.socket.accept()
             except OSError as error:
-                if error.errno in _OUT_OF_FILES and not accepted:  # Linux reports it even if no further client waits
+                if error.errno in OUT_OF_FILES and not accepted:  # Linux reports it even if no further client waits
                     self._free_files(now)
                 return
             close_after_fork(connected)
@@ -281,13 +280,12 @@ class RpcServer:
                 self._close_idle_connections(1, now - _HANDSHAKE_S, origin.connections)
             try:
                 connected.setblocking(False)
-                if not listening.path:
-                    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                # So the system will detect that the client's machine has failed, even if there are no calls.
-                connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             except OSError:  # on some systems, if the client has disconnected already
                 connected.close()
                 continue
+            tune(connected, socket.IPPROTO_TCP, "TCP_NODELAY", 1)
+            # So the system will detect that the client's machine has failed, even if there are no calls.
+            tune(connected, socket.SOL_SOCKET, "SO_KEEPALIVE", 1)
             peer, loop = f"{host}:{number}", self._acceptor_loop
             connection = ServerConnection(connected, peer, origin, listening.port, self.limits, self, loop, now)
             self._connections[connection] = origin.connections[connection] = None

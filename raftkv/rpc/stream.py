@@ -39,6 +39,7 @@ from raftkv.rpc.sockets.portable import (
     take_interrupts,
     wait_for,
 )
+from raftkv.rpc.sockets.system import allow_rebinding, describe, tune
 from raftkv.rpc.tls.secure_socket import Incomplete, SecureSocket
 from raftkv.version import __version__
 
@@ -474,7 +475,7 @@ class Stream(Channel):
 
     def _lost(self, error: OSError) -> ConnectionLost:
         if not isinstance(error, ssl.SSLError):
-            return ConnectionLost(error.strerror or str(error))
+            return ConnectionLost(describe(error) or str(error))
         from raftkv.rpc.tls.contexts import explain  # here, because most programs do not need it
 
         details = explain(error)
@@ -494,7 +495,7 @@ class Stream(Channel):
         except ValueError:  # the port is not a number, or the host name is invalid
             raise ConnectionLost(f"cannot resolve {self._address}: it is no address") from None
         except OSError as error:
-            raise ConnectionLost(error.strerror or "no response in time") from None
+            raise ConnectionLost(describe(error) or "no response in time") from None
         self.socket = connected  # from now on `close` closes it
         try:
             self._peer, self._connected_at = connected.getpeername()[0], monotonic()
@@ -507,16 +508,15 @@ class Stream(Channel):
                 timeout = _TIMEVAL.pack(*divmod(int(self._listen_s * 1e6), 10**6))
                 connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
             # The local port, which the system chose, may be one at which a node will listen. This option lets it start.
-            connected.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if hasattr(socket, "TCP_USER_TIMEOUT") and (self.silence_s is None or self._responds_late):
+            allow_rebinding(connected)
+            tune(connected, socket.IPPROTO_TCP, "TCP_NODELAY", 1)
+            if self.silence_s is None or self._responds_late:
                 seconds = max(_CUT_S + _CUT_ROUND_TRIPS * (monotonic() - began), self.silence_s or 0.0)
-                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * seconds))
+                tune(connected, socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", int(1000 * seconds))
             for option, value in _PROBES.items():
-                if hasattr(socket, option):
-                    connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+                tune(connected, socket.IPPROTO_TCP, option, value)
         except OSError as error:  # on some systems, if the server has closed the connection already
-            raise ConnectionLost(error.strerror or str(error)) from None
+            raise ConnectionLost(describe(error) or str(error)) from None
         self._plain = connected
         return connected
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import mmap
 import os
-import resource
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
@@ -15,6 +15,7 @@ from raftkv.api.http.quota_metrics import of_quotas
 from raftkv.protocol.platforms import has_pure_python_protobuf
 from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc.counting.tally import Tally
+from raftkv.rpc.sockets.system import descriptor_limit
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.server.failures import go_name
 from raftkv.server.observation.traffic import Traffic
@@ -166,23 +167,19 @@ def _of_certificates(tls: ServerTls | None) -> Iterator[Metric]:
     )
 
 
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
-
-
 def _of_process(started_at: float, etcd_version: str) -> Iterator[Metric]:
     yield metric("raftkv_build_info", {labels(version=__version__): 1})
     yield metric("raftkv_pure_python_protobuf", int(has_pure_python_protobuf()))
     yield metric("etcd_server_version", {labels(server_version=etcd_version): 1})
     yield metric("etcd_cluster_version", {labels(cluster_version=cluster_version(etcd_version)): 1})
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    yield metric("process_cpu_seconds_total", usage.ru_utime + usage.ru_stime)
+    yield metric("process_cpu_seconds_total", time.process_time())
     yield metric("process_start_time_seconds", started_at)
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    limit = descriptor_limit()
     for name in "process_max_fds", "os_fd_limit":
         yield metric(name, limit)
     try:
         with open("/proc/self/statm", encoding="ascii") as file:
-            virtual, resident = (int(pages) * _PAGE_BYTES for pages in file.read().split()[:2])
+            virtual, resident = (int(pages) * mmap.PAGESIZE for pages in file.read().split()[:2])
         descriptors = len(os.listdir("/proc/self/fd"))
     except OSError:
         return  # this system has no /proc

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import resource
 from collections.abc import Mapping, Sequence
 from functools import partial
 
@@ -23,6 +22,7 @@ from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.methods import Methods
 from raftkv.rpc.sockets.ports import Audience, Port
+from raftkv.rpc.sockets.system import descriptor_limit
 from raftkv.server.server import Server
 
 
@@ -120,7 +120,7 @@ class HttpApi:
 
 def _show_variables(_: HttpRequest, response: Response) -> None:
     """Go's expvar. It needs no login, so `cmdline` lacks the arguments: they may be those of any program."""
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    limit = descriptor_limit()
     response.respond(200, json.dumps({"cmdline": ["raftkv"], "file_descriptor_limit": limit}).encode())
 
 

@@ -25,6 +25,7 @@ from weakref import WeakSet
 
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import for_this_thread, start_thread, wait_for
+from raftkv.rpc.sockets.system import prepare_to_connect, socket_error
 
 _HEAD_START_S: Final = 0.25
 """If an address is silent for this long, the next one is tried in parallel."""
@@ -117,7 +118,7 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
                 if not code:
                     return attempt
                 attempt.close()
-                failure, next_at = OSError(code, os.strerror(code)), 0.0
+                failure, next_at = socket_error(code), 0.0
         raise failure
     finally:
         for attempt in attempts.values():
@@ -130,6 +131,7 @@ def _begin(place: SocketAddress) -> socket.socket:
         attempt: socket.socket = for_this_thread(socket, "socket")(family, kind, protocol)
         try:
             attempt.setblocking(False)
+            prepare_to_connect(attempt, address[0])
             attempt.connect(address)  # not `connect_ex`, which guards do not check
         except (BlockingIOError, InterruptedError):
             pass  # the handshake goes on

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftkv.rpc.sockets.connecting import system_host
+from raftkv.rpc.sockets.system import AF_UNIX, FORBIDDEN_PORT, LIST_SOCKETS, allow_rebinding, is_forbidden
 
 _BACKLOG: Final = 1024
 """The most connections that may wait to be accepted."""
@@ -54,9 +55,8 @@ def _bind(family: int, kind: int, protocol: int, _: str, place: Any, *, ipv6_onl
     """`ipv6_only`: accept no IPv4 connections, so that a separate socket for IPv4 can use the same port."""
     listening = socket.socket(family, kind, protocol)
     try:
-        # This allows a restart while old connections remain. SO_REUSEPORT is not set: with it, two servers could listen
-        # on the same port, and each would get half of the connections.
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # SO_REUSEPORT is not set: with it, two servers could listen on the same port, and share the connections.
+        allow_rebinding(listening)
         if family == socket.AF_INET6:
             listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, ipv6_only)
         listening.bind(place)
@@ -77,7 +77,9 @@ def bind_everywhere(port: int) -> socket.socket:
 
 def bind_unix(path: str) -> socket.socket:
     """Listen on a Unix socket, in the place of one that a stopped process has left. Raises CannotListen."""
-    listening = socket.socket(socket.AF_UNIX)
+    if AF_UNIX is None:
+        raise CannotListen(f"cannot listen on {path}: this system has no Unix sockets; give host:port in its place")
+    listening = socket.socket(AF_UNIX)
     try:
         if _is_abandoned(path):
             os.unlink(path)
@@ -109,12 +111,12 @@ def _explain(error: OSError) -> str:
     match error.errno:
         case errno.EADDRINUSE:
             return (
-                "another process uses it, perhaps a node that runs already (see ss -tanp); stop that "
+                f"another process uses it, perhaps a node that runs already (see {LIST_SOCKETS}); stop that "
                 "process, wait a minute if the connection is in the state TIME-WAIT, or choose another address"
             )
         case errno.EADDRNOTAVAIL:
             return "it is not an address of this machine; choose one that is"
-        case errno.EACCES:
-            return "not permitted; choose a port from 1024 on"
+        case _ if is_forbidden(error):
+            return FORBIDDEN_PORT
         case _:
             return f"{error.strerror}; choose another address"
