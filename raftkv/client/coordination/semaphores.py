@@ -7,8 +7,9 @@ protocol/lock_keys.py describes the keys.
 from __future__ import annotations
 
 import inspect
+from contextvars import ContextVar
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
 from raftkv.client.coordination.holding import AsyncReleasing, Releasing
@@ -34,6 +35,18 @@ class _Owner(NamedTuple):
     """The thread or task."""
     scope: object
     """See `AsyncSemaphore._scope`."""
+
+
+_THREAD_SCOPE: Final[ContextVar[_Owner]] = ContextVar("raftkv_semaphore_scope")
+
+
+def _scope_of_thread(thread: object) -> object:
+    """Identify the thread in its current context. The thread pools of asyncio and AnyIO give each job a context of its
+    own, so a job does not own the permits that earlier jobs have acquired on the same thread."""
+    owner = _THREAD_SCOPE.get(None)
+    if owner is None or owner.caller != thread:
+        _THREAD_SCOPE.set(owner := _Owner(thread, object()))
+    return owner.scope
 
 
 class AsyncSemaphore(AsyncReleasing):
@@ -135,7 +148,9 @@ class AsyncSemaphore(AsyncReleasing):
         # A generator expression has no blocks: it can only enter one for its caller, as with an `ExitStack`.
         while frame is not None and (not frame.f_code.co_flags & flag or frame.f_code.co_name == "<genexpr>"):
             frame = frame.f_back
-        return self._caller() if frame is None else id(frame)  # the frame itself would keep its variables alive
+        if frame is not None:
+            return id(frame)  # the frame itself would keep its variables alive
+        return _scope_of_thread(self._caller()) if self._renewer.for_threads else self._caller()
 
     def _own_permits(self) -> list[AsyncLock]:
         scope = self._scope()

@@ -4,6 +4,7 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from contextvars import copy_context
 from itertools import permutations
 
 import pytest
@@ -124,6 +125,21 @@ def test_unknown_permit_is_released_when_the_blocks_that_were_open_have_ended(cl
         assert [permit.locked() for permit in permits] == [False, False, False, True]
         leaving.submit(later.close).result()
     wait_until(lambda: not client.keys("deferred/"), "all permits are free")
+
+
+def test_job_of_a_thread_pool_does_not_release_the_permit_of_another_job(client):
+    """FastAPI's `contextmanager_in_threadpool` enters and exits a block in this way."""
+
+    def in_pool(*call):
+        return thread.submit(copy_context().run, *call).result()
+
+    semaphore = client.semaphore("pool", 3)
+    with semaphore, ThreadPoolExecutor(1) as thread:
+        permits = [in_pool(semaphore.__enter__) for _ in range(2)]
+        in_pool(semaphore.__exit__, None, None, None)
+        assert [permit.locked() for permit in permits] == [True, True]
+        in_pool(semaphore.__exit__, None, None, None)
+    wait_until(lambda: not client.keys("pool/"), "all permits are free")
 
 
 def test_explicit_release_on_another_thread_frees_the_oldest_permit_at_once(client):
