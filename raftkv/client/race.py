@@ -32,11 +32,11 @@ class ConnectionRace(Generic[C]):
     """Decides when to open and close the connections. Its user waits for their responses."""
 
     def __init__(self, connect: Callable[[], C], response_s: float) -> None:
-        """`response_s` is how long a response on a new connection is expected to take."""
         self.candidates: list[C] = []
         """The open connections, oldest first."""
         self._connect = connect
-        self._response_s = response_s
+        self.response_s = response_s
+        """How long a response on a new connection is expected to take."""
         self._head_start_s = _HEAD_START_S
         self.next_at = 0.0
         """When the next connection is due."""
@@ -53,7 +53,7 @@ class ConnectionRace(Generic[C]):
             if len(self.candidates) == MAX_CANDIDATES:
                 self.candidates.pop(0).cancel()
             self.candidates.append(self._connect())
-            self.next_at = now + self._head_start_s + self._response_s
+            self.next_at = now + self._head_start_s + self.response_s
             self._head_start_s = min(self._head_start_s * _GROWTH, _LONGEST_HEAD_START_S)
         return self.next_at
 

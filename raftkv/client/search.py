@@ -30,6 +30,7 @@ import random
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from copy import copy
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -182,6 +183,32 @@ class Search:
         time, since most of the first period has passed when the client gives up a hung member."""
         trust_s = 2 * _ROUTE_TRUST_S if is_racing else _ROUTE_TRUST_S
         return self.trusted() is leader or monotonic() - self.last_status_at(leader) < trust_s
+
+    def last_balanced_route(self) -> KnownMember | None:
+        """Return the route to the last leader if it may pass through a load balancer, and so lead to the next one."""
+        route = self._last_leader
+        if self.identity is None or route is None or route.route is Route.DIRECT or not route.may_be_shared:
+            return None
+        return route
+
+    def follow_ping(self, route: KnownMember, reply: StatusReply, response_s: float) -> KnownMember | None:
+        """Use the status from a ping on a new connection in place of a round. Returns the leader, or None unless the
+        status is that of a current leader of the client's cluster."""
+        entry = next((member for member in self.members if member.address == route.address), None)
+        if entry is None or entry.status is None or not (reply.cluster_id and self._is_ours(reply)):
+            return None
+        if reply.role != "leader" or reply.term < self._leader_term:
+            return None
+        # The member that has relayed the ping is unknown, but it follows this leader.
+        entry.status = status = copy(entry.status)
+        status.leader_id, status.term = reply.id, reply.term
+        leader = route if route is self.leader and route.id == reply.id else entry.relay_to(reply.id)
+        for member in entry, leader:
+            member.failure, member.responded_at = NO_FAILURE, monotonic()
+            member.response_s = min(response_s, member.max_response_s)
+        self._learn_from(leader, reply)
+        self._follow(reply, leader)
+        return leader
 
     def presumed_leader(self) -> KnownMember | None:
         """The member that a distant member has named as its leader, while it is being asked for its own status."""

@@ -582,7 +582,7 @@ class OldKey(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., state: _Optional[_Union[OldKey.State, str]] = ..., value: _Optional[bytes] = ..., ttl: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
 
 class ClientReply(_message.Message):
-    __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups", "refusal_codes")
+    __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups", "refusal_codes", "status")
     ID_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
@@ -596,6 +596,7 @@ class ClientReply(_message.Message):
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     WAKEUPS_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_CODES_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
     id: int
     code: int
     details: str
@@ -609,7 +610,8 @@ class ClientReply(_message.Message):
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
     wakeups: _containers.RepeatedCompositeFieldContainer[Wakeup]
     refusal_codes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ..., refusal_codes: _Optional[_Iterable[int]] = ...) -> None: ...
+    status: StatusReply
+    def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ..., refusal_codes: _Optional[_Iterable[int]] = ..., status: _Optional[_Union[StatusReply, _Mapping]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ("examine", "view", "tokens_used_within_ms", "certificates", "clients", "backup_stored")

@@ -17,7 +17,8 @@ from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import quick_test, slow_test
-from tests.support.processes import wait_until
+from tests.support.processes import Cluster, wait_until
+from tests.support.releases import LAST_RELEASE, program_of
 
 
 @dataclass
@@ -132,3 +133,33 @@ def test_write_is_not_in_doubt_if_all_connections_hang(cluster, hanging):
         wait_until(lambda: all(each.cancel.called for each in silent if each.send.called), "all are closed")
         hanging.clear()
         assert client.get("key") is None
+
+
+@pytest.mark.builtin_transport
+def test_client_follows_a_new_leader_through_its_balancer_without_a_status_call(cluster, monkeypatch):
+    def open_stream(address, method, *arguments, **options):
+        return Mock() if method.endswith("/Status") else Stream(address, method, *arguments, **options)
+
+    with Client(cluster.proxy(1).address, 60) as client:
+        client.incr("moves")
+        cluster.lead(3)
+        monkeypatch.setattr(access, "Stream", open_stream)
+        assert client.incr("moves") == 2
+
+
+@slow_test
+@pytest.mark.parametrize("release", [None, LAST_RELEASE])
+def test_client_sends_nothing_to_another_cluster_that_its_balancer_leads_to_now(cluster, release, tmp_path):
+    proxy, other = cluster.proxy(1, 2, 3), Cluster(tmp_path, 1)
+    if release:
+        other.program = [str(program_of(release, tmp_path / "release"))]
+    with other, other.client() as direct, Client(proxy.address, 5) as client:
+        other.start()
+        direct.set("owner", "other")
+        client.set("owner", "ours")
+        own_targets, proxy.targets = proxy.targets, other.addresses
+        proxy.disconnect()
+        with pytest.raises(NotApplied, match="another cluster"):
+            client.get("owner")
+        proxy.targets = own_targets
+        assert client.get("owner") == b"ours"

@@ -7,7 +7,6 @@ The tests need two cores for themselves.
 import shutil
 import sys
 from contextlib import ExitStack, contextmanager
-from itertools import product
 
 import pytest
 
@@ -78,14 +77,8 @@ def check_work_goes_on(clients, other_watchers=()):
     assert max(delays) < WATCH_DELAY_S
 
 
-PROMISED = [
-    *product([Nginx, Haproxy, Traefik], [rolling_restart, killed_leader, hung_follower]),
-    *product([TraefikTcp], [killed_leader, hung_follower]),  # its rolling restart sometimes loses locks
-]
-"""The cases that pass according to the table in docs/operating/tls.md."""
-
-
-@pytest.mark.parametrize(("kind", "fault"), PROMISED)
+@pytest.mark.parametrize("fault", [rolling_restart, killed_leader, hung_follower])
+@pytest.mark.parametrize("kind", [Nginx, Haproxy, Traefik, TraefikTcp])
 def test_no_call_fails_no_lock_is_lost_and_watches_resume(kind, fault, tmp_path, tmp_path_factory):
     if not shutil.which("etcdctl"):
         pytest.skip("etcdctl is not there: scripts/install_clients.sh")

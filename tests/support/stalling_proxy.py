@@ -31,6 +31,12 @@ class StallingProxy:
         """Let all present connections go dead."""
         self._stalled.update(self._sockets)
 
+    def disconnect(self) -> None:
+        """End all present connections."""
+        for each in self._sockets.copy():
+            with suppress(OSError):
+                each.shutdown(socket.SHUT_RDWR)
+
     def close(self) -> None:
         _close(self._listener)
         self._accepting.join()  # it may be adding a connection

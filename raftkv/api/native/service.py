@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -128,7 +129,8 @@ class NativeApi:
         self._listener.streams.admit(call)
         if caller.is_unchecked:
             self._guard.keep_requiring(stream_requests.PATH, call, caller)
-        stream = stream_requests.StreamRequests(self.context, call, caller).stream
+        status = partial(self._cluster.status, wire.StatusRequest(), call)
+        stream = stream_requests.StreamRequests(self.context, call, caller, status).stream
         self.streams.add(stream)
         at_end(call, lambda: self.streams.discard(stream))
         return stream

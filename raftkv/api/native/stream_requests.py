@@ -93,8 +93,11 @@ refusal would wrongly say that nothing has been done."""
 
 
 class StreamRequests(NativeRequests):
-    def __init__(self, context: ClientContext, call: Call, caller: Caller) -> None:
+    def __init__(
+        self, context: ClientContext, call: Call, caller: Caller, status: Callable[[], wire.StatusReply]
+    ) -> None:
         super().__init__(context, call.account, caller)
+        self._status = status
         self._call = call
         self._server = context.server
         self._order = WriteOrder(caller)
@@ -143,7 +146,7 @@ class StreamRequests(NativeRequests):
             elif request.call == PING:
                 if self._meter is not None:
                     self._meter.pending.pop(request.id, None)  # it is no operation of the program
-                self.stream.respond(wire.ClientReply(id=request.id))
+                self.stream.respond(wire.ClientReply(id=request.id, status=self._status()))
             elif request.call:
                 self._call_method(request)
             else:

@@ -47,6 +47,7 @@ class Connection:
     leader: KnownMember
     stream: OpenedStream = field(init=False)
     state: ConnectionState = ConnectionState.STANDBY
+    opened_at: float = NEVER
     silent_since: float = NEVER
     """Since when a ping is unanswered. On the direct route, that counts only once the leader has responded on another
     connection."""

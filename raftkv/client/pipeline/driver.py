@@ -87,8 +87,14 @@ _REPORT_S: Final = SLOW_S / 6
 _BATCHED_KINDS: Final = {code: (READ,) if kind == READ else () for code, kind in KINDS.items()}
 """The code of a lone call -> `_responses_due` during its exchange, unless it is a write."""
 _WRITES: Final = (WRITE,)
+_NOT_LEADER: Final = "the node that responds is not known to lead the client's cluster"
 _RACE_PING: Final = ClientRequest(id=1 << 30, call=PING)
 """The first request on each connection of a race. The session does not know it, and numbers its own from 1."""
+_ROUTE_RETRIES: Final = 3
+"""How often the client connects to its load balancer again before it searches for the leader. The response to the ping
+identifies the cluster and its leader, so this saves the search's TLS handshakes when all clients reconnect at once."""
+_ROUTE_RETRY_S: Final = 2.0
+"""If such a connection is silent for this long, or for a fifth of the timeout, the search begins as well."""
 
 
 class _Notice(PendingCall):
@@ -114,6 +120,7 @@ class Driver(ABC):
         self._connection: Connection | None = None
         self._standby: Connection | None = None
         self._race: ConnectionRace[Connection] | None = None
+        self._route_retries_left = 0
         self._readable: Stream | None = None
         """The stream of `_connection`, once its thread has handed it over."""
         self._inbox: deque[PendingCall] = deque()
@@ -566,8 +573,8 @@ class Driver(ABC):
             return session.retry_at
         if session.failure is not None and all(call.deadline < now + SHORTEST_ATTEMPT_S for call in session.calls()):
             return NEVER
-        if (leader := self._search.leader) is not None and self._health.needs_race(leader):
-            return self._run_race(leader, now)
+        if (route := self._route_for_race()) is not None:
+            return self._run_race(route, now)
         self._end_race()
         if (leader := self._search.trusted()) is None:
             self._stand_by(self._search.presumed_leader())
@@ -582,25 +589,56 @@ class Driver(ABC):
         self._end_race(connection)
         self._session.connect(connection.leader.address)
         self._health.on_connect()
+        self._route_retries_left = _ROUTE_RETRIES
         self._learn_features(connection.leader)
         self._log.add("%s: sending calls on a new connection", connection.leader.address)
+
+    def _route_for_race(self) -> KnownMember | None:
+        """Return the route on which a race should begin or continue, or None if the client connects without one."""
+        leader = self._search.leader
+        if leader is not None and self._health.needs_race(leader):
+            return leader
+        may_retry = leader is None and self._route_retries_left > 0 and not self._session.suspects_size_limit
+        return self._search.last_balanced_route() if may_retry or self._race is not None else None
 
     def _run_race(self, leader: KnownMember, now: float) -> float:
         """Open connections through a load balancer until one responds. Returns when to call this again."""
         self._stand_by(None)
-        if self._race is not None and any(each.leader is not leader for each in self._race.candidates):
+        if self._race is not None and any(each.leader.address != leader.address for each in self._race.candidates):
             self._end_race()
         if self._race is not None and now < self._race.next_at:
             return self._race.next_at
-        if not self._search.is_route_confirmed(leader, self._race is not None):
+        response_s, is_racing = leader.response_s, self._race is not None
+        if self._search.leader is None and not is_racing:
+            self._route_retries_left -= 1
+            response_s += min(_ROUTE_RETRY_S, self._timeout / 5)
+        elif self._search.leader is None or not self._search.is_route_confirmed(leader, is_racing):
             return self._search.poll()
-        self._race = self._race or ConnectionRace(partial(self._open_candidate, leader), leader.response_s)
+        self._race = self._race or ConnectionRace(partial(self._open_candidate, leader), response_s)
+        self._race.response_s = response_s
         return self._race.poll(now)
+
+    def _take_candidate(self, connection: Connection, reply: ClientReply) -> None:
+        """End the race at its first response. The connection gets the calls only if it leads to the client's leader."""
+        search, route, now = self._search, connection.leader, monotonic()
+        if reply.HasField("status"):
+            leader = search.follow_ping(route, reply.status, now - connection.opened_at)
+        else:  # from a node of 1.5.0 or earlier, whose cluster only a search can identify
+            leader = route if search.leader is route else None
+        if leader is not None:
+            connection.leader = leader
+            self._activate(connection)
+            return
+        self._route_retries_left = 0
+        search.suspect(route)
+        if self._is_busy and reply.HasField("status"):
+            self._session.back_off("UNAVAILABLE", f"{route.address}: {_NOT_LEADER}", now)
+        self._reconnect(_NOT_LEADER)
 
     def _open_candidate(self, leader: KnownMember) -> Connection:
         self._log.add("%s: checking whether a new connection leads to a member that responds", leader.address)
         connection = self._open(leader)
-        connection.state = ConnectionState.RACING
+        connection.state, connection.opened_at = ConnectionState.RACING, monotonic()
         connection.stream.send(_RACE_PING.SerializeToString())
         return connection
 
@@ -691,11 +729,12 @@ class Driver(ABC):
         except DecodeError:
             self._handle_end(connection, RpcError(StatusCode.INTERNAL, "the response can't be understood"))
             return
-        if reply.members:
-            self._search.learn(reply.members)
         if connection.state is ConnectionState.RACING:
-            self._activate(connection)
+            if reply.id == _RACE_PING.id:
+                self._take_candidate(connection, reply)
         elif connection is self._connection:
+            if reply.members:
+                self._search.learn(reply.members)
             if reply.code:
                 code = CODE_NAMES.get(reply.code, "UNKNOWN")
                 self._log.add("%s: request %d has failed with %s", connection.leader.address, reply.id, code)
@@ -736,6 +775,8 @@ class Driver(ABC):
         # A load balancer may have chosen a member that is down, which says nothing about the leader.
         if not (former is ConnectionState.RACING and code is StatusCode.UNAVAILABLE and self._search.trusted()):
             self._search.suspect(connection.leader)
+        if former is ConnectionState.RACING and code is not StatusCode.UNAVAILABLE:
+            self._route_retries_left = 0  # a refusal, which the search explains
         is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
         if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:
             self._session.request_was_too_large(text)

@@ -270,7 +270,8 @@ class Wire:
         )
         self.budget = self.clients.response_budget
         self.call = FakeCall(Account("a client"))
-        self.stream = StreamRequests(self.clients, cast(Call, self.call), self.clients.server.callers.unchecked).stream
+        caller = self.clients.server.callers.unchecked
+        self.stream = StreamRequests(self.clients, cast(Call, self.call), caller, wire.StatusReply).stream
 
     @property
     def unsent(self) -> list[bytes]:
