@@ -17,12 +17,11 @@ from tests.hosts.test_restarts import PORT_OF_SSH, TYPO
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
+from tests.support.releases import BEFORE_APPLY
 from tests.support.settings import FAIRLY_STEADY
 
 pytestmark = long_test
 only_systemd = pytest.mark.parametrize("form", ["systemd"])
-BEFORE_APPLY = "136a45262885"
-"""1.4.0"""
 
 
 def apply(cluster, options="", status=0, folder="cluster"):

@@ -4,9 +4,10 @@ import pytest
 
 from tests.hosts.cache import dependencies, other_python, release, this_tree
 from tests.hosts.manual import commands
-from tests.hosts.test_apply import BEFORE_APPLY, apply, follow, gather_wheels, set_common, steps_in
+from tests.hosts.test_apply import apply, follow, gather_wheels, set_common, steps_in
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
+from tests.support.releases import BEFORE_APPLY
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]
 FIRST_APPLY = "5747ba97"

@@ -4,9 +4,10 @@ import pytest
 
 from tests.hosts.cache import HERE, release, this_tree
 from tests.hosts.manual import commands
-from tests.hosts.test_apply import BEFORE_APPLY, apply, are_new, gather_wheels, set_common
+from tests.hosts.test_apply import apply, are_new, gather_wheels, set_common
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
+from tests.support.releases import BEFORE_APPLY
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]
 WITH_FIREWALL = ("--capability=CAP_NET_ADMIN",)

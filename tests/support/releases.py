@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "136a45262885"
+LAST_RELEASE = "5747ba972712"
+BEFORE_APPLY = "136a45262885"
+"""1.4.0, which lacks `raftkv apply` and pings, and does not observe its clients."""
 BEFORE_BACKLOGS = "e4a27862ec15"
 """1.3.0, whose members report no backlog."""
 BEFORE_SETUP = "9ffadf2e1d0d"
@@ -15,7 +17,7 @@ BEFORE_DEADLINES = "bc5b2ae89efc"
 """1.1.0, which lacks deadlines, quotas and priorities."""
 BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
-PEER_RELEASES = [LAST_RELEASE, BEFORE_BACKLOGS, BEFORE_SETUP]
+PEER_RELEASES = [LAST_RELEASE, BEFORE_APPLY, BEFORE_BACKLOGS, BEFORE_SETUP]
 """The releases whose nodes work with those of this version."""
 FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""
