@@ -68,7 +68,7 @@ class NodeStatus:
     state_bytes: int = 0
     """The size of all keys and values, with an overhead for each key."""
     quota_bytes: int = 0
-    """The limit on `state_bytes` (MAX_STATE_BYTES); 0: none."""
+    """The limit on `state_bytes` (MAX_STATE_BYTES), or 0 if there is no limit."""
     serving: bool = False
     """Whether it leads and has committed an entry of its term, so that it can serve reads and writes."""
     version: str = ""
@@ -82,7 +82,8 @@ class NodeStatus:
     relayed_by: str = ""
     """The address of the member through which this leader has responded, if the client can't reach it directly."""
     seen_by: int = 0
-    """If it is unreachable for this client, but not down: the id of a member that is in contact with it."""
+    """The id of another member that is in contact with this member, if this member is running but the client can't
+    reach it."""
     awaits_init: bool = False
     """Whether it has no data, and waits for its cluster or for `raftkv init`."""
     awaits_users: bool = field(default=False, compare=False)

@@ -103,7 +103,7 @@ class AsyncClient(BaseClient):
     # ---- operations --------------------------------------------------------------------------------------------------
 
     async def set(self, key: str | bytes, value: str | bytes, ttl: Seconds | None = None) -> None:
-        """Set the key to this value. With `ttl`, the key is deleted after so many seconds."""
+        """Set the key to this value. With `ttl`, the key is deleted after that many seconds."""
         if ttl is None:
             await self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
         else:
@@ -122,7 +122,8 @@ class AsyncClient(BaseClient):
         return default if value is None else value
 
     async def get_many(self, keys: Iterable[str | bytes]) -> list[bytes | None]:
-        """Return the values that the keys had at one moment, in their order; None for a missing key. Linearizable."""
+        """Read the keys atomically, and return their values in the same order, with None for a missing key.
+        Linearizable."""
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise WrongType(f"get_many takes a list of keys, not {type(keys).__name__}")
         call = ManyKeysCall([*map(checked_key, keys)], monotonic() + self._timeout)
@@ -138,15 +139,15 @@ class AsyncClient(BaseClient):
         return await self._call(EXISTS, checked_key(key)) is not None
 
     async def expire(self, key: str | bytes, ttl: Seconds | None) -> bool:
-        """Let the key be deleted after `ttl` seconds from now, or never (None). This replaces its lease, and is a write
-        of the same value. Returns False if there is no such key."""
+        """Make the key expire `ttl` seconds from now, or never if `ttl` is None. This replaces the key's lease, and
+        counts as a write of the same value. Returns False if there is no such key."""
         operation = ops.Expire(checked_key(key), ttl=0 if ttl is None else checked_ttl(ttl))
         return bool(await self._call(*encode_arguments(operation)))
 
     async def incr(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> int:
         """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
-        that fits into 64 bits; a missing key counts as 0. The key keeps its time to live. If it has none, it is
-        deleted after `ttl` seconds, so this counts the calls of a minute:
+        that fits into 64 bits; a missing key counts as 0. The key keeps its time to live. If it has none, it is deleted
+        after `ttl` seconds, so this example counts the calls in one minute:
 
             client.incr("calls/anna", ttl=60)
         """
@@ -166,9 +167,10 @@ class AsyncClient(BaseClient):
         return number
 
     async def incr_window(self, key: str | bytes, seconds: Seconds, amount: int = 1) -> int:
-        """Count in a window of so many seconds, which begins now unless one is open, and return its count. Unlike
-        `incr` with a `ttl`, this tells exactly when the window ends: the key's value is that Unix time, by the clock of
-        the first caller. The count is in the key `<key>#count/<end>`. Both expire."""
+        """Add `amount` to the counter of the current time window, and return the count. If no window is open, a new
+        window begins now and lasts for `seconds`. Unlike `incr` with a `ttl`, this tells exactly when the window ends:
+        the key's value is that Unix time, by the clock of the first caller. The count is in the key
+        `<key>#count/<end>`. Both keys expire."""
         ttl, now_ms = checked_ttl(seconds, "seconds"), round(time.time() * 1000)
         operation = ops.CountInWindow(checked_key(key), encoded_amount(amount), ttl=ttl, now_ms=now_ms)
         return int(await self._call(*encode_arguments(operation)))
@@ -180,8 +182,8 @@ class AsyncClient(BaseClient):
     async def delete_prefix(self, prefix: str | bytes) -> int:
         """Delete the keys that begin with `prefix`, and return their number. This works in small steps, each with the
         client's timeout, so it delays no other client. Keys that are written meanwhile may stay. To delete a prefix
-        atomically, use `Delete(prefix=...)` in a `transaction`. The call logs the revision before the deletion, with
-        which you can undo it: as a warning from 100 keys on, and otherwise at the level INFO."""
+        atomically, use `Delete(prefix=...)` in a `transaction`. The call logs the revision before the deletion, which
+        you need to undo the deletion. The log level is WARNING for 100 keys or more, and INFO otherwise."""
         if not (deleted := await self._run(delete_in_steps(self._store, as_bytes("prefix", prefix)))):
             warn_if_pattern(prefix)
         return deleted
@@ -214,8 +216,9 @@ class AsyncClient(BaseClient):
     async def put(
         self, key: str | bytes, value: str | bytes, lease: HasId | int | None = None, ttl: Seconds | None = None
     ) -> int:
-        """Set the key to this value, like `set`. With `ttl`, the key is deleted after so many seconds; with a lease
-        (`client.lease`), when the lease ends. Returns the revision at which it was written.
+        """Set the key to this value, like `set`. With `ttl`, the key is deleted after that many seconds. With a lease
+        (`client.lease`), it is deleted when the lease expires or is revoked. Returns the revision at which it was
+        written.
 
             client.put("session/7", "anna", ttl=60)
 
@@ -255,7 +258,7 @@ class AsyncClient(BaseClient):
         return AsyncView(self, prefix, codec)
 
     async def entry(self, key: str | bytes) -> Entry | None:
-        """The key with its value and revisions, None if there is no such key. Linearizable."""
+        """Return the key with its value and revisions, or None if there is no such key. Linearizable."""
         found = entries_of(await self._read(RangeRequest(key=checked_key(key))))
         return found[0] if found else None
 
@@ -315,7 +318,7 @@ class AsyncClient(BaseClient):
 
         With `reserve=1`, the puts may exceed MAX_STATE_BYTES and a quota by a bounded amount. This is for the writes by
         which a worker finishes a job, so that a full store can drain. `reserve=2` allows a little more, for small
-        messages such as a worker's signs of life.
+        messages such as a worker's heartbeats.
         """
         when, is_void = with_holds(when)
         request, timed = transaction_request(when, then, otherwise)
@@ -330,7 +333,7 @@ class AsyncClient(BaseClient):
 
             client.update("visits", lambda value: str(int(value or 0) + 1))
 
-        `change` gets None if there is no such key, and returns None to delete it. With `ttl`, the key is deleted so
+        `change` gets None if there is no such key, and returns None to delete it. With `ttl`, the key is deleted that
         many seconds after this write. Otherwise it keeps its time to live or its lease.
         """
         update = Update(self._store, key, change, may_skip_turn=self._is_blocking, ttl=ttl)
@@ -369,28 +372,29 @@ class AsyncClient(BaseClient):
     def mirror(
         self, prefix: str | bytes = b"", on_change: OnChange | None = None, *, max_age: Seconds | None = None
     ) -> AsyncMirror:
-        """A read-only `dict` of the keys with a prefix, which stays current. That of an `AsyncClient` is for `async
-        with` or `await`.
+        """Return a read-only `dict` of the keys with a prefix, which stays current. With an `AsyncClient`, start the
+        mirror with `async with` or `await`.
 
         After each change, a thread calls `on_change` with the key and its value, or None if the key was deleted. If a
         key changes several times during a call, the next call gets only the last value. With an `AsyncClient`, the
         event loop calls `on_change`, which may be a coroutine function.
 
         While the cluster can't be reached, the mirror keeps its last values, and the client logs a warning. With
-        `max_age`, reads raise NotApplied instead while the mirror may be older than so many seconds."""
+        `max_age`, reads raise NotApplied instead while the mirror may be older than that many seconds."""
         begin = feed_opener(self._store, checked_range(None, None, prefix), revision=None, previous=False, state=True)
         return AsyncMirror(begin, on_change, max_age)
 
     def lease(self, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> AsyncLease:
-        """A lease that the client keeps alive until it is revoked. Its TTL is `ttl` seconds, or the cluster's minimum
-        if that is longer. `on_lost` is called if the lease ends before it is revoked."""
+        """Return a lease that the client keeps alive until it is revoked. Its TTL is `ttl` seconds, or the cluster's
+        minimum if that is longer. `on_lost` is called if the lease is lost before you revoke it."""
         return AsyncLease(self._renewer, checked_ttl(ttl), on_lost)
 
     def lock(
         self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, reentrant: bool = False
     ) -> AsyncLock:
-        """The lock of this name. If its holder dies, it is free after `ttl` seconds. `on_lost` is called if the lock's
-        lease ends while it is held. `reentrant`: a thread or task that holds it may acquire it again."""
+        """Return the lock with this name. If its holder dies, the lock becomes free after `ttl` seconds. `on_lost` is
+        called if the lock's lease ends while it is held. With `reentrant`, the thread or task that holds the lock may
+        acquire it again."""
         return plain_lock(self._renewer, name, ttl, on_lost, reentrant)
 
     def read_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
@@ -404,12 +408,13 @@ class AsyncClient(BaseClient):
     def semaphore(
         self, name: str | bytes, count: int, ttl: Seconds = TTL_S, on_lost: OnLost | None = None
     ) -> AsyncSemaphore:
-        """The semaphore of this name, which has `count` permits. `ttl` and `on_lost` are as for a lock."""
+        """Return the semaphore with this name, which has `count` permits. `ttl` and `on_lost` are as for a lock."""
         return AsyncSemaphore(self._renewer, name, count, ttl, on_lost)
 
     def election(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> AsyncElection:
-        """The election of this name, in which one of several programs becomes the leader. If the leader dies, the next
-        candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads."""
+        """Return the election with this name, in which one of several programs becomes the leader. If the leader dies,
+        the next candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it
+        leads."""
         return AsyncElection(self._renewer, checked_name(name), checked_ttl(ttl), on_lost)
 
     @overload
@@ -430,8 +435,8 @@ class AsyncClient(BaseClient):
     def queue(
         self, name: str | bytes, codec: Choice = "json", ttl: Seconds = TTL_S, max_attempts: int | None = None
     ) -> AsyncQueue[Any]:
-        """The work queue of this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is free
-        again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
+        """Return the work queue with this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is
+        free again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
         kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
         if kept and kept[0] is codec and kept[1] is ttl and kept[2] is max_attempts:
             return kept[3]  # type: ignore[no-any-return]
@@ -450,13 +455,15 @@ class AsyncClient(BaseClient):
         *,
         ordered: bool = False,
     ) -> AsyncQueueGroup[Any]:
-        """Several queues for one `take`. It returns a job with the highest priority, from each queue in turn. With
-        `ordered`, it takes from the first queue that has a waiting job. The other arguments are those of `queue`."""
+        """Return a group of queues with a common `take`, which returns a job with the highest priority and serves the
+        queues in round-robin order. With `ordered`, it takes from the first queue that has a waiting job. The other
+        arguments are those of `queue`."""
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return AsyncQueueGroup(Jobs(self._renewer, checked_names(names), codec, checked_ttl(ttl), attempts, ordered))
 
     async def queues(self) -> dict[bytes, QueueStats]:
-        """Count the jobs of all queues that have any, and whose keys the user may read: name -> `Queue.stats()`."""
+        """Return a mapping from each queue's name to its `Queue.stats()`. It includes the queues that have jobs and
+        whose keys the user may read."""
         return {each.name: stats_of(each) for each in await self._run(self._store.queues())}
 
     async def every(
@@ -469,12 +476,12 @@ class AsyncClient(BaseClient):
         *,
         stop: Stop | None = None,
     ) -> None:
-        """Call `function` every `interval` seconds in one of all processes that make this call with this name. Returns
-        when the event `stop` is set or the client is closed; a run is completed first.
+        """Call `function` every `interval` seconds in only one of the processes that make this call with this name.
+        Returns when the event `stop` is set or the client is closed, after completing any run that is in progress.
 
-        No run is repeated, whatever the clocks of the machines show. Runs that were missed are not made up for.
-        Whatever the function raises is logged, and the schedule goes on; only Ctrl-C and `sys.exit()` in the main
-        thread end it. If the process dies, another one takes over: `ttl` and `on_lost` are as for a lock. With an
+        No run is repeated, whatever the clocks of the machines show. Missed runs are skipped. If the function raises an
+        exception, the exception is logged and the schedule continues. Only Ctrl-C and `sys.exit()` in the main thread
+        end it. If the process dies, another process takes over. `ttl` and `on_lost` are as for a lock. With an
         `AsyncClient`, `function` may be a coroutine function."""
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
@@ -499,13 +506,14 @@ class AsyncClient(BaseClient):
         *,
         keep: Seconds | None = None,
     ) -> bool:
-        """Call `function` in one of all processes that make this call with this name, while the others wait. If it
+        """Call `function` in only one of the processes that make this call with this name, while the others wait. If it
         raises, or its process dies, the next process calls it. Once it has returned, no process calls it any more.
         Returns whether this process has called it. `ttl` and `on_lost` are as for a lock. Raises OutcomeUnknown if the
         function has returned but this could not be recorded, as when the lock was lost: then another process may call
         it too. With an `AsyncClient`, `function` may be a coroutine function.
 
-        With `keep`, the record that it has run is deleted after so many seconds, and the name can run again."""
+        With `keep`, the record of the completed run is deleted after that many seconds, and the function can run
+        again."""
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
         once = Once(self._store, lock, name, function, None if keep is None else checked_ttl(keep, "keep"))
@@ -525,8 +533,9 @@ class AsyncClient(BaseClient):
                 await self._run(lock.release())
 
     async def usage(self, prefix: str | bytes = b"") -> Usage:
-        """Count the keys with this prefix and their bytes, in all and for each next part of the name, like `du`. Only
-        keys that the user may read count. The leader reads all keys for this, so the time grows with the store."""
+        """Count the keys with this prefix and their bytes, in total and grouped by the next segment of the key, like
+        `du`. Only keys that the user may read count. The leader reads all keys for this, so the time grows with the
+        store."""
         return await self._run(read_usage(self._store, as_bytes("prefix", prefix)))
 
     async def set_quota(self, prefix: str | bytes, max_bytes: int | str | None, evict: bool = False) -> None:
@@ -534,9 +543,9 @@ class AsyncClient(BaseClient):
 
             client.set_quota("pages/", "256 MiB", evict=True)
 
-        At its quota, the prefix refuses writes that need more space (RESOURCE_EXHAUSTED). With `evict`, the keys that
-        were written longest ago are deleted instead, but never a lock, a job, a key with a `lease`, or the record of
-        `run_once` or `every`. The prefixes of two quotas must not overlap."""
+        When the quota is reached, the cluster refuses writes that need more space (RESOURCE_EXHAUSTED). With `evict`,
+        the keys that were written longest ago are deleted instead, but never a lock, a job, a key with a `lease`, or
+        the record of `run_once` or `every`. The prefixes of two quotas must not overlap."""
         await self._run(change_quota(self._store, prefix, max_bytes, evict))
 
     async def quotas(self) -> list[Quota]:
@@ -569,7 +578,7 @@ class AsyncClient(BaseClient):
         await self._in_thread(self._administration.remove_member, member)
 
     async def transfer_leadership(self, target: int | None = None) -> int:
-        """Transfer the leadership to the member `target`; if it is None, to a follower that is up to date. Returns the
+        """Transfer the leadership to the member `target`, or to an up-to-date follower if `target` is None. Returns the
         id of the new leader. Raises `NotApplied` with the reason if the old leader still leads."""
         return await self._in_thread(self._administration.transfer_leadership, target)
 
@@ -579,13 +588,13 @@ class AsyncClient(BaseClient):
         progress: Progress = lambda done, size: None,
         saving: Progress = lambda done, size: None,
     ) -> BackupInfo:
-        """Write the state of the cluster to a new file at `path`. `raftkv restore` creates a new
-        cluster from it. The file has every write that was acknowledged before the call. If `path` is a directory, the
-        file gets a name with the time, which `BackupInfo.path` has.
+        """Write the state of the cluster to a new file at `path`. `raftkv restore` creates a new cluster from it. The
+        file has every write that was acknowledged before the call. If `path` is a directory, the file is created there
+        with a timestamp in its name (see `BackupInfo.path`).
 
         The cluster serves requests meanwhile. The timeout does not limit the whole backup, only the search for the
         leader and each wait for its next message. Such a wait may take 3 s even if the timeout is shorter. `progress`
-        is called now and then with the number of bytes received and the size of the backup; both are 0 while the leader
+        is called periodically with the number of bytes received and the size of the backup; both are 0 while the leader
         saves its state. Meanwhile `saving` is called once a second, with the bytes saved and an estimate of their
         total. If the task of an `AsyncClient` is cancelled before all data has arrived, no backup is made.
         """

@@ -48,13 +48,14 @@ class BaseClient:
         transport: str | None = None,
         fail_fast: bool = False,
     ) -> None:
-        """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
+        """`addresses` (`host:port`) name one or more members of the cluster, and the client discovers the others. A
         `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
-        127.0.0.1:50051, where `raftkv serve` listens. A URL can hold the other arguments too, and then replaces them:
+        127.0.0.1:50051, where `raftkv serve` listens. A URL can hold the other arguments too, and then overrides them:
         `raftkv://ann:secret@host1:50051?members=host2:50051&ca=ca.pem`.
 
         `profile` is a folder that `raftkv setup` or `raftkv app add` has written. It supplies the addresses, `ca`,
-        `cert` and `key`, unless they are given. The default is the variable RAFTKV_PROFILE; `False` ignores that.
+        `cert` and `key`, unless they are given. The default is the variable RAFTKV_PROFILE. Pass `False` to ignore the
+        variable.
 
         `timeout` is in seconds and applies to each call; with None, calls wait for ever.
         The client connects at the first call.
@@ -66,8 +67,8 @@ class BaseClient:
         of its own certificate, if the cluster asks for one. All are in the PEM format, and are read again when they
         change. `tls=True` without `ca` trusts the system's CAs. So does `https://` before an address.
 
-        `user` and `password` are those of a user of the cluster. A `Path` as password is a file whose first line is the
-        password; it is read each time the client logs in.
+        `user` and `password` are the credentials of a user of the cluster. If `password` is a `Path`, the first line of
+        that file is the password. The file is read each time the client logs in.
 
         `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
         """

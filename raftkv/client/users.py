@@ -31,12 +31,13 @@ _RIGHTS: Final[Sequence[Rights]] = get_args(Rights)
 
 @dataclass(frozen=True, slots=True)
 class Permission:
-    """The right to a key or a range of keys."""
+    """The permission to read or write a key or a range of keys."""
 
     rights: Rights
     key: bytes
     end: bytes = b""
-    """The end of the range, which does not belong to it. Empty: only `key`. A zero byte: all keys from `key` on."""
+    """The exclusive end of the range. If it is empty, the permission covers only `key`. A zero byte means all keys from
+    `key` on."""
 
 
 def applies_under(permission: Permission, prefix: bytes) -> bool:
@@ -52,7 +53,8 @@ class Users:
         self._client = client
 
     def enable(self) -> None:
-        """From now on, each client needs a user. The user `root` must exist, and gets the role `root`."""
+        """Enable authentication, so that every client has to log in. The user `root` must exist, and gets the role
+        `root`."""
         deadline = self._deadline()
         try:
             self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
@@ -63,15 +65,15 @@ class Users:
             self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
 
     def disable(self) -> None:
-        """Let every client do everything again. Users and roles stay."""
+        """Disable authentication, so that every client has full access. Users and roles are kept."""
         self._change("AuthDisable", rpc.AuthDisableRequest())
 
     def is_enabled(self) -> bool:
-        """Whether clients need a user."""
+        """Whether authentication is enabled."""
         return self._read("AuthStatus", rpc.AuthStatusRequest(), rpc.AuthStatusResponse).enabled
 
     def add(self, user: str, password: str) -> None:
-        """Add a user, who may do nothing yet."""
+        """Add a user, initially without any permissions."""
         request = rpc.AuthUserAddRequest(name=_name("user", user), password=_name("password", password))
         self._change("UserAdd", request)
 
@@ -124,7 +126,7 @@ class Users:
         self._change("RoleGrantPermission", request)
 
     def forbid(self, role: str, key: Text | None = None, end: Text | None = None, prefix: Text | None = None) -> None:
-        """Take back what `allow` has given for exactly this key or range."""
+        """Revoke the permission that `allow` has granted for exactly this key or range."""
         start, range_end = checked_range(key, end, prefix)
         request = rpc.AuthRoleRevokePermissionRequest(role=_name("role", role), key=start, range_end=range_end)
         self._change("RoleRevokePermission", request)
@@ -173,19 +175,20 @@ class AsyncUsers:
     # forbid, roles
 
     async def enable(self) -> None:
-        """From now on, each client needs a user. The user `root` must exist, and gets the role `root`."""
+        """Enable authentication, so that every client has to log in. The user `root` must exist, and gets the role
+        `root`."""
         await in_thread(self._twin.enable)
 
     async def disable(self) -> None:
-        """Let every client do everything again. Users and roles stay."""
+        """Disable authentication, so that every client has full access. Users and roles are kept."""
         await in_thread(self._twin.disable)
 
     async def is_enabled(self) -> bool:
-        """Whether clients need a user."""
+        """Whether authentication is enabled."""
         return await in_thread(self._twin.is_enabled)
 
     async def add(self, user: str, password: str) -> None:
-        """Add a user, who may do nothing yet."""
+        """Add a user, initially without any permissions."""
         await in_thread(self._twin.add, user, password)
 
     async def remove(self, user: str) -> None:
@@ -227,7 +230,7 @@ class AsyncUsers:
     async def forbid(
         self, role: str, key: Text | None = None, end: Text | None = None, prefix: Text | None = None
     ) -> None:
-        """Take back what `allow` has given for exactly this key or range."""
+        """Revoke the permission that `allow` has granted for exactly this key or range."""
         await in_thread(self._twin.forbid, role, key, end, prefix)
 
     async def roles(self) -> dict[str, list[Permission]]:

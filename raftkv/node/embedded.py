@@ -72,8 +72,9 @@ class RaftNode:
         node k. `directory` has the node's data, and is created if necessary. `settings` are keys and values of
         config.ini; neither that file nor the environment is read.
 
-        With `join`, the node becomes a member of a running cluster, and `addresses` is only its own address. `join` has
-        addresses of members, or is a client of that cluster, which TLS and users require.
+        With `join`, the node becomes a member of a running cluster, and `addresses` is only its own address. `join` is
+        either addresses of members or a client of that cluster. If the cluster uses TLS or authentication, you must
+        pass a client.
 
         A thread calls `on_leadership` with True when this node has become the leader, and with False when it no longer
         leads. The first call may come before this constructor returns.
@@ -98,7 +99,7 @@ class RaftNode:
         self.address = members[id]
         """`host:port` of this node."""
         self.error: BaseException | None = None
-        """What has stopped the node by itself, such as a full disk; None if nothing has."""
+        """The error that has stopped the node, such as a full disk, or None if there was no such error."""
         self._transport = config.transport
         self._clients: list[Client] = []
         self._is_running = False
@@ -133,12 +134,13 @@ class RaftNode:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node is the Raft leader, as far as it knows. A leader that is cut off or paused learns late that
-        another one was elected, so this is no lock: `Client.election` is."""
+        """Whether this node is the Raft leader, as far as it knows. After a network partition or a pause, a leader may
+        not know yet that it was replaced. So do not rely on this for mutual exclusion: use `Client.election`."""
         return self._runs_here and self._node.is_leader
 
     def status(self) -> NodeStatus:
-        """This node's own view, even without a majority. A stopped node has the role "unreachable"."""
+        """Return this node's own status, which is available even without a quorum. A stopped node has the role
+        "unreachable"."""
         from raftkv.client.administration import NodeStatus
 
         if not self._runs_here:
@@ -178,7 +180,7 @@ class RaftNode:
 
     def leave(self, **options: Any) -> None:
         """Remove this node from its cluster for good, and close it. Its directory can then be deleted. `options` are as
-        for `client`. If the removal fails, this raises its `raftkv.Error`, and the node goes on."""
+        for `client`. If the removal fails, this raises its `raftkv.Error`, and the node keeps running."""
         if not self._runs_here:
             raise OSError(f"node {self.id} does not run in this process: remove it with client.remove_member")
         with self.client(**options) as client:
@@ -188,8 +190,8 @@ class RaftNode:
         self.close()
 
     def close(self) -> None:
-        """Close the clients, and stop the node. A leader hands over first. Raises OSError if the node has stopped by
-        itself before. In a forked process this does nothing: the node belongs to the parent."""
+        """Close the clients, and stop the node. A leader transfers its leadership first. Raises OSError if an error has
+        already stopped the node. In a forked process this does nothing: the node belongs to the parent."""
         if self._process != os.getpid():
             return
         while self._clients:

@@ -79,8 +79,8 @@ class AsyncHolding(AsyncReleasing):
 
     @property
     def token(self) -> int:
-        """A fencing token: a number that is higher for each new holder. A service that remembers the highest one can
-        refuse requests of former holders. Raises NotHeld."""
+        """A fencing token: a number that is higher for each new holder. A service that remembers the highest token can
+        refuse requests of former holders. Raises NotHeld if the lock is not held."""
         return self.holder().revision
 
     @property
@@ -259,8 +259,8 @@ class Holding(Releasing[H]):
     def __init__(self, portal: Portal, twin: H) -> None:
         super().__init__(portal, twin)
         self.lost = cast(threading.Event, twin.lost)
-        """Set when the lock is lost, because its lease has ended or its key was deleted. Cleared when the lock is held
-        again."""
+        """An event that is set when the lock is lost, because its lease has ended or its key was deleted. It is cleared
+        when the lock is held again."""
 
     def _as_condition(self) -> Ticket:
         return self._twin.holder()
@@ -270,8 +270,8 @@ class Holding(Releasing[H]):
 
     @property
     def token(self) -> int:
-        """A fencing token: a number that is higher for each new holder. A service that remembers the highest one can
-        refuse requests of former holders. Raises NotHeld."""
+        """A fencing token: a number that is higher for each new holder. A service that remembers the highest token can
+        refuse requests of former holders. Raises NotHeld if the lock is not held."""
         return self._twin.token
 
     @property

@@ -518,7 +518,7 @@ class AsyncLease(KeptLease):
     def __init__(self, renewer: LeaseRenewer, ttl: int, on_lost: OnLost | None = None) -> None:
         super().__init__(renewer, ttl, self._tell_program)
         self.lost = cast(asyncio.Event, renewer.new_loss(self.has_run_out))
-        """Set when the lease has ended, unless the program has revoked it or closed the client."""
+        """An event that is set when the lease has ended, unless the program has revoked it or closed the client."""
         self.on_lost = on_lost
 
     def __repr__(self) -> str:
@@ -583,7 +583,7 @@ class Lease(Blocking[AsyncLease]):
     def __init__(self, portal: Portal, twin: AsyncLease) -> None:
         super().__init__(portal, twin)
         self.lost = cast(threading.Event, twin.lost)
-        """Set when the lease has ended, unless the program has revoked it or closed the client."""
+        """An event that is set when the lease has ended, unless the program has revoked it or closed the client."""
 
     def __enter__(self) -> Lease:
         return self.grant()

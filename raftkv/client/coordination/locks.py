@@ -82,9 +82,9 @@ class AsyncLock(AsyncHolding):
 
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`, and return whether it is held. With the timeout None or -1,
-        this waits for ever, also through outages of the cluster. With a short timeout it takes up to a second while the
-        cluster has not said whether the lock is free; without a response it raises an Error. Without `blocking`, or
-        with the timeout 0, this asks the cluster once, and may take as long as any call of the client."""
+        this waits for ever, also through outages of the cluster. Even with a shorter timeout, it waits up to a second
+        for the cluster's first response, and raises an Error if none arrives. Without `blocking`, or with the timeout
+        0, this asks the cluster once, and may take as long as any call of the client."""
         return await self.take(self._caller(), blocking, timeout)
 
     def locked(self) -> bool:
@@ -149,9 +149,9 @@ class Lock(Holding[AsyncLock]):
 
     def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`, and return whether it is held. With the timeout None or -1,
-        this waits for ever, also through outages of the cluster. With a short timeout it takes up to a second while the
-        cluster has not said whether the lock is free; without a response it raises an Error. Without `blocking`, or
-        with the timeout 0, this asks the cluster once, and may take as long as any call of the client."""
+        this waits for ever, also through outages of the cluster. Even with a shorter timeout, it waits up to a second
+        for the cluster's first response, and raises an Error if none arrives. Without `blocking`, or with the timeout
+        0, this asks the cluster once, and may take as long as any call of the client."""
         return self._acquiring(self._twin.acquire(blocking, timeout))
 
     def release(self) -> None:

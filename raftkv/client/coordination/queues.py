@@ -79,7 +79,7 @@ class QueueStats:
     delayed: int = 0
     failed: int = 0
     oldest_age: float = 0.0
-    """The seconds since the oldest waiting job was put, without the time in which the cluster had no leader."""
+    """The seconds since the oldest waiting job was added, excluding the time in which the cluster had no leader."""
 
 
 def stats_of(queue: QueuesResponse.Queue) -> QueueStats:
@@ -295,7 +295,8 @@ class AsyncJob(AsyncHolding, Generic[V]):
 
     @property
     def value(self) -> V:
-        """The value that was put into the queue. It is decoded only now, so a bad job can still be acknowledged."""
+        """The value that was put into the queue. It is decoded on access, so a job with an undecodable value can still
+        be acknowledged."""
         self._value = self._value or [self._jobs.codec.decode(self.queue + JOBS + self._job.id, self._job.value)]
         return self._value[0]
 
@@ -315,7 +316,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
         return self._ticket._name
 
     async def ack(self) -> None:
-        """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
+        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again."""
         self._is_settled = True
         await closing(self.holder(), self._ticket.ack())
 
@@ -362,7 +363,8 @@ class Job(Holding[AsyncJob[V]]):
 
     @property
     def value(self) -> V:
-        """The value that was put into the queue. It is decoded only now, so a bad job can still be acknowledged."""
+        """The value that was put into the queue. It is decoded on access, so a job with an undecodable value can still
+        be acknowledged."""
         return self._twin.value
 
     @property
@@ -381,7 +383,7 @@ class Job(Holding[AsyncJob[V]]):
         return self._twin.queue
 
     def ack(self) -> None:
-        """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
+        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again."""
         self._portal.call(self._twin.ack())
 
     def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:
@@ -514,8 +516,8 @@ class AsyncQueue(Generic[V]):
         return AsyncView(self._store.client, name + FAILED, self._jobs.tolerant_codec, partial(is_failed_job, name))
 
     async def retry(self, id: str) -> bool:
-        """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
-        with this id, or if the id has been put again and that job is still in the queue."""
+        """Put a job of `failed` back at the end of the queue, and reset its count of attempts. Returns False if there
+        is none with this id, or if the id has been put again and that job is still in the queue."""
         name, deadline = _id_bytes(id), monotonic() + self._store.timeout
         if not is_failed_job(self._jobs.name, failed := self._jobs.name + FAILED + name):
             return False
@@ -545,13 +547,14 @@ class _FailedJobs(View[V]):
 
 
 class Queue(Blocking[AsyncQueue[V]]):
-    """Jobs for any number of workers, the oldest first. No job is lost, but one may be done more than once."""
+    """A queue that delivers jobs to any number of workers, oldest first. No job is lost, but a job may run more than
+    once."""
 
     def put(
         self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
     ) -> str:
-        """Add a job at the end, and return its id. No worker gets it for `delay` seconds. If the queue has a job with
-        this `id`, which waits, is delayed or runs, nothing is changed.
+        """Add a job at the end, and return its id. No worker gets it for `delay` seconds. If the queue already has a
+        waiting, delayed or running job with this `id`, nothing is changed.
 
         Jobs with a higher `priority`, from -255 to 255, are taken first. A job that no worker has taken after `expires`
         seconds is deleted."""
@@ -562,7 +565,7 @@ class Queue(Blocking[AsyncQueue[V]]):
     def putting(
         self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
     ) -> PutJob:
-        """Return `put` as an operation for a transaction. Its attribute `id` is the job's.
+        """Return `put` as an operation for a transaction. Its attribute `id` is the job's id.
 
         client.transaction(when=Absent("orders/7"), then=[Put("orders/7", "new"), mails.putting({"order": 7})])
         """
@@ -570,8 +573,8 @@ class Queue(Blocking[AsyncQueue[V]]):
 
     @property
     def failed(self) -> View[V]:
-        """The jobs that were set aside after `max_attempts`: id -> value, or its bytes if they can't be decoded.
-        Deleting an item discards the job."""
+        """A mapping from id to value of the jobs that were set aside after `max_attempts`. A value that can't be
+        decoded is returned as bytes. Deleting an item discards the job."""
         return _FailedJobs(self)
 
     @overload
@@ -601,8 +604,9 @@ class Queue(Blocking[AsyncQueue[V]]):
         seconds, or before the event `stop` is set. Without a timeout, it waits through outages too. `on_lost` is called
         if the job's lease ends while this worker holds it.
 
-        With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster. So it
-        outlasts an outage of any length, but a worker that is cut off does not learn that another one has the job."""
+        With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster. The
+        worker then keeps the job through an outage of any length. In a network partition, however, it does not learn
+        that another worker has taken the job."""
         job = Job(self._portal, self._twin._jobs.new_job(on_lost, through_outages))
         return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
 
@@ -626,6 +630,6 @@ class Queue(Blocking[AsyncQueue[V]]):
         return self._portal.call(self._twin.clear())
 
     def retry(self, id: str) -> bool:
-        """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
-        with this id, or if the id has been put again and that job is still in the queue."""
+        """Put a job of `failed` back at the end of the queue, and reset its count of attempts. Returns False if there
+        is none with this id, or if the id has been put again and that job is still in the queue."""
         return self._portal.call(self._twin.retry(id))

@@ -23,7 +23,7 @@ class Entry(NamedTuple):
     version: int
     """The number of writes of the key, including the one that created it."""
     lease: int
-    """The id of the key's lease; 0: none. When the lease ends, the key is deleted."""
+    """The id of the key's lease, or 0 if it has none. When the lease ends, the key is deleted."""
 
 
 class Entries(list[Entry]):

@@ -40,6 +40,8 @@ class Quota(NamedTuple):
 
 
 class UsagePart(NamedTuple):
+    """The number and the size of the keys in one group of `Usage.parts`."""
+
     name: bytes
     """A prefix that ends with `/` or `:`, or else a single key."""
     keys: int
@@ -53,7 +55,7 @@ class Usage(NamedTuple):
     size: int
     """In bytes, as in a `Quota`."""
     parts: list[UsagePart]
-    """The same for each next part of the name: the 100 largest ones, largest first."""
+    """The usage grouped by the next segment of the key. Only the 100 largest groups are listed, largest first."""
     quotas: list[Quota]
     """The quotas within the prefix, or the one that contains it."""
 

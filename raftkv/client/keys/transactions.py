@@ -99,7 +99,7 @@ class Unchanged:
 
 @dataclass(frozen=True)
 class Put:
-    """Set the key to this value. With a lease, the key is deleted when the lease ends; with `ttl`, after so many
+    """Set the key to this value. With a lease, the key is deleted when the lease ends; with `ttl`, after that many
     seconds."""
 
     key: Text

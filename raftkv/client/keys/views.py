@@ -80,11 +80,11 @@ class _Decoded(Mapping[str, V]):
         return len(self._keys())
 
     def items(self) -> ItemsView[str, V]:
-        """All keys and values at one moment."""
+        """Return a consistent snapshot of all keys and values."""
         return self._prefix.decoded(self._items()).items()
 
     def values(self) -> ValuesView[V]:
-        """All values at one moment."""
+        """Return a consistent snapshot of all values."""
         return self._prefix.decoded(self._items()).values()
 
     def __repr__(self) -> str:
@@ -157,7 +157,7 @@ class View(_Decoded[V], MutableMapping[str, V]):
         super().__init__(client, _Prefix[V](prefix, codec, _filter))
 
     def set(self, key: str, value: V, ttl: Seconds | None = None) -> None:
-        """Set the key. With `ttl`, it is deleted after so many seconds."""
+        """Set the key. With `ttl`, it is deleted after that many seconds."""
         self._source.set(self._prefix.key(key), self._prefix.codec.encode(value), ttl=ttl)
 
     def __setitem__(self, key: str, value: V) -> None:
@@ -168,7 +168,7 @@ class View(_Decoded[V], MutableMapping[str, V]):
             raise KeyError(key)
 
     def setdefault(self, key: str, default: Any = None) -> V:
-        """Set the key if it does not exist, and return its value, in one step."""
+        """Set the key if it does not exist, and return its value. This is atomic."""
         whole = self._prefix.key(key)
         put = Put(whole, self._prefix.codec.encode(default))
         outcome = self._source.transaction(Absent(whole), put, Get(whole))
@@ -181,12 +181,12 @@ class View(_Decoded[V], MutableMapping[str, V]):
     def pop(self, key: str, default: T) -> V | T: ...
 
     def pop(self, key: str, default: object = _NO_DEFAULT) -> object:
-        """Delete the key and return its value, in one step."""
+        """Delete the key and return its value. This is atomic."""
         whole = self._prefix.key(key)
         return self._prefix.value(key, self._source.transaction(then=[Get(whole), Delete(whole)]).get(whole), default)
 
     def clear(self) -> None:
-        """Delete all keys in one step."""
+        """Delete all keys of the view atomically."""
         self._source.transaction(then=Delete(prefix=self._prefix.prefix))
 
     def mirror(
@@ -221,7 +221,7 @@ class AsyncView(Generic[V]):
         return self._prefix.value(key, await self._client.get(self._prefix.key(key)), default)
 
     async def set(self, key: str, value: V, ttl: Seconds | None = None) -> None:
-        """Set the key. With `ttl`, it is deleted after so many seconds."""
+        """Set the key. With `ttl`, it is deleted after that many seconds."""
         await self._client.set(self._prefix.key(key), self._prefix.codec.encode(value), ttl=ttl)
 
     async def delete(self, key: str) -> bool:
@@ -229,7 +229,7 @@ class AsyncView(Generic[V]):
         return bool(await self._client.delete(self._prefix.key(key)))
 
     async def items(self) -> ItemsView[str, V]:
-        """All keys and values at one moment."""
+        """Return a consistent snapshot of all keys and values."""
         return self._prefix.decoded(await self._client.items(self._prefix.prefix)).items()
 
     def mirror(

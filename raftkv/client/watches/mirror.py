@@ -50,8 +50,8 @@ class _Copy(Mapping[bytes, bytes]):
 
     @property
     def age(self) -> float:
-        """How old the mirror may be, in seconds: it has all changes that were acknowledged at least that long ago.
-        Below 3 while the cluster can be reached."""
+        """How old the mirror may be, in seconds: it has all changes that were acknowledged at least that long ago. The
+        value stays below 3 while the cluster can be reached."""
         return float("inf") if self._feed is None else self._feed.age
 
     def _is_inherited(self) -> bool:
@@ -230,7 +230,7 @@ class AsyncMirror(_Copy):
         await self._refresh()
 
     async def close(self) -> None:
-        """Stop following the store. What the mirror has can still be read."""
+        """Stop updating the mirror. Its last values can still be read."""
         await self._end()
 
 
@@ -286,7 +286,7 @@ class Mirror(_Copy):
         self._portal.run(self._refresh())
 
     def close(self) -> None:
-        """Stop following the store. What the mirror has can still be read."""
+        """Stop updating the mirror. Its last values can still be read."""
         self._is_closed = True
         self._portal.resumers.pop(id(self), None)
         with suppress(NotApplied):  # the client is closed

@@ -71,8 +71,8 @@ class AsyncWatch:
 
     @property
     def age(self) -> float:
-        """The watch has received all changes that were acknowledged at least this many seconds ago. Below 3 while the
-        cluster can be reached, and the program reads the events."""
+        """The watch has received all changes that were acknowledged at least this many seconds ago. The value stays
+        below 3 while the cluster can be reached, and the program reads the events."""
         return float("inf") if self._feed is None else self._feed.age
 
     def _opened(self, outlasts_outage: bool = False) -> Feed:
@@ -108,7 +108,7 @@ class AsyncWatch:
 
 
 class Watch(Blocking[AsyncWatch]):
-    """The changes of some keys, in order, each once.
+    """An iterator that yields each change of the watched keys once, in order.
 
         with client.watch(prefix="settings/") as watch:
             for event in watch:
@@ -167,6 +167,6 @@ class Watch(Blocking[AsyncWatch]):
 
     @property
     def age(self) -> float:
-        """The watch has received all changes that were acknowledged at least this many seconds ago. Below 3 while the
-        cluster can be reached, and the program reads the events."""
+        """The watch has received all changes that were acknowledged at least this many seconds ago. The value stays
+        below 3 while the cluster can be reached, and the program reads the events."""
         return self._twin.age
