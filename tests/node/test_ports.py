@@ -22,6 +22,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.certificates import Authority
 from tests.support.long_tests import long_test
 from tests.support.nodes import are_settled
+from tests.support.ports import socket_directory
 from tests.support.processes import free_addresses, wait_until
 from tests.support.settings import STEADY
 
@@ -65,9 +66,9 @@ def member_list(address):
 class Alone:
     """The only member of its cluster."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, sockets):
         self.members, self.clients, self.second, self.monitoring = free_addresses(4)
-        self.socket = directory / "socket"
+        self.socket = sockets / "socket"
         self.settings = {
             "name": "alpha",
             "client_listen": f"{self.clients}, http://{self.second} unix://{self.socket}",
@@ -77,8 +78,14 @@ class Alone:
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory):
-    started = Alone(tmp_path_factory.mktemp("ports"))
+def sockets():
+    with socket_directory() as directory:
+        yield directory
+
+
+@pytest.fixture(scope="module")
+def alone(tmp_path_factory, sockets):
+    started = Alone(tmp_path_factory.mktemp("ports"), sockets)
     with started.node:
         started.node.client().set("key", "value")
         yield started
@@ -153,21 +160,21 @@ def test_health_check_finds_a_port_that_responds_to_it(alone):
         assert check_health(alone.members, NodeConfig(**settings)) == ""
 
 
-def test_unix_socket_replaces_only_an_abandoned_one(tmp_path, alone):
+def test_unix_socket_replaces_only_an_abandoned_one(tmp_path, sockets, alone):
     def start(path):
         return RaftNode(1, [address], tmp_path / "data", {"CLIENT_LISTEN": f"unix://{path}"})
 
     [address] = free_addresses(1)
-    (tmp_path / "file").write_text("kept")
-    for taken in (alone.socket, tmp_path / "file"):
+    (sockets / "file").write_text("kept")
+    for taken in (alone.socket, sockets / "file"):
         with pytest.raises(OSError, match="another process uses it, or it is not a socket"):
             start(taken)
         assert taken.exists()
     with socket.socket(socket.AF_UNIX) as crashed:
-        crashed.bind(str(tmp_path / "socket"))
-    with start(tmp_path / "socket"):
-        assert isinstance(call(f"unix:{tmp_path}/socket", "/RaftNode/Status"), bytes)
-    assert not (tmp_path / "socket").exists()
+        crashed.bind(str(sockets / "abandoned"))
+    with start(sockets / "abandoned"):
+        assert isinstance(call(f"unix:{sockets}/abandoned", "/RaftNode/Status"), bytes)
+    assert not (sockets / "abandoned").exists()
 
 
 # ---- TLS -------------------------------------------------------------------------------------------------------------

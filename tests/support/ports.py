@@ -1,6 +1,6 @@
-"""Free ports for tests.
+"""Free ports, and paths of Unix sockets, for tests.
 
-They lie below the range from which the kernel takes ports for outgoing connections, so that none is taken by chance.
+Ports lie below the range from which the kernel takes ports for outgoing connections, so that none is taken by chance.
 Each is locked while this process lives, so that two test runs on one machine get different ones.
 """
 
@@ -9,6 +9,8 @@ import random
 import socket
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -75,3 +77,10 @@ def _port_locks() -> int:
 
 def free_addresses(count: int) -> list[str]:
     return [f"127.0.0.1:{free_port()}" for _ in range(count)]
+
+
+@contextmanager
+def socket_directory() -> Iterator[Path]:
+    """A temporary directory for Unix sockets. macOS limits their paths to 103 bytes, which `tmp_path` exceeds there."""
+    with tempfile.TemporaryDirectory(prefix="raftkv-", dir="/tmp") as directory:
+        yield Path(directory)

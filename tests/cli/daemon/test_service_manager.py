@@ -10,14 +10,15 @@ import pytest
 
 from raftkv.cli.daemon.service_manager import ServiceManager
 from tests.support.long_tests import slow_test
+from tests.support.ports import socket_directory
 from tests.support.processes import ROOT, free_port
 
 
 @pytest.fixture
-def notified(tmp_path):
+def notified():
     """The socket of a service manager."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind(str(tmp_path / "notify"))
+    with socket_directory() as directory, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(directory / "notify"))
         manager.settimeout(30)
         yield manager
 

@@ -166,7 +166,7 @@ def test_envtest(machine):
     node.stop()
 
 
-def test_integration_tests_of_kubernetes(machine):
+def test_integration_tests_of_kubernetes(machine, monkeypatch):
     node = machine.start(
         *("etcd", "--data-dir", "data", "--listen-client-urls", "unix://etcd.sock"),
         *("--advertise-client-urls", "unix://etcd.sock", "--listen-peer-urls", "http://127.0.0.1:0"),
@@ -174,7 +174,8 @@ def test_integration_tests_of_kubernetes(machine):
     )
     path = machine.directory / "etcd.sock"
     wait_until(lambda: path.exists() or node.process.poll(), "the socket exists")
-    with grpc.insecure_channel(f"unix:{path}") as channel:
+    monkeypatch.chdir(path.parent)  # the absolute path is too long for a socket on macOS
+    with grpc.insecure_channel(f"unix:{path.name}") as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put", rpc.PutRequest.SerializeToString, rpc.PutResponse.FromString)
         assert put(rpc.PutRequest(key=b"key"), timeout=60, wait_for_ready=True).header.revision == 2
     node.stop()
