@@ -13,6 +13,7 @@ from runpy import run_path
 from shutil import rmtree
 
 from setuptools import Extension, setup
+from setuptools.command.build_py import build_py
 
 BUILD = "build/package"
 """setuptools refuses sources with an absolute path, so this cannot be a temporary directory."""
@@ -64,10 +65,23 @@ def compiled_modules(directory: str) -> list[Extension]:
     )
 
 
+class BuildWithTemplates(build_py):
+    """Also copies the files of deploy/ that `raftkv setup` adapts into the package."""
+
+    def run(self) -> None:
+        super().run()
+        target = f"{self.build_lib}/raftkv/cli/cluster/deploy"
+        self.mkpath(target)
+        for path in Path("deploy").iterdir():  # fails if the folder is missing, unlike a glob
+            if path.suffix in (".yaml", ".service", ".timer"):
+                self.copy_file(str(path), target)
+
+
 # setuptools never cleans its directory, and would pack the files of earlier builds too.
 if os.path.exists(BUILD):
     rmtree(BUILD)
 setup(
+    cmdclass={"build_py": BuildWithTemplates},
     ext_modules=compiled_modules(BUILD) if os.environ.get("RAFTKV_COMPILE") == "yes" else [],
     long_description=run_path("scripts/description.py")["describe"](Path()),
     long_description_content_type="text/markdown",

@@ -15,13 +15,13 @@ unset PYTHONDONTWRITEBYTECODE
 copy=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-compiled-XXXXXX")
 trap 'rm -rf -- "$copy"' EXIT
 cd -- "$root"
-cp -R raftkv tests docs scripts deploy benchmarks ./*.py ./*.in ./*.toml raft.proto config.ini ./*.md LICENSE "$copy"
+cp -R raftkv generated tests docs scripts deploy benchmarks ./*.py ./*.in ./*.toml raft.proto config.ini \
+    ./*.md LICENSE "$copy"
 cd -- "$copy"
 RAFTKV_OPTIMIZE=0 PYTHON=$root/.venv/bin/python scripts/build_wheel.sh wheels
 "$root/.venv/bin/python" -m zipfile --extract wheels/*.whl built
 rm -r raftkv
 mv built/raftkv raftkv
-ln -s raftkv/wire generated
 ln -s "$root"/{.venv,.venv-clients,.git} . # the tests with etcd and with earlier releases need the last two
 export PYTHONPATH=$copy # otherwise forked nodes would import the plain package of .venv
 [ $# -gt 0 ] || set -- -n 2 --dist worksteal tests/raft tests/peers tests/replica tests/state tests/storage tests/rpc \

@@ -188,6 +188,12 @@ def test_the_wheel_holds_every_module_and_the_pages_for_browsers(wheel: Path) ->
     assert {str(path.relative_to(ROOT)) for path in [*ROOT.glob("raftkv/**/*.py"), *pages]} <= names
 
 
+def test_the_wheel_holds_the_templates_of_setup(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as files:
+        for name in "deploy/compose.yaml", "deploy/raftkv.service", "deploy/raftkv-backup.timer":
+            assert files.read(f"raftkv/cli/cluster/{name}") == (ROOT / name).read_bytes()
+
+
 def test_source_distribution_has_no_part_of_the_tests(distributions: tuple[Path, Path]) -> None:
     with tarfile.open(distributions[0]) as archive:
         names = [name.partition("/")[2] for name in archive.getnames()]

@@ -13,7 +13,7 @@ import pytest
 from tests.support.long_tests import long_test, quick_test
 
 ROOT = Path(__file__).resolve().parent.parent
-NOT_OURS = {"data", "build", "dist", "generated"}
+NOT_OURS = {"data", "build", "dist"}
 NAMES = (
     *(f"etcd/{name}" for name in ("kv", "auth", "rpc", "lock", "election")),
     "standard/health",
@@ -149,10 +149,6 @@ def test_the_oldest_dependency_allowed_is_the_version_that_generated_the_code(pa
     assert pinned[1] == lower_end[1]
 
 
-def test_generated_is_a_link_to_the_generated_code() -> None:
-    assert os.readlink(ROOT / "generated") == "raftkv/wire"
-
-
 # ---- every file ------------------------------------------------------------------------------------------------------
 
 
@@ -165,6 +161,20 @@ def test_no_file_names_a_path_of_a_private_machine() -> None:
     private = re.compile("|".join([r"/(?:home|Users)/\w+/", "/" + "root/", re.escape(f"{ROOT}/")]))
     found = {name: private.findall(path.read_text(encoding="utf-8")) for name, path in files(".*").items()}
     assert {name: paths for name, paths in found.items() if paths} == {}
+
+
+def test_git_for_windows_checks_out_the_same_files(tmp_path: Path) -> None:
+    """Its defaults are CRLF line ends, and text files in place of symbolic links."""
+
+    def checkout(name: str, *options: str) -> dict[Path, bytes | None]:
+        folder = tmp_path / name
+        subprocess.run(["git", *options, "checkout-index", "--all", f"--prefix={folder}/"], cwd=ROOT, check=True)
+        return {path.relative_to(folder): path.read_bytes() if path.is_file() else None for path in folder.rglob("*")}
+
+    usual = checkout("usual", "-c", "core.autocrlf=false", "-c", "core.symlinks=true")
+    windows = checkout("windows", "-c", "core.autocrlf=true", "-c", "core.symlinks=false")
+    assert Path("scripts/start_cluster.sh") in usual
+    assert [path for path in usual if usual[path] != windows.get(path)] == []
 
 
 def test_each_script_is_executable_unless_others_include_it() -> None:

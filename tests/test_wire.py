@@ -50,6 +50,15 @@ def test_generated_messages_load_without_the_package():
     assert output(code, ROOT / "generated") == "term: 7"
 
 
+@slow_test
+@pytest.mark.parametrize(
+    ("prefix", "directory"), [("generated.", ROOT), ("", ROOT / "generated")], ids=["in", "on path"]
+)
+def test_generated_has_the_stub(prefix, directory):
+    code = f"from {prefix}raft_pb2_grpc import RaftNodeStub; print(RaftNodeStub.__name__)"
+    assert output(code, directory) == "RaftNodeStub"
+
+
 def test_every_message_can_be_pickled():
     for name, descriptor in raft_pb2.DESCRIPTOR.message_types_by_name.items():
         outer = getattr(raft_pb2, name)

@@ -19,8 +19,8 @@ from pathlib import Path
 
 from tests.mutants.mutant import ROOT, Mutant
 
-_COPIED = ("raftkv", "tests", "docs", "scripts", "raft.proto", "config.ini", "pyproject.toml")
-"""What the tests need, besides the front doors and `generated`."""
+_COPIED = ("raftkv", "generated", "deploy", "tests", "docs", "scripts", "raft.proto", "config.ini", "pyproject.toml")
+"""What the tests need, besides the front doors."""
 _PRELOADED = (
     *("pytest", "pytest_timeout", "_hypothesis_pytestplugin", "hypothesis.stateful", "asyncio", "concurrent.futures"),
     *("grpc", "google.protobuf.internal.builder", "fastcrc", "hpack", "prompt_toolkit", "rich.console"),
@@ -55,7 +55,6 @@ class Sandbox:
         for source in [*(ROOT / name for name in _COPIED), *ROOT.glob("*.py")]:
             # With what Python has compiled, so that it need not be compiled again.
             (shutil.copytree if source.is_dir() else shutil.copy2)(source, self.directory / source.name)
-        (self.directory / "generated").symlink_to(Path("raftkv", "wire"))
         for name in _PRELOADED:
             importlib.import_module(name)
 

@@ -1,4 +1,4 @@
-"""Reads the files from which `raftkv setup` starts. In the repository, `../deploy` is a link."""
+"""Reads the files from which `raftkv setup` starts."""
 
 from __future__ import annotations
 
@@ -11,11 +11,15 @@ from typing import Any
 import yaml
 
 from raftkv.cli.cluster.folder import file_errors
+from raftkv.protocol.packages import ROOT
 
 
 def template(name: str) -> str:
     """Return the text of a file that is shipped with this package."""
-    with file_errors(path := Path(__file__).parents[1] / name, "install raftkv again"):
+    path = Path(__file__).parents[1] / name
+    if not path.exists() and Path(ROOT, "raft_node.py").exists():
+        path = Path(ROOT, name)  # a clone has deploy/ at its top, and setup.py copies it into a wheel
+    with file_errors(path, "install raftkv again"):
         return path.read_text(encoding="utf-8")
 
 
