@@ -56,15 +56,19 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         description=f"Runs one node, or a cluster, on {host} until Ctrl-C. The data stays on disk for the next start.",
         epilog="raftkv-node runs a node that other machines can reach; its --help lists the settings.",
     )
-    parser.add_argument("--nodes", type=int, default=1, metavar="N", help="how many (default: 1)")
+    parser.add_argument("--nodes", type=int, default=1, metavar="N", help="number of nodes (default: 1)")
     parser.add_argument(
-        "--port", type=int, default=int(port), help=f"of the first node; the others take the next (default: {port})"
+        "--port",
+        type=int,
+        default=int(port),
+        help=f"port of the first node; the other nodes use the following ports (default: {port})",
     )
     parser.add_argument(
         "--data-dir",
         type=path,
         default=os.environ.get("RAFTKV_DATA_DIR"),
-        help="where the data is kept (default: data/node-1, or data/cluster-N for several; another port is appended)",
+        help="data directory (default: data/node-1, or data/cluster-N for N nodes; a non-default port is appended to "
+        "the name)",
     )
     parser.add_argument(
         "--config",

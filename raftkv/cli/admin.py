@@ -90,7 +90,10 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     dump.set_defaults(run=None)
     restore = add_command("restore")
     restore.add_argument(
-        "backup", type=path, metavar="BACKUP", help="a file of BACKUP or of `etcdctl snapshot save`, or etcd's data"
+        "backup",
+        type=path,
+        metavar="BACKUP",
+        help="a file written by BACKUP or `etcdctl snapshot save`, or etcd's data",
     )
     restore.add_argument("id", nargs="?" if is_named else None, type=member_id, help="the id of the member to restore")
     restore.add_argument(
@@ -101,11 +104,17 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     )
     source = restore.add_mutually_exclusive_group()
     source.add_argument(
-        "--together", action="store_true", help="all members are restored at the same time, and agree on a cluster id"
+        "--together",
+        action="store_true",
+        help="restore all members at the same time, and let them agree on a cluster id",
     )
-    source.add_argument("--cluster-id", type=_cluster_id, help="as printed when the first member was restored")
-    restore.add_argument("--data-dir", type=path, help="the directory to make (default: data/node-<id>)")
-    etcd = restore.add_argument_group("for raftkv-etcd", "In place of id and addresses, as in etcd's command line.")
+    source.add_argument(
+        "--cluster-id", type=_cluster_id, help="the cluster id that was printed when the first member was restored"
+    )
+    restore.add_argument("--data-dir", type=path, help="the directory to create (default: data/node-<id>)")
+    etcd = restore.add_argument_group(
+        "for raftkv-etcd", "Use these flags, as in etcd's command line, instead of the id and the addresses."
+    )
     etcd.add_argument("--name", help="the member to restore; the default directory is then NAME.etcd")
     etcd.add_argument("--initial-cluster", default="", metavar="NAME=URL,...", help="the members' peer URLs")
     etcd.add_argument("--initial-advertise-peer-urls", default="", metavar="URL", help="this member's peer URL")
@@ -113,9 +122,14 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     restore.set_defaults(run=_restore)
     force = add_command("force-new-cluster")
     force.add_argument("directory", type=path, metavar="OLD_DIR", help="the data directory; it is not changed")
-    force.add_argument("--data-dir", type=path, required=True, metavar="NEW_DIR", help="the directory to make")
-    force.add_argument("--address", help="host:port of the new member (default: as before)")
-    force.add_argument(CONFIRMATION, dest="is_confirmed", action="store_true", help="nothing is done without this")
+    force.add_argument("--data-dir", type=path, required=True, metavar="NEW_DIR", help="the directory to create")
+    force.add_argument("--address", help="host:port of the new member (default: its previous address)")
+    force.add_argument(
+        CONFIRMATION,
+        dest="is_confirmed",
+        action="store_true",
+        help="confirm that writes may be lost; without this option, the command changes nothing",
+    )
     force.set_defaults(run=_force_new_cluster)
     for command in (restore, force):
         add_replaces_original(command)
@@ -124,12 +138,13 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
             type=whole_number(0, _MAX_BUMP),
             default=0,
             metavar="N",
-            help="add N (more than all lost changes) to the revision, so that no revision or lock token is used twice",
+            help="add N to the revision, so that no revision or lock token is used twice; N must exceed the number of "
+            "lost changes (default: 0)",
         )
     move = add_command("set-addresses")
     move.add_argument("directory", type=path, metavar="DIR", help="the member's data directory")
     move.add_argument("addresses", nargs="+", metavar="address", help="the new host:port of each member, or id=address")
-    move.add_argument("--cluster-id", type=_cluster_id, help="as printed for the first member")
+    move.add_argument("--cluster-id", type=_cluster_id, help="the cluster id that was printed for the first member")
     move.set_defaults(run=_set_addresses)
     return parser
 
@@ -138,7 +153,8 @@ def add_replaces_original(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--replaces-original",
         action="store_true",
-        help="a cluster at new addresses is no copy: it does not begin while the original serves, and reports it later",
+        help="treat a cluster at new addresses as a replacement instead of a copy: it does not start while the "
+        "original is serving, and reports the original if it returns",
     )
 
 

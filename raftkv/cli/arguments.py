@@ -96,12 +96,12 @@ def check_is_member(member: int, members: Mapping[int, str]) -> None:
 
 def add_ssh(parser: argparse.ArgumentParser) -> None:
     """Add the options with which a command reaches the members through ssh (cluster/ssh/tunnels.py)."""
-    group = parser.add_argument_group("if only ssh reaches the machines")
+    group = parser.add_argument_group("if the machines are reachable only through ssh")
     group.add_argument("--ssh", action="store_true", help="connect to each member through ssh to its machine")
     group.add_argument(
         "--ssh-user",
         metavar="NAME",
-        help="the same, as this user (default: the User in your ssh configuration, or else root)",
+        help="like --ssh, but log in as this user (default: the User in your ssh configuration, or else root)",
     )
 
 
@@ -118,14 +118,23 @@ def add_access(parser: argparse.ArgumentParser) -> None:
     variables = "RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY, RAFTKV_USER, RAFTKV_PASSWORD and RAFTKV_PASSWORD_FILE"
     group = parser.add_argument_group("TLS and users", f"Environment variables for these options:\n{variables}.")
     group.add_argument(
-        "--profile", type=path, metavar="FOLDER", help="has the addresses and TLS files (default: RAFTKV_PROFILE)"
+        "--profile",
+        type=path,
+        metavar="FOLDER",
+        help="folder with the cluster's addresses and TLS files (default: RAFTKV_PROFILE)",
     )
     group.add_argument("--cacert", type=path, metavar="FILE", help="use TLS, and trust the CAs in this file")
     group.add_argument("--cert", type=path, metavar="FILE", help="the client's certificate")
-    group.add_argument("--key", type=path, metavar="FILE", help="its key")
-    group.add_argument("--user", metavar="NAME[:PASSWORD]", help="if no password is given, the program asks for it")
-    group.add_argument("--password", help="other users of this machine can see it: better use --password-file")
-    group.add_argument("--password-file", type=path, metavar="FILE", help="the password is its first line")
+    group.add_argument("--key", type=path, metavar="FILE", help="the private key of the client's certificate")
+    group.add_argument(
+        "--user", metavar="NAME[:PASSWORD]", help="log in as this user; prompts for the password if none is given"
+    )
+    group.add_argument(
+        "--password", help="the user's password; other users of this machine can see it, so prefer --password-file"
+    )
+    group.add_argument(
+        "--password-file", type=path, metavar="FILE", help="read the password from the first line of this file"
+    )
 
 
 def access_in(

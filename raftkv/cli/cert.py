@@ -29,25 +29,31 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = Parser(prog=_PROGRAM, description="Makes certificates for TLS. It never overwrites a file.")
+    parser = Parser(prog=_PROGRAM, description="Creates TLS certificates. It never overwrites a file.")
     commands = parser.add_subparsers(required=True, metavar="COMMAND", dest="kind")
-    authority = commands.add_parser("authority", help="make ca.pem and ca.key, which sign all others")
+    authority = commands.add_parser(
+        "authority", help="create the CA (ca.pem and ca.key), which signs all other certificates"
+    )
     authority.set_defaults(name=_CA_NAME)
-    member = commands.add_parser("member", help="make NAME.pem and NAME.key for a node; no user may have this NAME")
+    member = commands.add_parser("member", help="create NAME.pem and NAME.key for a node; no user may have this NAME")
     member.add_argument("name", type=_name, metavar="NAME")
     member.add_argument(
         "hosts", type=_host, nargs="+", metavar="HOST", help="each host name and IP address of the node"
     )
-    user = commands.add_parser("user", help="make NAME.pem and NAME.key for a client, which logs in as NAME")
+    user = commands.add_parser("user", help="create NAME.pem and NAME.key for a client, which logs in as NAME")
     user.add_argument("name", type=_name, metavar="NAME")
     user.set_defaults(hosts=())
     parser.set_defaults(days=None, dir=Path())
-    for command, days in ((parser, "that of the command"), (authority, 3650), (member, 365), (user, 365)):
+    for command, days in ((parser, "3650 for authority, otherwise 365"), (authority, 3650), (member, 365), (user, 365)):
         command.set_defaults(default_days=days)
         # A command's default would replace an option that stands before the command.
         add = partial(command.add_argument, default=argparse.SUPPRESS)
-        add("--days", type=whole_number(1, _MAX_DAYS), help=f"how long it is valid (default: {days})")
-        add("--dir", type=path, help="the directory of all files (default: this one)")
+        add(
+            "--days",
+            type=whole_number(1, _MAX_DAYS),
+            help=f"number of days for which the certificate is valid (default: {days})",
+        )
+        add("--dir", type=path, help="the directory for the certificates and keys (default: the current directory)")
     return parser
 
 

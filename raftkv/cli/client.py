@@ -55,9 +55,9 @@ from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
 _START: Final = """\
-A first value: run `{program} serve`, and in another terminal `{program} SET colour blue` and `{program} GET colour`.
-Without a command, {program} opens a prompt, or reads commands from standard input. `{program} help COMMAND` tells more.
-Options may stand before or after the command.
+To begin, run `{program} serve`, then in another terminal `{program} SET colour blue` and `{program} GET colour`.
+Without a command, {program} opens a prompt, or reads commands from standard input.
+`{program} help COMMAND` describes a command. Options may come before or after the command.
 """
 
 
@@ -146,19 +146,19 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         nargs="+",
         dest="commands",
         metavar="COMMAND",
-        help="carry out these commands, in order, and leave; may be given several times",
+        help="run these commands in order, then exit; may be given several times",
     )
     parser.add_argument("--stop-at-error", action="store_true", help="run no more commands after one has failed")
     parser.add_argument("--json", action="store_true", help="print one JSON object for each response")
     parser.add_argument(
-        "--timeout", type=seconds, default=10.0, metavar="SECONDS", help="for each command (default: 10)"
+        "--timeout", type=seconds, default=10.0, metavar="SECONDS", help="timeout for each command (default: 10)"
     )
     parser.add_argument(
         "--log-level",
         type=str.lower,
         choices=("debug", "info", "warning", "error"),
         metavar="LEVEL",
-        help="debug logs the search for the leader, retries and reconnections on stderr (default: warning)",
+        help="the level debug logs leader discovery, retries and reconnections to stderr (default: warning)",
     )
     parser.add_argument("--version", action="version", version=version())
     add_access(parser)

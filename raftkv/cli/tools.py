@@ -22,21 +22,21 @@ class Tool(NamedTuple):
 _ADMIN: Final = "raftkv.cli.admin"
 TOOLS_BY_TASK: Final = {
     "start a server": (
-        Tool("serve", "one node on this machine; --nodes 3: a cluster of three", "raftkv.serve"),
+        Tool("serve", "run one node on this machine, or a cluster with --nodes 3", "raftkv.serve"),
         Tool(
             "playground",
-            "a cluster, and a web page in which you can break it",
+            "run a cluster with a web page on which you can inject failures",
             "raftkv.playground.main",
             ("--no-browser",),
         ),
     ),
     "learn Raft": (
-        Tool("lab", "write a Raft node, have it judged, and run it as a cluster", "raftkv.lab.main", ("--json",)),
+        Tool("lab", "write a Raft node, check it, and run it as a cluster", "raftkv.lab.main", ("--json",)),
     ),
     "set up a secured cluster": (
         Tool(
             "setup",
-            "write its files, for systemd, Compose or Kubernetes",
+            "write the cluster's folder, for systemd, Compose or Kubernetes",
             "raftkv.cli.cluster.setup",
             ("--renew", "--force", "--ssh"),
         ),
@@ -48,34 +48,34 @@ TOOLS_BY_TASK: Final = {
         ),
         Tool(
             "init",
-            "found the cluster that setup has described, once its nodes run",
+            "initialize the new cluster once its nodes are running",
             "raftkv.cli.cluster.init",
             ("--ssh",),
         ),
-        Tool("app add", "give an application its user, quotas and profile", "raftkv.cli.cluster.apps", ("--ssh",)),
-        Tool("cert", "make certificates for TLS, if you do not use setup", "raftkv.cli.cert"),
+        Tool("app add", "create the user, quotas and profile of an application", "raftkv.cli.cluster.apps", ("--ssh",)),
+        Tool("cert", "create TLS certificates, if you do not use setup", "raftkv.cli.cert"),
     ),
     "work on the data directory of a stopped node": (
-        Tool("dump", "print a member's identity, metadata and log, also while it runs", _ADMIN, ("--full",)),
+        Tool("dump", "print a member's identity, metadata and log (works on a running node too)", _ADMIN, ("--full",)),
         Tool(
             "restore",
-            "make a member of a new cluster out of a backup, or a snapshot of etcd",
+            "create a member of a new cluster from a backup or an etcd snapshot",
             _ADMIN,
             ("--together", "--replaces-original"),
         ),
         Tool(
             "recover",
-            "after the loss of a majority: make a new cluster in the node's directory",
+            "create a new cluster in the node's directory after the loss of a majority",
             "raftkv.cli.recover",
             ("--set-aside", "--even-if-superseded", "--replaces-original"),
         ),
         Tool(
             "force-new-cluster",
-            "make a cluster of one in a new directory; LOSES what the member does not have",
+            "create a one-member cluster in a new directory; LOSES writes that the member lacks",
             _ADMIN,
             ("--accept-that-acknowledged-writes-may-be-lost", "--replaces-original"),
         ),
-        Tool("set-addresses", "tell a member where all members are, after all of them have moved", _ADMIN),
+        Tool("set-addresses", "update a member's stored addresses after all members have moved", _ADMIN),
     ),
 }
 TOOLS: Final = {tool.usage.split()[0]: tool for tools in TOOLS_BY_TASK.values() for tool in tools}

@@ -50,125 +50,135 @@ class NodeConfig:
     etcd_version: str = compared_by(
         Comparison.VALUE, text("the version of etcd that this member reports", ETCD_VERSION)
     )
-    listen: str = addresses("where this node listens, if others reach it elsewhere")
-    client_listen: str = endpoints("where it listens for clients, apart from the members")
-    client_advertise: str = endpoints("where clients reach it, if that is elsewhere")
-    monitoring_listen: str = endpoints("where it serves only metrics and health checks")
-    transport: str = per_member(choice(("builtin", "grpcio"), "which implementation of gRPC carries the calls"))
+    listen: str = addresses("listen address, if it differs from the member's address")
+    client_listen: str = endpoints("separate listen addresses for clients")
+    client_advertise: str = endpoints("addresses that are advertised to clients")
+    monitoring_listen: str = endpoints("listen addresses for metrics and health checks only")
+    transport: str = per_member(choice(("builtin", "grpcio"), "the gRPC implementation to use"))
     http_listen: str = address("with grpcio: where this node serves metrics and other HTTP")
 
     # Leader leases and elections
-    lease_duration: float = seconds(0.4, 0.001, 3600, "how long a leader may serve reads by itself")
+    lease_duration: float = seconds(0.4, 0.001, 3600, "how long a leader may serve reads locally")
     leases: bool = switch(True, "off: the leader asks a majority before each read")
     clock_drift: float = number(0.01, 0, 0.5, "by what fraction a clock may run too fast or too slow")
     election_timeout: float = seconds(0.5, 0.01, 3600, "without a leader for this long, a follower starts an election")
     heartbeat_interval: float = seconds(0.1, 0.001, 3600, "how often the leader contacts an idle follower")
-    leader_priority: int = per_member(number(0, -1_000_000, 1_000_000, "the healthy voter with the highest one leads"))
+    leader_priority: int = per_member(
+        number(0, -1_000_000, 1_000_000, "the healthy voter with the highest priority leads")
+    )
 
     # Sizes of what clients send
-    max_key_bytes: int = size(1024, 1, MIB, "the longest key")
-    max_value_bytes: int = size(MIB, 1, 256 * MIB, "the longest value")
-    max_batch_bytes: int = size(4 * MIB, 64, GIB, "the largest batch of writes")
+    max_key_bytes: int = size(1024, 1, MIB, "maximum size of a key")
+    max_value_bytes: int = size(MIB, 1, 256 * MIB, "maximum size of a value")
+    max_batch_bytes: int = size(4 * MIB, 64, GIB, "maximum size of a batch of writes")
     max_batch_operations: int = number(
-        10_000, 1, 1_000_000, "the most writes in a batch, or keys in a read", "operations"
+        10_000, 1, 1_000_000, "maximum writes in a batch, or keys in a read", "operations"
     )
-    max_request_bytes: int = size(MAX_REQUEST_BYTES, 1024, 256 * MIB, "the largest write through etcd's API")
-    max_txn_ops: int = number(MAX_OPERATIONS, 2, 100_000, "the most operations in a transaction", "operations")
+    max_request_bytes: int = size(MAX_REQUEST_BYTES, 1024, 256 * MIB, "maximum size of a write through etcd's API")
+    max_txn_ops: int = number(MAX_OPERATIONS, 2, 100_000, "maximum operations in a transaction", "operations")
 
     # Replication
-    max_append_bytes: int = size(MIB, 1, GIB, "the most bytes of entries in a request to a follower")
-    max_appends_in_flight: int = number(2, 1, 1000, "pending requests to a follower that is near", "requests")
+    max_append_bytes: int = size(MIB, 1, GIB, "maximum bytes of entries in a request to a follower")
+    max_appends_in_flight: int = number(2, 1, 1000, "maximum pending requests to a low-latency follower", "requests")
     patience: float = seconds(0.01, 0, 60, "how long to wait for a majority before a write goes to all")
     peer_timeout: float = seconds(3.0, 0.01, 3600, "a silent connection to a member is replaced after this time")
-    peer_backoff: float = seconds(1.0, 0.001, 60, "the longest pause before an unreachable member is tried again")
+    peer_backoff: float = seconds(1.0, 0.001, 60, "maximum delay before reconnecting to a member")
     repair: bool = switch(True, "whether the leader repairs a member that has lost its data")
     founding: str = choice(("auto", "init"), "init: only `raftkv init` starts a new cluster")
 
     # Changes of the membership through etcd's API
-    max_learners: int = number(0, 0, 1000, "learners that wait for MemberPromote; 0: none waits", "learners")
-    strict_reconfig_check: bool = switch(False, "on: etcd's strict check refuses changes")
-    peer_scheme: str = per_member(choice(("none", "http", "https"), "that of this member's peer URL"))
+    max_learners: int = number(0, 0, 1000, "maximum learners that wait for MemberPromote", "learners")
+    strict_reconfig_check: bool = switch(False, "on: refuse unsafe membership changes as etcd does")
+    peer_scheme: str = per_member(choice(("none", "http", "https"), "the scheme of this member's peer URL"))
     peer_urls: str = endpoints("the peer URLs of members with another scheme")
 
     # Waiting clients
-    max_waiting_calls: int = number(1000, 1, 1_000_000, "client calls that are worked on at a time", "calls")
-    max_waiting_bytes: int = size(64 * MIB, 64, TIB, "size of all writes that wait to be committed")
-    max_unsent_bytes: int = size(256 * MIB, MIB, TIB, "size of all responses that clients have not read yet")
-    call_timeout: float = seconds(5.0, 0.01, 3600, "the longest client call, if the client sets no deadline")
-    max_client_streams: int = number(
-        10_000, 1, 100_000, "connected clients that use raftkv's Python library", "streams"
-    )
-    max_watches: int = number(100_000, 1, 100_000_000, "watches that a node serves", "watches")
+    max_waiting_calls: int = number(1000, 1, 1_000_000, "maximum concurrent client calls", "calls")
+    max_waiting_bytes: int = size(64 * MIB, 64, TIB, "maximum size of all uncommitted writes")
+    max_unsent_bytes: int = size(256 * MIB, MIB, TIB, "maximum size of all unread responses")
+    call_timeout: float = seconds(5.0, 0.01, 3600, "timeout of a client call that has no deadline")
+    max_client_streams: int = number(10_000, 1, 100_000, "maximum connected clients of the Python library", "streams")
+    max_watches: int = number(100_000, 1, 100_000_000, "maximum watches on a node", "watches")
     client_threads: int = number(8, 1, 1024, "threads that list keys and change the membership", "threads")
 
     # Limits for each client address
     max_connections_per_address: int = number(
-        5000, 1, 1_000_000, "connections in use from one client address", "connections"
+        5000, 1, 1_000_000, "maximum connections from one client address", "connections"
     )
     max_share_per_address: float = number(0.9, 0.01, 1, "how much of MAX_WAITING_CALLS etc. one client address may use")
 
     # Client sessions
-    session_timeout: float = seconds(3600.0, 1, 366 * 86400, "a client session may end after this time without a write")
-    max_sessions: int = number(10_000, 1, 10_000_000, "client sessions that are kept", "sessions")
-    max_unanswered: int = number(1024, 1, 1_000_000, "writes of a session that may be pending", "results")
+    session_timeout: float = seconds(
+        3600.0, 1, 366 * 86400, "a client session may expire after this time without a write"
+    )
+    max_sessions: int = number(10_000, 1, 10_000_000, "maximum client sessions", "sessions")
+    max_unanswered: int = number(1024, 1, 1_000_000, "maximum pending writes of a session", "results")
 
     # The size of the state
-    max_state_bytes: int = size(2 * GIB, 0, TIB, "size of all keys and values; 0: no limit")
+    max_state_bytes: int = size(2 * GIB, 0, TIB, "maximum size of all keys and values; 0: no limit")
     history_retention: float = seconds(600.0, 0, 3660 * 86400, "how long old revisions are kept; 0: up to the limits")
-    min_history_bytes: int = size(32 * MIB, 0, TIB, "so much history is kept even if it is older")
-    max_history_bytes: int = size(512 * MIB, 4096, TIB, "the most history, even if it is younger")
-    max_history_revisions: int = number(1_000_000_000, 1, 1_000_000_000_000, "the same in revisions", "revisions")
-    compaction_revisions: int = number(0, 0, 1_000_000_000_000, "compact to so many every 5 min; 0: never", "revisions")
+    min_history_bytes: int = size(32 * MIB, 0, TIB, "history that is kept regardless of its age")
+    max_history_bytes: int = size(512 * MIB, 4096, TIB, "maximum size of the history")
+    max_history_revisions: int = number(
+        1_000_000_000, 1, 1_000_000_000_000, "maximum revisions in the history", "revisions"
+    )
+    compaction_revisions: int = number(
+        0, 0, 1_000_000_000_000, "revisions kept by periodic compaction; 0: off", "revisions"
+    )
     db_size_with_history: bool = switch(False, "whether the size that etcd's API reports includes the history")
     nospace_alarm: bool = switch(False, "on: a full store raises etcd's alarm NOSPACE")
-    watch_progress_interval: float = seconds(5.0, 0.01, 86400, "how often a quiet watch is told the revision")
+    watch_progress_interval: float = seconds(5.0, 0.01, 86400, "interval of progress notifications for idle watches")
 
     # Users
-    bcrypt_cost: int = number(10, 4, 20, "how hard it is to guess a password from its hash")
+    bcrypt_cost: int = number(10, 4, 20, "the bcrypt cost of password hashes")
     token_ttl: float = seconds(300.0, 1, 366 * 86400, "a token expires after this time without use")
 
     # Storage
     segment_bytes: int = size(12 * MIB, 4096, GIB, "size of a log file")
     snapshot_log_bytes: int = size(24 * MIB, 4096, TIB, "growth of the log after which a snapshot is saved")
-    snapshot_log_entries: int = number(300_000, 1, 1_000_000_000_000, "the same in entries", "entries")
-    kept_log_bytes: int = size(8 * MIB, 1, TIB, "log that is kept for members that were away for a short time")
+    snapshot_log_entries: int = number(
+        300_000, 1, 1_000_000_000_000, "log entries after which a snapshot is saved", "entries"
+    )
+    kept_log_bytes: int = size(8 * MIB, 1, TIB, "log that is kept before a snapshot for lagging members")
 
     # Checks
     state_check_interval: float = seconds(300.0, 1, 366 * 86400, "how often the members compare their states")
     file_check_interval: float = seconds(3600.0, 1, 366 * 86400, "how often a node reads and checks all its files")
 
     # TLS
-    tls_cert: Path | None = file("certificate to show to clients; without it, they use no TLS")
-    tls_key: Path | None = per_member(file("its key"))
+    tls_cert: Path | None = file("server certificate for clients; empty: no TLS")
+    tls_key: Path | None = per_member(file("private key of that certificate"))
     tls_ca: Path | None = file("CAs of the clients' certificates")
-    client_certs: str = choice(["optional", "required", "off"], "whether clients show certificates, if TLS_CA is set")
+    client_certs: str = choice(
+        ["optional", "required", "off"], "whether clients present certificates, if TLS_CA is set"
+    )
     tls_crl: Path | None = file("revocation list for the clients' certificates")
     tls_client_names: str = text("a client's certificate must be for one of these hosts")
     monitoring_certs: bool = switch(False, "on: MONITORING_LISTEN checks clients' certificates too")
-    cert_login: bool = switch(True, "whether a certificate's common name logs in")
+    cert_login: bool = switch(True, "whether clients can log in by certificate")
     plain: bool = switch(False, "on: connections without TLS are accepted too")
     peer_tls: bool = switch(True, "off: members connect without TLS, even if clients use it")
-    peer_tls_cert: Path | None = file("certificate to show to other members")
-    peer_tls_key: Path | None = per_member(file("its key"))
+    peer_tls_cert: Path | None = file("certificate to present to other members")
+    peer_tls_key: Path | None = per_member(file("private key of that certificate"))
     peer_tls_ca: Path | None = file("CA of the members' certificates")
     peer_tls_name: str = text("name that the certificate of each member must have")
-    peer_tls_client_cert: Path | None = per_member(file("another certificate for connections that this member opens"))
-    peer_tls_client_key: Path | None = per_member(file("its key"))
+    peer_tls_client_cert: Path | None = per_member(file("separate certificate for outgoing peer connections"))
+    peer_tls_client_key: Path | None = per_member(file("private key of that certificate"))
     peer_tls_crl: Path | None = file("revocation list for the members' certificates")
     peer_tls_verify: str = choice(("full", "ca", "off"), "what is checked in a member's certificate")
     tls_min_version: str = choice(("1.2", "1.3"), "the oldest version of TLS that is accepted")
-    tls_max_version: str = choice(("1.3", "1.2"), "the newest")
-    tls_ciphers: str = text("the only cipher suites of TLS 1.2 that may be used")
+    tls_max_version: str = choice(("1.3", "1.2"), "the newest version of TLS that is used")
+    tls_ciphers: str = text("allowed TLS 1.2 cipher suites")
 
     # Browsers
     web_page: bool = switch(True, "whether browsers can see the cluster at this node's address")
     json_gateway: bool = switch(True, "whether etcd's API is also served as JSON over HTTP")
-    http_hosts: str = compared_by(Comparison.PRESENCE, text("the only host names in HTTP requests; empty or *: all"))
+    http_hosts: str = compared_by(Comparison.PRESENCE, text("allowed host names in HTTP requests; empty or *: all"))
     cors: str = text("origins whose web pages may use the JSON gateway; *: all")
 
     # The node's own log
-    log_format: str = choice(("text", "json"), "how the lines on standard error look")
-    slow_request: float = seconds(0.5, 0, 86400, "a client's request that takes this long is logged; 0: none")
+    log_format: str = choice(("text", "json"), "format of the log on standard error")
+    slow_request: float = seconds(0.5, 0, 86400, "log client requests that take this long; 0: off")
 
     def __post_init__(self) -> None:
         for name, field in FIELDS.items():

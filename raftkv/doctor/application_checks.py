@@ -18,9 +18,9 @@ from raftkv.wire import raft_pb2 as wire
 
 _LONG_MS: Final = 60_000
 _MANY_ATTEMPTS: Final = 5
-_IF_HUNG: Final = "If that is unusual, look at this process, and stop it if it hangs"
+_IF_HUNG: Final = "If that is unusually long, inspect this process, and stop it if it hangs"
 _IF_UNREACHABLE: Final = (
-    "If you cannot stop it, release this hold, although the process may then run beside the next holder"
+    "If you cannot stop it, release this hold, although the process may then run concurrently with the next holder"
 )
 _KILL_WORKER: Final = "kill the worker with SIGKILL and start it again, since a warm shutdown would wait for the task"
 _TERMINATE: Final = "Celery's `terminate` discards the task, and works only with the pools prefork, gevent and eventlet"
@@ -46,7 +46,7 @@ def _without_worker(queues: _Queues) -> Iterator[Finding]:
                 "no_worker",
                 f"no worker has taken a job of the queue {quoted(queue.name)} for "
                 f"{show_age(queue.health.unserved_ms / 1000)}, with {queue.waiting} waiting",
-                "Start a worker for this queue, or correct the queue's name where the jobs are put.",
+                "Start a worker for this queue, or correct the queue's name in the program that enqueues the jobs.",
             )
 
 
@@ -55,15 +55,16 @@ def _expired(queues: _Queues) -> Iterator[Finding]:
         if queue.health.expired:
             yield Finding.of(
                 "jobs_expired",
-                f"{queue.health.expired} of the jobs in the queue {quoted(queue.name)} expired before a worker came",
-                "Start more workers for this queue, or let its jobs expire later.",
+                f"{queue.health.expired} of the jobs in the queue {quoted(queue.name)} expired before a worker took "
+                "them",
+                "Start more workers for this queue, or give its jobs a longer expiry time.",
             )
 
 
 def _returning(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
     advice = (
-        "The worker's log should say why it fails, and max_attempts limits such jobs in future. "
-        "Move this one to the failed jobs, from where RETRY puts it back"
+        "The worker's log should say why the job fails. Set max_attempts to limit the retries of future jobs. Move "
+        "this job to the failed jobs (RETRY puts it back)"
     )
     for queue in sorted(queues, key=lambda each: -each.health.most_attempts):
         if (health := queue.health).most_attempts >= _MANY_ATTEMPTS:
@@ -88,14 +89,15 @@ def _held_jobs(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
 def _advice_for_job(view: ExaminedCluster, queue: bytes, hold: wire.Hold) -> str:
     if hold.state == wire.HoldReport.PREFETCHED:
         advice = (
-            f"`celery inspect active` shows the task that blocks it. If that hangs, {_KILL_WORKER}. "
-            f"Without task_acks_late, this loses the running tasks. {_TERMINATE}."
+            f"`celery inspect active` shows the task that blocks it. If that task hangs, {_KILL_WORKER}. Without "
+            f"task_acks_late, this loses the running tasks. {_TERMINATE}."
         )
         return _with_release(view, hold, advice, "To give the prefetched task to another worker", queue, hold.name)
     if hold.task.name:
         advice = (
-            f"If that is unusual, look for the task in the worker's log. If it hangs, {_KILL_WORKER}. {_TERMINATE}. "
-            "So that it does not block the next worker, first move it to the failed jobs, from where RETRY puts it back"
+            f"If that is unusually long, look for the task in the worker's log. If it hangs, {_KILL_WORKER}. "
+            f"{_TERMINATE}. To keep the task from blocking the next worker, first move it to the failed jobs (RETRY "
+            "puts it back)"
         )
         return with_command(advice, view.client, "cancel --force", queue, hold.name)
     advice = f"{_IF_HUNG}: another worker then gets the job. QUEUES with the queue's name lists further holders."
@@ -109,7 +111,7 @@ def _held_locks(view: ExaminedCluster, holds: Sequence[wire.Hold]) -> Iterator[F
         name = name_of(hold.name)
         if hold.state == wire.HoldReport.RUNNING:
             problem = f"a run of the schedule {quoted(name)} has not ended: its lock {_held(hold, hold.waiting)}"
-            advice = f"{_IF_HUNG}: another process then makes the next run when that is due."
+            advice = f"{_IF_HUNG}: another process then starts the next run when it is due."
         else:
             problem = f"the lock {quoted(name)} {_held(hold, hold.waiting)}"
             advice = f"{_IF_HUNG}: that frees the lock."

@@ -51,7 +51,7 @@ def _check_member(member: ExaminedMember) -> Iterator[Finding]:
         listed = ", ".join(f"{setting} {_expires(days)}" for days, setting in near)
         level = CRITICAL if near[0][0] < 1 else WARNING
         option = "--replace-cas trust" if any(setting.endswith("_CA") for _, setting in near) else "--renew"
-        advice = f"Replace the files (raftkv setup DIR {option}); the node reads them again by itself."
+        advice = f"Replace the files (raftkv setup DIR {option}); the node reloads them automatically."
         yield Finding.of("certificate", f"{member.name}: {listed}", advice, [member.id], level=level)
     report = member.reply.certificates
     for reason in dict.fromkeys([*report.for_clients.refused, *report.for_members.refused]):
@@ -63,13 +63,19 @@ def _check_recent_clients(view: ExaminedCluster) -> Iterator[Finding]:
     first = [_days_left(member, end) for member in view.responding if (end := member.metric(_OF_CLIENTS))]
     if not first or (days := min(first)) >= WARNING_DAYS:
         return
-    problem, advice = f"a client's certificate {_expires(days)}", "Run DOCTOR as an administrator to see whose it is."
+    problem, advice = (
+        f"a client's certificate {_expires(days)}",
+        "Run DOCTOR as an administrator to see which client uses it.",
+    )
     if any(member.reply.certificates.clients for member in view.responding):
         if not (near := _expiring_clients(view)):
             return  # another member has seen its renewal
         days = near[0][0]
         problem = f"clients' certificates: {some([f'{client} {_expires(left)}' for left, client in near])}"
-        advice = f"{_RENEW} A program that is idle, or has another library, shows its new one when it connects again."
+        advice = (
+            f"{_RENEW} A client that is idle or uses another library presents its new certificate only when it "
+            "reconnects."
+        )
     level = CRITICAL if days < 1 else WARNING
     yield Finding.of("client_certificate", problem, advice, level=level)
 
@@ -95,7 +101,7 @@ def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
             if min((each.not_after for each in parse_pem(file.read_bytes())), default=0) < soon:
                 ending.append(str(file))
         except OSError as error:
-            yield Finding.of("not_checked", f"{file}: {error.strerror}", "Let this program read it.")
+            yield Finding.of("not_checked", f"{file}: {error.strerror}", "Give this program permission to read it.")
     if ending:
         problem = f"clients' certificates will not be valid in {WARNING_DAYS} days: {some(ending)}"
         yield Finding.of("client_certificate", problem, _RENEW)
@@ -117,10 +123,13 @@ def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Fin
             problem, advice = f"is too old to tell whether it uses {file.name}", "Upgrade it."
         elif side.chain and not side.crl_file:
             problem = f"was started without {setting}, so it ignores the revocations in {file.name}"
-            advice = "Install its folder, and restart it once."
+            advice = "Install its folder (raftkv apply DIR), and restart it once."
         elif side.chain and (missing := revoked.difference(side.revoked)):
             problem = f"accepts {len(missing)} of the certificates that {file} revokes"
-            advice = f"Install its folder. If {setting} = {side.crl_file} is your own, append the list to that file."
+            advice = (
+                f"Install its folder (raftkv apply DIR). If you maintain {setting} = {side.crl_file} yourself, append "
+                "the revocation list to that file."
+            )
         else:
             continue
         yield Finding.of("revocation_list", f"{member.name} {problem}", advice, [member.id], level=level)

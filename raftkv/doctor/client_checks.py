@@ -10,5 +10,5 @@ from raftkv.doctor.view import ExaminedCluster
 def check_denials(view: ExaminedCluster) -> list[Finding]:
     """Report each program that was denied once, however many of its processes were."""
     rows = merge_clients(member.reply.load for member in view.responding)
-    mend = "Correct the program's prefix or its login, or give its user the right."
+    mend = "Correct the program's key prefix or its login, or grant its user the missing permission."
     return first_few(Finding.of("denied", line, mend) for line in describe_denials(rows))

@@ -19,9 +19,11 @@ _BEHIND: Final = 1000
 _BACKLOG_S: Final = 2.0
 """Under full load, shorter backlogs come and go."""
 _CLOCK_DIFFERENCE_S: Final = 1.0
-_REPLACE: Final = ' If it is gone for good, see "Replace a member" in the manual.'
-_MAY_SERVE: Final = "First run DOCTOR on their machines: if they are only cut off from here, they may still serve."
-_IF_LOST: Final = ' If they are gone for good, see "Loss of a majority" in the manual.'
+_REPLACE: Final = ' If it is permanently lost, see "Replace a member" in the manual.'
+_MAY_SERVE: Final = (
+    "First run DOCTOR on their machines: if this is a network partition, they may still be serving clients."
+)
+_IF_LOST: Final = ' If they are permanently lost, see "Loss of a majority" in the manual.'
 
 
 def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
@@ -30,13 +32,13 @@ def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
         silent = [member for member in view.silent if member.failure.kind is not Cause.AWAITS_USERS]
         problem = f"each member that responds {AWAITS_INIT if view.responding else AWAITS_USERS}"
         advice = (
-            "For a new cluster, start all members and run `raftkv init`. If it has run before, start the members that "
-            'have data, or see "Loss of a majority" in the manual.'
+            "For a new cluster, start all members and run `raftkv init`. If the cluster has run before, start the "
+            'members that have data, or see "Loss of a majority" in the manual.'
         )
         yield Finding.of("not_founded", problem + f"; no response from {_names(silent)}" * bool(silent), advice)
     elif view.leader is not None and view.leader.reply.examination.awaits_users:
-        problem = "authentication is off, so the cluster serves no client but the administrator"
-        yield Finding.of("not_founded", problem, "Run `raftkv init` again, which completes the cluster.")
+        problem = "authentication is off, so the cluster serves only the administrator"
+        yield Finding.of("not_founded", problem, "Run `raftkv init` again to complete the setup.")
 
 
 def _awaits_init(view: ExaminedCluster) -> bool:
@@ -53,7 +55,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     if _awaits_init(view) or (full and not view.responding):
         return
     if view.only_removed:
-        advice = "Run DOCTOR with the address of a present member: the cluster may still serve."
+        advice = "Run DOCTOR with the address of a current member: the cluster may still be available."
         yield Finding.of("removed", view.only_removed, advice)
         return
     if not view.responding:
@@ -75,7 +77,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         reasons = [f"{_names(silent)} {'does' if len(silent) == 1 else 'do'} not respond"] if silent else []
         reasons += [f"{member.name} has lost its vote" for member in wiped]
         may_serve = len(silent) >= needed
-        verdict = "the cluster serves nothing" + " at the members that this program reaches" * may_serve
+        verdict = "the cluster is unavailable" + " at the members that this program reaches" * may_serve
         problem = f"{verdict}: {needed} of {len(voters)} members are needed, and {', '.join(reasons)}"
         advice = "Start each of these members with its old data directory, or finish the restore on each."
         if silent:
@@ -97,8 +99,8 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of(
             "no_spare",
             f"the cluster stops if {'the only member' if needed == 1 else 'one of its two members'} fails",
-            "Have at least three members: MEMBER ADD id=address, then start the new one with --join. "
-            "With a folder of `setup`, use `raftkv setup DIR --add HOST` instead.",
+            "Run at least three members: MEMBER ADD id=address, then start the new node with --join. If you use a "
+            "cluster folder, run `raftkv setup DIR --add HOST` instead.",
         )
 
 
@@ -110,15 +112,18 @@ def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
     fix = next((sentence(member.failure.advice) for member in hidden if member.failure.advice), "")
     if (leader := view.hidden_leader) is not None:
         problem = f"this program can't reach {_names(view.silent)}, but a member reports that member {leader.id} leads"
-        advice = "Run DOCTOR where it reaches the leader, or again if that has only just failed. "
+        advice = (
+            "Run DOCTOR on a machine that can reach the leader. If the leader has only just failed, repeat the "
+            "command. "
+        )
         advice += sentence(NO_RELAY.reason)
         yield Finding.of("out_of_reach", problem, fix or advice, [member.id for member in view.silent])
     elif hidden or relayed:
         facts = [f"reaches the leader, {member.name}, only through {member.relayed_by}" for member in relayed]
         facts += [f"can't reach or examine {_names(hidden)}, which the leader reaches"] if hidden else []
         advice = (
-            "That is normal behind a port-forward or a load balancer. Otherwise look at the firewall, and at the "
-            "addresses that the members advertise (CLIENT_ADVERTISE)."
+            "That is normal behind a port-forward or a load balancer. Otherwise check the firewall and the addresses "
+            "that the members advertise (CLIENT_ADVERTISE)."
         )
         level = WARNING if fix or view.client is None else NOTICE  # without a client, this program is a member
         ids = sorted(member.id for member in (*relayed, *hidden))
@@ -144,7 +149,9 @@ def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str
         return "Correct the name in DNS or /etc/hosts, or give the member another address (MEMBER MOVE id=address)."
     if Cause.OTHER_CLUSTER in causes:
         return 'A node of another cluster listens there. Before you stop it, see "Two clusters" in the manual.'
-    return "Check whether the node runs, what its log says, and whether the network or a firewall is in the way."
+    return (
+        "Check whether the node runs, what its log says, and whether the network or a firewall blocks the connection."
+    )
 
 
 def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
@@ -156,7 +163,7 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of(
             "lease_wait",
             f"{waiting.name} leads, but {lease_wait_text(waiting.reply.lease_wait_ms)}",
-            "Wait: the cluster then serves by itself. A lower LEASE_DURATION shortens such waits.",
+            "Wait: the cluster then resumes service automatically. A lower LEASE_DURATION shortens such waits.",
             [waiting.id],
         )
     elif view.leader is None and view.hidden_leader is None and 2 * len(working) > len(voters):
@@ -165,8 +172,8 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of(
             "no_leader",
             "a majority responds, but none of the members leads",
-            f"Repeat the command: an election {duration}. If there is still no leader then, the members "
-            "can't reach each other, or have lost their votes; their logs say which.",
+            f"Repeat the command: an election {duration}. If there is still no leader then, the members can't reach "
+            "each other, or have lost their votes; their logs show the cause.",
         )
 
 
@@ -175,8 +182,9 @@ def check_disks(view: ExaminedCluster) -> Iterator[Finding]:
     is_repairable = 2 * len(view.wiped) < len(view.voters)
     for member in view.wiped:
         advice = (
-            "Wait: a leader repairs it, once a majority of the other members runs. Check its disk. If REPAIR is off: "
-            f"MEMBER REMOVE {member.id}, MEMBER ADD {member.id}=address, then start it with --join and a new directory."
+            "Wait: the leader repairs this member once a majority of the other members is running. Check its disk. If "
+            f"REPAIR is off, run MEMBER REMOVE {member.id} and MEMBER ADD {member.id}=address, then start the node "
+            "with --join and a new directory."
         )
         progress = ""
         if view.leader is not None:
@@ -194,11 +202,15 @@ def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if port := _correct_port(view, member):
             address = member.reply.examination.deployment.member_address
-            problem = f"the address of member {member.id} for the members, {address}, has a port that refuses them"
+            problem = (
+                f"the peer address of member {member.id}, {address}, has a port that refuses connections from members"
+            )
             move = f"MEMBER MOVE {member.id}={address.rpartition(':')[0]}:{port}"
             advice = f"Run `{move}` before you restart any node."
             if view.leader is None:
-                advice = f"Start all members, and run `{move}`. If none leads then, use `raftkv set-addresses`."
+                advice = (
+                    f"Start all members, and run `{move}`. If there is still no leader, use `raftkv set-addresses`."
+                )
             yield Finding.of("wrong_address", problem, advice, [member.id])
 
 
@@ -220,13 +232,13 @@ def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that respond to this program, but do not respond to the leader."""
     for member in view.responding:
         if view.leader is not None and view.leader.metric("raftkv_peer_reachable", 1, peer=member.id) == 0:
-            advice = "Look at the firewall between the two, at their certificates, and at both logs."
+            advice = "Check the firewall between the two members, their certificates, and both logs."
             if (member in (old := _refused_as_old(view))) != (view.leader in old):
-                advice = "Their releases do not work together: finish the upgrade."
+                advice = "Their releases are incompatible: finish the upgrade."
             elif slow := slowness(view, [view.leader, member]):
-                advice = f"Its responses may only be late, since {slow}. If this lasts, look at both logs."
+                advice = f"Its responses may only be late, since {slow}. If this persists, check both logs."
             elif round_trip(view.leader, member.id):
-                advice = "It has responded before: look at the network between the two, and at both logs."
+                advice = "It has responded before: check the network between the two members, and both logs."
             yield Finding.of(
                 "cut_off",
                 f"{member.name} responds to this program, but not to the leader, {view.leader.name}",
@@ -241,16 +253,16 @@ def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "behind",
                 f"{member.name} lacks {behind} entries of the log{link_to(view, member)}",
-                "It catches up by itself if it has only just started. Otherwise look at its disk, its processor and "
-                "its network.",
+                "Replication lag is normal just after a start, and the member catches up automatically. Otherwise "
+                "check its disk, its CPU load and its network.",
                 [member.id],
             )
         elif (seconds := member.metric("raftkv_apply_backlog_seconds")) > _BACKLOG_S:
             yield Finding.of(
                 "behind",
                 f"{member.name} needs about {seconds:.0f} s more to apply its log, and its clients wait for that",
-                "It catches up by itself if it has only just started: restart no other member until then. Otherwise "
-                "look at its processor.",
+                "If it has only just started, it catches up automatically: restart no other member until then. "
+                "Otherwise check its CPU load.",
                 [member.id],
             )
 
@@ -301,7 +313,7 @@ def check_clock_speed(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "clock_speed",
                 f"the clock of {member.name} runs {100 * abs(difference):.3g}% {faster} than that of {usual.name}, so "
-                "reads may return old values",
+                "reads may return stale values",
                 "Set LEASES = off on all members until the clock is repaired, or raise CLOCK_DRIFT.",
                 [member.id],
             )
@@ -314,8 +326,8 @@ def check_clock_times(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "clock_time",
                 f"the clock of {member.name} is {abs(difference):.0f} s {where} that of {usual.name}",
-                "Let all machines synchronize their clocks (NTP). Otherwise keys may expire at the wrong time after "
-                "an outage, the times in the logs can't be compared, and certificates may seem to have expired.",
+                "Synchronize the clocks of all machines (NTP). Otherwise keys may expire at the wrong time after an "
+                "outage, the times in the logs can't be compared, and certificates may seem to have expired.",
                 [member.id],
             )
 

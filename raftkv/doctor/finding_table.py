@@ -42,16 +42,21 @@ GENERAL: Final[Mapping[str, Row]] = {
         CRITICAL, Exit.FAILS, "[Another cluster](lost-majority.md#two-clusters) runs at a member's address"
     ),
     "refused": Row(
-        CRITICAL, Exit.FAILS, "The members and `DOCTOR` do not accept each other, for example because of TLS"
+        CRITICAL,
+        Exit.FAILS,
+        "The members refuse `DOCTOR`'s connection, or `DOCTOR` does not trust them, for example because of TLS "
+        "settings",
     ),
     "removed": Row(CRITICAL, Exit.FAILS, "Only removed members respond"),
-    "wrong_address": Row(CRITICAL, Exit.FAILS, "A member was moved to its port for clients"),
+    "wrong_address": Row(CRITICAL, Exit.FAILS, "A member's peer address was changed to its client port"),
     "no_majority": Row(CRITICAL, Exit.FAILS, "[Too few members](lost-majority.md) respond and have their data"),
     "not_founded": Row(
-        CRITICAL, Exit.FAILS, "The members [wait for `raftkv init`](founding.md), or it has not switched users on yet"
+        CRITICAL,
+        Exit.FAILS,
+        "The members [wait for `raftkv init`](founding.md), or that command has not enabled authentication yet",
     ),
     "no_leader": Row(CRITICAL, Exit.FAILS, "A majority responds, but no member leads"),
-    "lease_wait": Row(CRITICAL, Exit.FAILS, "A new leader is waiting for the previous leader's lease to end"),
+    "lease_wait": Row(CRITICAL, Exit.FAILS, "A new leader is waiting for the previous leader's lease to expire"),
     "state_differs": Row(
         CRITICAL,
         Exit.FAILS,
@@ -59,17 +64,17 @@ GENERAL: Final[Mapping[str, Row]] = {
     ),
     "state_disputed": Row(CRITICAL, Exit.FAILS, "The members' data differs, and no majority agrees"),
     "alarm": Row(CRITICAL, Exit.FAILS, "The alarm NOSPACE or CORRUPT is raised"),
-    "clock_speed": Row(CRITICAL, Exit.FAILS, "A clock runs too fast or too slowly, so reads may return old values"),
+    "clock_speed": Row(CRITICAL, Exit.FAILS, "A clock runs too fast or too slowly, so reads may return stale values"),
     "state_full": Row(
         WARNING,
         Exit.FAILS,
-        "The data is close to [its limit](sizing.md#the-limit-of-the-state)",
+        "The size of the data is close to [its limit](sizing.md#the-limit-of-the-state)",
         other_level="critical at the limit",
     ),
     "quota_full": Row(
         WARNING,
         Exit.FAILS,
-        "A prefix is close to [its quota](quotas.md), with keys that it can't evict",
+        "A prefix is close to [its quota](quotas.md), and the quota cannot evict its keys",
         other_level="critical at the limit",
     ),
     "limit_near": Row(
@@ -97,19 +102,20 @@ GENERAL: Final[Mapping[str, Row]] = {
         Exit.FAILS,
         "The certificate of a recent client, or of a profile beside `DIR/admin`, expires within 30 days. Only an "
         "administrator sees the client's name and host",
-        other_level="critical on a recent client's last day",
+        other_level="critical on the last day of a recent client's certificate",
     ),
     "refused_files": Row(WARNING, Exit.FAILS, "A member keeps its old TLS files, since it can't use the new ones"),
     "revocation_list": Row(
         WARNING,
         Exit.FAILS,
-        "A member lacks a revocation list of `DIR/admin`",
+        "A member lacks a revocation list that is in `DIR/admin`",
         other_level="notice while nothing is revoked",
     ),
     "folder": Row(
         WARNING,
         Exit.FAILS,
-        "`DIR/admin` describes other members than the cluster has, or a former member is not revoked",
+        "The members in `DIR/admin` differ from those of the cluster, or a former member's certificates are not "
+        "revoked",
     ),
     "force_ignored": Row(
         WARNING,
@@ -120,29 +126,40 @@ GENERAL: Final[Mapping[str, Row]] = {
     "out_of_reach": Row(
         WARNING,
         Exit.FAILS,
-        "A member runs, but `DOCTOR` [can't reach its address](deployment.md#through-a-single-address). It is always "
-        "a warning if the member refuses `DOCTOR`, and on a node's page",
+        "A member runs, but `DOCTOR` [can't reach its address](deployment.md#through-a-single-address). This is "
+        "always a warning if the member refuses `DOCTOR`, or if it is shown on a node's web page",
         other_level="notice if `DOCTOR` still reaches the leader",
     ),
-    "cut_off": Row(WARNING, Exit.FAILS, "A member responds to `DOCTOR`, but not to the leader"),
+    "cut_off": Row(
+        WARNING, Exit.FAILS, "A member responds to `DOCTOR`, but not to the leader, as in a network partition"
+    ),
     "no_spare": Row(WARNING, Exit.FAILS, "The cluster has fewer than three voters, so it tolerates no failure"),
     "wiped": Row(WARNING, Exit.FAILS, "A member has lost its data, and has not been [repaired](disk-faults.md) yet"),
     "behind": Row(
         WARNING,
         Exit.FAILS,
-        "A member lacks more than 1,000 log entries, or needs over 2 seconds to apply those that it has",
+        "A member's replication lag exceeds 1,000 log entries, or it needs over 2 seconds to apply the entries that "
+        "it has",
     ),
     "damaged_file": Row(
         WARNING, Exit.FAILS, "A member has found [damaged files](disk-faults.md#checks-of-state-and-files)"
     ),
     "disk_full": Row(WARNING, Exit.FAILS, "A member's disk is nearly full"),
     "slow_disk": Row(WARNING, Exit.FAILS, "A member's disk syncs slowly"),
-    "history_short": Row(WARNING, Exit.FAILS, "[The history](sizing.md#the-history) is cut short by its size limit"),
+    "history_short": Row(
+        WARNING,
+        Exit.FAILS,
+        "[The history](sizing.md#the-history) is shorter than `HISTORY_RETENTION` because of its size limit",
+    ),
     "missing_packages": Row(WARNING, Exit.FAILS, "A node runs without some dependencies"),
     "pure_python": Row(WARNING, Exit.FAILS, "The package protobuf runs without its C extension, which is slow"),
     "starved": Row(WARNING, Exit.FAILS, "A member is short of CPU time"),
-    "slow_member": Row(WARNING, Exit.FAILS, "Heartbeats take longer than distance, processor and disks explain"),
-    "leader_changes": Row(WARNING, Exit.FAILS, "The leader changes often, apart from your transfers"),
+    "slow_member": Row(
+        WARNING, Exit.FAILS, "Heartbeat latency is higher than network distance, CPU load and disk latency explain"
+    ),
+    "leader_changes": Row(
+        WARNING, Exit.FAILS, "The leader changes often, not counting leadership transfers that you requested"
+    ),
     "plain": Row(WARNING, Exit.FAILS, "Other machines can connect without [TLS](tls.md)"),
     "open_members": Row(WARNING, Exit.FAILS, "Users have to log in, but members need no certificate"),
     "versions": Row(
@@ -158,11 +175,11 @@ GENERAL: Final[Mapping[str, Row]] = {
     "jobs_expired": Row(NOTICE, Exit.PASSES, "Jobs have expired in the last 15 minutes before a worker took them"),
     "job_returns": Row(NOTICE, Exit.PASSES, "A job has had five attempts or more"),
     "long_hold": Row(NOTICE, Exit.PASSES, "A job or a lock has been held for over a minute"),
-    "denied": Row(NOTICE, Exit.PASSES, "A client has lacked a right within 15 minutes"),
+    "denied": Row(NOTICE, Exit.PASSES, "A client was denied access in the last 15 minutes"),
     "short_lease": Row(
         NOTICE,
         Exit.FAILS,
-        "The leader's lease is [too short for the distance](operations.md#several-regions) between the members",
+        "The leader's lease is [too short for the round-trip time](operations.md#several-regions) between the members",
     ),
     "clock_time": Row(
         NOTICE,
@@ -174,7 +191,7 @@ GENERAL: Final[Mapping[str, Row]] = {
         WARNING,
         Exit.FAILS,
         "A check could not be made, for example without the role `root`",
-        other_level="notice for a follower that is out of reach",
+        other_level="notice for an unreachable follower",
     ),
 }
 """The findings of every run."""
@@ -182,19 +199,22 @@ GENERAL: Final[Mapping[str, Row]] = {
 FOR_PRODUCTION: Final[Mapping[str, Row]] = {
     "no_tls": Row(WARNING, Exit.FAILS, "Clients can connect without [TLS](tls.md)"),
     "no_member_tls": Row(WARNING, Exit.FAILS, "Members can connect without a certificate"),
-    "no_users": Row(WARNING, Exit.FAILS, "[Users](users.md) are off"),
+    "no_users": Row(WARNING, Exit.FAILS, "[Authentication](users.md) is off"),
     "may_found": Row(
         WARNING,
         Exit.FAILS,
-        "A node has neither `FOUNDING = init` nor `--join`, so lost disks can become an empty cluster",
+        "A node has neither `FOUNDING = init` nor `--join`, so nodes that lose their disks can form a new, empty "
+        "cluster",
     ),
-    "shared_port": Row(WARNING, Exit.FAILS, "The members have no port of their own"),
+    "shared_port": Row(WARNING, Exit.FAILS, "Members and clients use the same port"),
     "locked_out": Row(
         WARNING,
         Exit.FAILS,
-        "A member would refuse a profile in the folder of `raftkv setup`, or the profile would refuse the member",
+        "A member and a profile in the folder of `raftkv setup` would fail to connect because of their certificates",
     ),
-    "refused_clients": Row(NOTICE, Exit.PASSES, "A certificate has kept a client from connecting within about an hour"),
+    "refused_clients": Row(
+        NOTICE, Exit.PASSES, "A client failed to connect because of a certificate in about the last hour"
+    ),
     "no_state_limit": Row(WARNING, Exit.FAILS, "`MAX_STATE_BYTES` is 0"),
     "small_memory": Row(
         WARNING,
@@ -218,13 +238,17 @@ FOR_PRODUCTION: Final[Mapping[str, Row]] = {
         WARNING, Exit.FAILS, "Several voters have the same host", other_level="notice on loopback addresses"
     ),
     "optional_certificates": Row(NOTICE, Exit.PASSES, "Clients need no certificate"),
-    "broad_rights": Row(NOTICE, Exit.PASSES, "Users other than `root` and that of the backups may use all keys"),
-    "quotas_exceed_store": Row(NOTICE, Exit.PASSES, "The store can be full before the quotas are"),
+    "broad_rights": Row(NOTICE, Exit.PASSES, "Users other than `root` and the backup user may use all keys"),
+    "quotas_exceed_store": Row(NOTICE, Exit.PASSES, "The quotas add up to more than the store can hold"),
     "ephemeral_port": Row(
-        NOTICE, Exit.PASSES, "A port is 32768 or higher, so [it may get taken](troubleshooting.md#a-port-is-taken)"
+        NOTICE,
+        Exit.PASSES,
+        "A port is 32768 or higher, so [an outgoing connection may occupy it](troubleshooting.md#a-port-is-taken)",
     ),
-    "even_voters": Row(NOTICE, Exit.PASSES, "One voter fewer would tolerate as many failures"),
-    "check_yourself": Row(NOTICE, Exit.PASSES, "A part of the checklist that no program can check"),
+    "even_voters": Row(
+        NOTICE, Exit.PASSES, "The number of voters is even, so one voter fewer would tolerate as many failures"
+    ),
+    "check_yourself": Row(NOTICE, Exit.PASSES, "An item of the production checklist that you have to check yourself"),
 }
 """The findings that `--production` adds."""
 

@@ -57,13 +57,13 @@ def differences(description: Mapping[str, Any], members: Mapping[int, str]) -> I
             problem = f"member {id} is at {address}, but the folder has it at {expected}"
             fix = "Use the latest copy of the folder, or follow the steps of `raftkv setup DIR --move OLD NEW`."
         elif id in machines and address is None:
-            problem = f"{name} is in the folder but is no member, and its certificates give access to all data"
+            problem = f"{name} is in the folder but is not a member, and its certificates give access to all data"
             fix = f"Add it with `MEMBER ADD {id}={expected}`."
             if not has_pods:
                 fix += f" If it is lost, revoke them with `raftkv setup DIR --remove {name}`."
         elif id not in machines and address is not None:
             problem = f"{name} is removed from the folder, but is still member {id}"
-            fix = f"Run `MEMBER REMOVE {id}`, or take it back with `raftkv setup DIR --add {name}`."
+            fix = f"Run `MEMBER REMOVE {id}`, or put it back into the folder with `raftkv setup DIR --add {name}`."
         elif id not in machines and member_holder(id) in valid:
             problem = f"the certificates of the former member {id} ({name}) still give access to all data"
             fix = f"Revoke them with `raftkv setup DIR --remove {id}`."

@@ -37,7 +37,7 @@ def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
     for alarm in sorted(alarms):
         yield Finding.of(
             "alarm",
-            f"the alarm {alarm} is raised, so puts of etcd's API, new times to live and new jobs are refused",
+            f"the alarm {alarm} is raised, so puts through etcd's API, new TTLs and new jobs are refused",
             with_command("Remove the cause, then clear the alarm", view.client, "alarm disarm"),
         )
 
@@ -49,8 +49,8 @@ def check_states(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of(
             "state_differs",
             f"the state of member {id} differs from that of the majority; it may hold the only copy of a write",
-            "It stops, and the last line of its log says how to save its data. After that, to have it repaired, move "
-            "its data directory away, and start it with its usual command.",
+            "The member stops, and the last line of its log says how to save its data. After that, to have it "
+            "repaired, move its data directory away, and start it with its usual command.",
             [id],
         )
     disputing = [member.id for member in view.members if member.metric("raftkv_state_disputed")]
@@ -58,8 +58,8 @@ def check_states(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of(
             "state_disputed",
             "the members' states differ and no majority agrees, so a read depends on the member that serves it",
-            "Start the members that are down, so that a majority can decide. If all run, stop them, choose the data to "
-            "keep (raftkv dump DIR), and make a new cluster from it (raftkv recover).",
+            "Start the members that are down, so that a majority can decide. If all are running, stop them, choose "
+            "the data to keep (raftkv dump DIR), and make a new cluster from it (raftkv recover).",
             disputing,
         )
 
@@ -70,14 +70,15 @@ def check_files(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "damaged_file",
                 f"{member.name} has found damage in {count:.0f} of its files since its start",
-                "It replaces them from memory; its log names them. Check the disk, and replace it if this recurs.",
+                "The member rewrites these files from memory, and names them in its log. Check the disk, and replace "
+                "it if this recurs.",
                 [member.id],
             )
         elif count := member.metric("raftkv_damaged_folders"):
             yield Finding.of(
                 "damaged_file",
                 f"{member.name} keeps damaged files of {count:.0f} of its repairs, and refuses a repair after three",
-                "Check the disk. When the member has its vote, move the folders damaged-* out of its data directory.",
+                "Check the disk. Once the member votes again, move the folders damaged-* out of its data directory.",
                 [member.id],
             )
 
@@ -92,7 +93,7 @@ def check_history(view: ExaminedCluster) -> Iterator[Finding]:
             f"the history has reached its limit at {size / (1 << 20):.0f} MiB and goes back only {seconds:.0f} s, so "
             "paged lists and interrupted watches may fail",
             "Raise MAX_HISTORY_BYTES, and MAX_HISTORY_REVISIONS if it is set, on all members if they have the memory. "
-            "If the clients need no more, lower HISTORY_RETENTION.",
+            "If the clients do not need a longer history, lower HISTORY_RETENTION.",
         )
 
 
@@ -124,8 +125,8 @@ def check_leader_changes(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "leader_changes",
                 f"the leader has changed {changes:.0f} times within {period}",
-                "Usually a disk, a machine or the network stalls now and then: look at the other findings, and at the "
-                "logs.",
+                "The usual cause is a disk, a machine or a network that stalls intermittently. Check the other "
+                "findings and the logs.",
             )
 
 

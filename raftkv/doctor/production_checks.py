@@ -31,11 +31,16 @@ _EPHEMERAL_PORTS: Final = 32768
 _USABLE_MEMORY: Final = 0.9
 """A machine reports less than its nominal memory."""
 _FOR_THE_OPERATOR: Final = {
-    "the machines": "They must not fail together, their disks must honour fsync and never be put back to an older "
-    "copy, and a service manager must restart the nodes. If a hypervisor may pause them, set LEASES = off.",
-    "the firewall": "Open the members' port only to the members, and the port for monitoring only to your monitoring.",
+    "the machines": (
+        "They must fail independently, their disks must honour fsync and never be rolled back to an older copy, and a "
+        "service manager must restart the nodes. If a hypervisor may pause the machines, set LEASES = off."
+    ),
+    "the firewall": "Open the peer port only to the members, and the monitoring port only to your monitoring system.",
     "where backups and keys are kept": "Copy the backups and the CAs' keys to another machine, and keep them secret.",
-    "your monitoring": "Scrape every member, load the alert rules, keep the logs, and restart a node only by /livez.",
+    "your monitoring": (
+        "Scrape every member, load the alert rules, keep the logs, and restart a node automatically only if its "
+        "/livez check fails."
+    ),
     "your programs": "They must handle OutcomeUnknown, jobs that run twice, and lost locks. For Celery and Django, "
     "use the settings of `raftkv app add`, and the manual's probe for workers.",
     "your rehearsals": "On a test cluster, kill the leader, do a rolling restart, restore a backup, and recover from "
@@ -105,7 +110,7 @@ def _check_nodes(view: ExaminedCluster) -> Iterator[Finding]:
         Finding.of(
             "not_checked",
             "the settings are not checked, since this program can't reach the node",
-            "Repeat the command where it reaches all members.",
+            "Repeat the command on a machine that can reach all members.",
             level=NOTICE if view.leader else WARNING,
         ),
     )
@@ -169,7 +174,7 @@ def _check_sizes(view: ExaminedCluster) -> Iterator[Finding]:
         state, history = member.reply.quota_bytes, member.setting("MAX_HISTORY_BYTES")
         memory = memory_needed(state, history, member.setting("MAX_UNSENT_BYTES"))
         disk = 3 * (state + history)
-        advice = "Give it more, or lower {} (raftkv setup DIR --memory SIZE)."
+        advice = "Give the node more, or lower {} (raftkv setup DIR --memory SIZE)."
         if 0 < (has := found.memory_bytes) < _USABLE_MEMORY * memory:
             problem = f"{member.name} has {show_bytes(has)} of memory, but a full store needs {show_bytes(memory)}"
             limits = "MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES"
@@ -183,7 +188,7 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     has_users = view.newest.reply.examination.has_users
     if not has_users:
         advice = 'Run `raftkv init`; or, without `raftkv setup`, see "Users and roles" in the manual.'
-        yield Finding.of("no_users", "users are off, so every client may read and write all keys", advice)
+        yield Finding.of("no_users", "authentication is off, so every client may read and write all keys", advice)
     elif view.newest.reply.certificates.is_denied:  # if it tried, the next DOCTOR would report it as a denied client
         yield _contents_not_checked("permission denied")
         return
@@ -211,7 +216,7 @@ def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding
     yield Finding.of(
         "no_backup",
         f"no member {'remembers' if is_unsure else 'knows of'} a backup in the last {_BACKUP_HOURS} hours",
-        'Run your job for backups now, and repeat this command. See "Make backups regularly" in the manual.',
+        'Run your backup job now, and repeat this command. See "Make backups regularly" in the manual.',
         level=NOTICE if has_schedule and is_unsure else WARNING,
     )
 
@@ -222,7 +227,7 @@ def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int)
     broad = {user for user, own in users.items() if "root" in own}
     broad |= {user for user, own in rights.items() if any(r.key <= b"\0" and r.end == NO_END for r in own)}
     if names := [*map(repr, sorted(broad - {"root", BACKUP_USER}))]:
-        advice = "Unless they are administrators, give each the rights to its own prefix only."
+        advice = "Unless they are administrators, give each user access to its own prefix only."
         yield Finding.of("broad_rights", f"these users may use all keys: {some(names)}", advice)
     written = {r for user in users.keys() - broad for r in rights[user] if r.end and r.rights != "read"}
     if free := {describe_keys(r.key, r.end) for r in written if not any(applies_under(r, q.prefix) for q in quotas)}:
@@ -230,9 +235,12 @@ def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int)
         yield Finding.of("no_quota", problem, "Give each such prefix a QUOTA.")
     elif not quotas and (names or not users):
         yield Finding.of(
-            "no_quota", "no prefix has a quota", "Give a QUOTA to each that can grow without bounds.", level=NOTICE
+            "no_quota",
+            "no prefix has a quota",
+            "Give a QUOTA to each prefix that can grow without bounds.",
+            level=NOTICE,
         )
     if 0 < store_bytes < (total := sum(quota.max_bytes for quota in quotas)):
         problem = f"the quotas add up to {show_bytes(total)}, but the store is full at {show_bytes(store_bytes)}"
-        advice = "Lower them, or raise MAX_STATE_BYTES on all members if they have the memory."
+        advice = "Lower the quotas, or raise MAX_STATE_BYTES on all members if they have the memory."
         yield Finding.of("quotas_exceed_store", problem, advice)

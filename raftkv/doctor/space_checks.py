@@ -30,8 +30,8 @@ def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of(
             "state_full",
             f"keys and values take {100 * part:.0f}% of their limit, and at 100% writes are refused{_largest(view)}",
-            "USAGE shows what takes the space. Delete keys, give a prefix a QUOTA, or raise MAX_STATE_BYTES on all "
-            "members if they have the memory.",
+            "USAGE shows which prefixes use the space. Delete keys, give a prefix a QUOTA, or raise MAX_STATE_BYTES "
+            "on all members if they have the memory.",
             level=WARNING if round(part, 2) < 1 else CRITICAL,
         )
 
@@ -45,7 +45,7 @@ def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
                 "quota_full",
                 f"{_name_of(view, prefix)} takes {100 * kept / limit:.0f}% of its quota of "
                 f"{show_bytes(limit)}, and at 100% writes to it are refused",
-                "USAGE shows what takes the space. Delete keys, or raise the limit with QUOTA prefix size.",
+                "USAGE shows which prefixes use the space. Delete keys, or raise the limit with QUOTA prefix size.",
                 level=WARNING if round(kept / limit, 2) < 1 else CRITICAL,
             )
 
@@ -64,9 +64,10 @@ def check_task_data(view: ExaminedCluster) -> Iterator[Finding]:
             if used := next((place for place in covered if view.client.range(prefix=place, limit=1)), None):
                 yield Finding.of(
                     "task_data_evictable",
-                    f"the evicting quota of {quoted(quota)} covers data of tasks in {quoted(used)}, so tasks or their "
+                    f"the evicting quota of {quoted(quota)} covers task data in {quoted(used)}, so tasks or their "
                     "results may be lost when it is full",
-                    "Set that QUOTA again without --evict, or replace it by one for the prefix of the cache alone.",
+                    "Set that QUOTA again without --evict, or replace it with a quota that covers only the cache's "
+                    "prefix.",
                 )
 
 

@@ -100,9 +100,9 @@ def check_processors(view: ExaminedCluster) -> Iterator[Finding]:
         if _is_starved(view, member):
             yield Finding.of(
                 "starved",
-                f"{member.name} is short of processor time: its threads wait up to {_ms(_stall_of(member))} to run",
+                f"{member.name} is short of CPU time: its threads wait up to {_ms(_stall_of(member))} to run",
                 "Raise its CPU limit, move other programs away from its machine, or send it fewer requests. Its syncs "
-                "and responses seem slow for the same reason. CLIENTS shows who sends the most.",
+                "and responses seem slow for the same reason. CLIENTS shows which clients send the most requests.",
                 [member.id],
             )
 
@@ -113,8 +113,8 @@ def check_disk_speed(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "slow_disk",
                 f"{member.name} has a slow disk: {slow} of its syncs",
-                "Each write waits for the syncs of a majority. Move the data directory to a faster disk, or other "
-                "programs away from this one.",
+                "Each write waits until a majority has synced it to disk. Move the data directory to a faster disk, "
+                "or move other programs off this disk.",
                 [member.id],
             )
 
@@ -126,7 +126,8 @@ def check_response_times(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "slow_member",
                 f"{member.name} responds to the leader slowly: {slow} of the heartbeats{link_to(view, member)}",
-                "Look at the network between the two: a link that is full or loses packets delays heartbeats.",
+                "Check the network between the two members: a link that is saturated or loses packets delays "
+                "heartbeats.",
                 [member.id],
             )
 
@@ -145,13 +146,13 @@ def check_lease(view: ExaminedCluster) -> Iterator[Finding]:
             f"the leader's lease of {lease:g} s is too short for a round trip of {_ms(trip)} to a majority, so reads "
             "have to wait for that majority",
             f"Set LEASE_DURATION = {math.ceil(15 * needed) / 10:g} on all members; a new leader then waits that long "
-            "for the old one's lease. Or set LEASES = off.",
+            "for the previous leader's lease to expire. Or set LEASES = off.",
         )
 
 
 def slowness(view: ExaminedCluster, members: list[ExaminedMember]) -> str:
     """What is known to be slow about these members and the links between them; empty if nothing is."""
-    parts = [f"{member.name} is short of processor time" for member in members if _is_starved(view, member)]
+    parts = [f"{member.name} is short of CPU time" for member in members if _is_starved(view, member)]
     parts += [f"{m.name} has a slow disk" for m in members if _Histogram(m, _SYNCS).slow_part(_stall_of(m))]
     trip = max((round_trip(member, peer.id) for member in members for peer in members), default=0.0)
     return ", and ".join([*parts, *[f"a round trip takes {_ms(trip)}"] * (trip >= _DISTANT_S)])

@@ -44,19 +44,32 @@ def main(argv: Sequence[str]) -> int:
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     parser = Parser(
         prog=program,
-        description="Write a Raft node, and get each mistake as a short story. `check` runs FILE with your rights. "
-        f"`{program} run FILE ID ADDRESS...` runs it as a node of a real cluster; `run --help` tells more.",
+        description="Write a Raft node, and see each mistake as a story: the short sequence of events that exposes "
+        f"it. `check` runs FILE with your permissions. `{program} run FILE ID ADDRESS...` runs it as a "
+        "node of a real cluster; `run --help` shows the details.",
         epilog="Exit status: 0 if no mistake is found, 1 if one is found, 2 for wrong usage.",
     )
     stages = ", ".join(f"{number} {name}" for number, name in STAGES.items())
-    parser.add_argument("action", choices=("new", "check", "run"), help="write the skeleton, judge it, or run it")
+    parser.add_argument(
+        "action", choices=("new", "check", "run"), help="create the skeleton, check your solution, or run it"
+    )
     parser.add_argument("file", type=path, metavar="FILE")
     steps = parser.add_mutually_exclusive_group()
     steps.add_argument("--stage", type=whole_number(1, READS), metavar="N", help=f"stop after stage N: {stages}")
-    steps.add_argument("--replay", type=path, metavar="STORY", help="play only these saved steps, also on changed code")
+    steps.add_argument(
+        "--replay",
+        type=path,
+        metavar="STORY",
+        help="replay only the steps saved in this file, even if the code has changed",
+    )
     parser.add_argument("--save", type=path, metavar="STORY", help="write the story's steps to this file")
     parser.add_argument("--page", type=path, metavar="HTML", help="write the story as a web page")
-    parser.add_argument("--seed", type=whole_number(0, 2**63), metavar="N", help="try other runs (default: 0)")
+    parser.add_argument(
+        "--seed",
+        type=whole_number(0, 2**63),
+        metavar="N",
+        help="random seed; another seed tests other runs (default: 0)",
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object, with a result for each stage")
     options = parser.parse_args(argv)
     has_seed = options.seed is not None

@@ -43,19 +43,19 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     """Raises WrongUsage."""
     parser = Parser(
         prog=program,
-        description="See Raft at work, and break it: runs a cluster in this process, and opens a page that shows it. "
-        "There one can write keys, kill, pause and cut off nodes, and take lessons. Ctrl-C ends the cluster. "
-        "Nothing is stored on disk.",
+        description="Runs a Raft cluster in this process, and opens a web page that shows it. On the page you can "
+        "write keys, kill and pause nodes, partition the network, and take lessons. Ctrl-C stops the "
+        "cluster. Nothing is stored on disk.",
     )
     parser.add_argument(
         "--nodes",
         type=whole_number(1, MAX_SIZE),
         default=SIZE,
         metavar="N",
-        help=f"how many nodes, up to {MAX_SIZE} (default: {SIZE}; lessons always have {SIZE})",
+        help=f"number of nodes, up to {MAX_SIZE} (default: {SIZE}; lessons always have {SIZE})",
     )
     parser.add_argument(
-        "--port", type=whole_number(0, 65535), default=0, help="port of the page, on 127.0.0.1 (default: any free one)"
+        "--port", type=whole_number(0, 65535), default=0, help="port of the page, on 127.0.0.1 (default: any free port)"
     )
     parser.add_argument("--no-browser", action="store_true", help="only print the address of the page")
     return parser.parse_args(argv)

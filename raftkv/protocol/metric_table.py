@@ -29,48 +29,51 @@ class Row(NamedTuple):
 TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
     "Raft": {
         "etcd_server_has_leader": Row(GAUGE, "1 if this member knows a leader, else 0."),
-        "etcd_server_is_leader": Row(GAUGE, "1 if this member leads, else 0."),
+        "etcd_server_is_leader": Row(GAUGE, "1 if this member is the leader, else 0."),
         "etcd_server_is_learner": Row(GAUGE, "1 if this member is a learner, else 0."),
-        "etcd_server_id": Row(GAUGE, "1, with this member's id in hexadecimal.", labels="server_id"),
+        "etcd_server_id": Row(GAUGE, "Always 1. The label has this member's id in hexadecimal.", labels="server_id"),
         "etcd_server_leader_changes_seen_total": Row(
-            COUNTER, "How often this member has seen a new leader. The first one after its start counts too."
+            COUNTER,
+            "The number of leader changes that this member has seen, including the first leader after its start.",
         ),
         "raftkv_term": Row(GAUGE, "The current term of the Raft algorithm."),
         "etcd_server_proposals_committed_total": Row(
-            COUNTER, "The last log entry that is known to be committed. An entry may hold many writes."
+            COUNTER, "The index of the last log entry that is known to be committed. An entry may hold many writes."
         ),
-        "etcd_server_proposals_applied_total": Row(COUNTER, "The last log entry that has been applied."),
+        "etcd_server_proposals_applied_total": Row(COUNTER, "The index of the last log entry that has been applied."),
         "etcd_server_proposals_pending": Row(GAUGE, "Log entries that are not known to be committed."),
         "etcd_server_proposals_failed_total": Row(
             COUNTER, "Writes through etcd's API that have failed, or whose outcome is unknown."
         ),
         "etcd_server_read_indexes_failed_total": Row(
-            COUNTER, "Linearizable reads for which this member did not get the leader's index."
+            COUNTER, "Linearizable reads for which this member did not get the leader's read index."
         ),
-        "etcd_server_learner_promote_successes": Row(UNTYPED, "Calls of MemberPromote that have succeeded here."),
+        "etcd_server_learner_promote_successes": Row(
+            UNTYPED, "Calls of MemberPromote that have succeeded on this member."
+        ),
         "etcd_server_heartbeat_send_failures_total": Row(
             COUNTER,
             "How often this member, as the leader, was more than a heartbeat interval late with its heartbeats.",
         ),
         "etcd_server_slow_apply_total": Row(
             COUNTER,
-            "How often it took more than 100 ms, without syncs, to process inputs and apply the committed entries.",
+            "How often processing inputs and applying committed entries took more than 100 ms, excluding disk syncs.",
         ),
         "raftkv_commit_duration_seconds": Row(
             HISTOGRAM,
-            "On the leader: how long it took to append an entry to the log and commit it. At most 20 entries a second"
-            " are measured.",
+            "On the leader: the latency from appending an entry to committing it. At most 20 entries a second are "
+            "measured.",
         ),
         "raftkv_apply_backlog_seconds": Row(
-            GAUGE, "How long this member expects to need to apply the log entries that it has; 0: it keeps up."
+            GAUGE, "The estimated time that this member needs to apply its backlog of log entries, or 0 if it keeps up."
         ),
         "raftkv_operator_transfers_total": Row(
-            COUNTER, "How often this member has voted in a transfer of the leadership that an operator has asked for."
+            COUNTER, "How often this member has voted in a leadership transfer that an operator requested."
         ),
         "raftkv_failover_timestamp_seconds": Row(
             GAUGE,
-            "When this member last replaced a leader that had not handed over, in seconds since 1970; 0: not since "
-            "its start.",
+            "The Unix time when this member last replaced a leader without a leadership transfer, or 0 if it has not "
+            "done so since its start.",
         ),
     },
     "Keys and history": {
@@ -82,50 +85,58 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             GAUGE, "raftkv_state_bytes, plus raftkv_history_bytes if DB_SIZE_WITH_HISTORY is on, as in raftkv-etcd."
         ),
         "etcd_server_quota_backend_bytes": Row(
-            GAUGE, "The limit on the size of all keys and values (MAX_STATE_BYTES); 0: none."
+            GAUGE, "The limit on the size of all keys and values (MAX_STATE_BYTES), or 0 if there is no limit."
         ),
         "etcd_debugging_mvcc_current_revision": Row(GAUGE, "The revision, as etcd's API shows it."),
-        "etcd_debugging_mvcc_compact_revision": Row(GAUGE, "The revision of the last compaction; 0: none."),
+        "etcd_debugging_mvcc_compact_revision": Row(
+            GAUGE, "The revision of the last compaction, or 0 if there was none."
+        ),
         "etcd_debugging_mvcc_keys_total": Row(UNTYPED, "The number of keys."),
         "raftkv_history_bytes": Row(GAUGE, "The size of the history, as MAX_HISTORY_BYTES counts it."),
         "raftkv_history_seconds": Row(
-            GAUGE, "How far back revisions can be read, counted up to HISTORY_RETENTION and from this member's start."
+            GAUGE,
+            "How far back in time revisions can be read. The value is at most HISTORY_RETENTION, and at most this "
+            "member's uptime.",
         ),
         "raftkv_history_cut_short": Row(
-            GAUGE, "1 if a limit of the history has dropped revisions that are younger than HISTORY_RETENTION, else 0."
+            GAUGE, "1 if a history limit has forced the compaction of revisions newer than HISTORY_RETENTION, else 0."
         ),
         "etcd_debugging_auth_revision": Row(GAUGE, "The revision of users and roles."),
     },
     "Clients and requests": {
-        "raftkv_sessions": Row(GAUGE, "The number of client sessions. They outlive their clients."),
+        "raftkv_sessions": Row(
+            GAUGE, "The number of client sessions. A session remains for some time after its client has exited."
+        ),
         "etcd_server_client_requests_total": Row(
-            COUNTER, "Calls of etcd's API that clients have begun.", labels="client_api_version type"
+            COUNTER, "Calls of etcd's API that clients have started.", labels="client_api_version type"
         ),
         "grpc_server_started_total": Row(
-            COUNTER, "Calls that clients and members have begun.", labels="grpc_method grpc_service grpc_type"
+            COUNTER, "Calls that clients and members have started.", labels="grpc_method grpc_service grpc_type"
         ),
         "grpc_server_handled_total": Row(
-            COUNTER, "Calls that have ended, by their status.", labels="grpc_code grpc_method grpc_service grpc_type"
+            COUNTER, "Completed calls, by status code.", labels="grpc_code grpc_method grpc_service grpc_type"
         ),
         "grpc_server_handling_seconds": Row(
             HISTOGRAM,
-            "How long calls with one request and one response took. At most 10 calls of a method are measured each "
-            "second. For the number of all calls see grpc_server_handled_total.",
+            "The latency of unary calls. At most 10 calls of a method are measured each second. For the number of all "
+            "calls see grpc_server_handled_total.",
             labels="grpc_method grpc_service grpc_type",
         ),
         "raftkv_operations_total": Row(
             COUNTER,
-            "Operations of the Python library, and so of Celery and Django. For other clients see "
+            "Operations of the Python library, including those of Celery and Django. For other clients see "
             "grpc_server_handled_total.",
             labels="kind outcome",
         ),
         "raftkv_operation_duration_seconds": Row(
             HISTOGRAM,
-            "How long successful operations of the Python library took. At most 10 of a kind are measured each second.",
+            "The latency of successful operations of the Python library. At most 10 operations of each kind are "
+            "measured each second.",
             labels="kind",
         ),
         "raftkv_denied_operations_total": Row(
-            COUNTER, "Operations and logins of any API that were refused for lack of a right, or for a wrong password."
+            COUNTER,
+            "Operations and logins of any API that were refused because of a missing permission or a wrong password.",
         ),
         "etcd_mvcc_put_total": Row(COUNTER, "Writes of a key that this member has applied."),
         "etcd_mvcc_delete_total": Row(COUNTER, "Deletions of a key or a range that this member has applied."),
@@ -138,7 +149,7 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "etcd_network_client_grpc_sent_bytes_total": Row(
             COUNTER, "Bytes sent to clients, and to members that forward requests."
         ),
-        "raftkv_connections": Row(GAUGE, "Open connections, those of other members included."),
+        "raftkv_connections": Row(GAUGE, "Open connections, including those of other members."),
         "raftkv_client_streams": Row(
             GAUGE, "Connected clients of the Python library, and members that forward requests."
         ),
@@ -150,37 +161,44 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
     },
     "Watches": {
-        "etcd_debugging_mvcc_watch_stream_total": Row(UNTYPED, "The number of open calls of Watch."),
+        "etcd_debugging_mvcc_watch_stream_total": Row(UNTYPED, "The number of open Watch streams."),
         "etcd_debugging_mvcc_watcher_total": Row(UNTYPED, "The number of watches at this member."),
-        "etcd_debugging_mvcc_slow_watcher_total": Row(UNTYPED, "Watches that are behind."),
-        "etcd_debugging_mvcc_events_total": Row(COUNTER, "Events for watches, before their filters."),
-        "etcd_debugging_mvcc_pending_events_total": Row(UNTYPED, "Changes that wait to be sent."),
+        "etcd_debugging_mvcc_slow_watcher_total": Row(UNTYPED, "Watches that lag behind the current revision."),
+        "etcd_debugging_mvcc_events_total": Row(
+            COUNTER, "Events for watches, counted before the watches' filters are applied."
+        ),
+        "etcd_debugging_mvcc_pending_events_total": Row(UNTYPED, "Watch events that are waiting to be sent."),
     },
     "Leases and times to live": {
         "raftkv_leases": Row(GAUGE, "The number of leases."),
         "raftkv_deadlines": Row(GAUGE, "The number of keys with a time to live."),
-        "raftkv_expired_keys_total": Row(COUNTER, "Keys that were deleted at their deadlines."),
+        "raftkv_expired_keys_total": Row(COUNTER, "Keys that were deleted because their TTL expired."),
         "etcd_debugging_lease_granted_total": Row(COUNTER, "Leases that were granted."),
         "etcd_debugging_lease_revoked_total": Row(COUNTER, "Leases that were revoked or expired."),
-        "etcd_debugging_lease_renewed_total": Row(COUNTER, "Renewals of leases while this member led."),
-        "etcd_debugging_server_lease_expired_total": Row(COUNTER, "Leases that expired while this member led."),
+        "etcd_debugging_lease_renewed_total": Row(COUNTER, "Lease renewals while this member was the leader."),
+        "etcd_debugging_server_lease_expired_total": Row(
+            COUNTER, "Leases that expired while this member was the leader."
+        ),
         "etcd_debugging_lease_ttl_total": Row(HISTOGRAM, "The TTLs of granted leases."),
     },
     "Disk and snapshots": {
         "raftkv_disk_free_bytes": Row(GAUGE, "Free space in the file system of the data directory."),
         "raftkv_disk_size_bytes": Row(GAUGE, "The size of the file system of the data directory."),
         "etcd_disk_wal_fsync_duration_seconds": Row(
-            HISTOGRAM, "How long the disk took to make log entries durable. Each sync is measured."
+            HISTOGRAM, "The latency of syncing log entries to disk. Each sync is measured."
         ),
         "raftkv_snapshots_saved_total": Row(COUNTER, "Snapshots that this member has saved."),
         "raftkv_snapshot_failures_total": Row(COUNTER, "Snapshots that this member could not save."),
-        "raftkv_snapshot_size_bytes": Row(GAUGE, "The size of the latest snapshot; 0: none."),
+        "raftkv_snapshot_size_bytes": Row(GAUGE, "The size of the latest snapshot, or 0 if there is none."),
         "raftkv_log_growth_bytes": Row(GAUGE, "How much the log has grown since the latest snapshot."),
     },
     "Links between members": {
         "raftkv_peer_reachable": Row(GAUGE, "On the leader: 1 if the other member responds, else 0.", labels="peer"),
         "raftkv_peer_behind_entries": Row(
-            GAUGE, "On the leader: log entries that are not known to be on the other member's disk.", labels="peer"
+            GAUGE,
+            "On the leader: the other member's replication lag, as the number of log entries not known to be on "
+            "its disk.",
+            labels="peer",
         ),
         "etcd_network_active_peers": Row(
             GAUGE, "1 if this member is connected to the other one, else 0.", labels="Local Remote"
@@ -197,7 +215,9 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             labels="From",
         ),
         "etcd_network_peer_round_trip_time_seconds": Row(
-            HISTOGRAM, "How long other members took to respond to the heartbeats of this one while it led.", labels="To"
+            HISTOGRAM,
+            "How long other members took to respond to heartbeats while this member was the leader.",
+            labels="To",
         ),
         "etcd_network_peer_sent_failures_total": Row(
             COUNTER,
@@ -206,13 +226,14 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
         "raftkv_peer_round_trip_seconds": Row(
             GAUGE,
-            "How long the other member takes to respond to a ping, which waits for no disk: the median of the last "
-            "few.",
+            "The network round-trip time to the other member: the median of the last few pings, which involve no disk "
+            "access.",
             labels="peer",
         ),
         "raftkv_peer_send_rate_bytes_per_second": Row(
             GAUGE,
-            "How fast the other member has acknowledged large entries while this one led, its syncs included.",
+            "The throughput of replicating large entries to the other member, including its disk syncs, while this "
+            "member was the leader.",
             labels="peer",
         ),
     },
@@ -220,8 +241,10 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "raftkv_alarm": Row(GAUGE, "1 if any member has raised this alarm, else 0.", labels="alarm"),
         "etcd_server_health_success": Row(UNTYPED, "Requests for /health that have passed."),
         "etcd_server_health_failures": Row(UNTYPED, "Requests for /health that have failed."),
-        "etcd_server_healthcheck": Row(GAUGE, "1 if this check has passed the last time, else 0.", labels="name type"),
-        "etcd_server_healthchecks_total": Row(COUNTER, "The checks of /livez and /readyz.", labels="name status type"),
+        "etcd_server_healthcheck": Row(GAUGE, "1 if this check passed when it last ran, else 0.", labels="name type"),
+        "etcd_server_healthchecks_total": Row(
+            COUNTER, "How often each check of /livez and /readyz has run, by result.", labels="name status type"
+        ),
         "raftkv_peers_in_other_cluster": Row(
             GAUGE, "The number of peers' addresses at which a member of another cluster responds."
         ),
@@ -232,42 +255,47 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
         "raftkv_state_disputed": Row(GAUGE, "1 if members' states differ and no majority agrees, else 0."),
         "raftkv_state_agreed_index": Row(
-            GAUGE, "The last log entry at which a majority had the same state as this member; 0: none since its start."
+            GAUGE,
+            "The last log index at which a majority had the same state as this member, or 0 if none is known "
+            "since its start.",
         ),
         "raftkv_damaged_files_total": Row(COUNTER, "Files that this member has found damaged while it ran."),
-        "raftkv_damaged_folders": Row(GAUGE, "Folders damaged-* in the data directory."),
+        "raftkv_damaged_folders": Row(GAUGE, "The number of damaged-* folders in the data directory."),
     },
     "Queues and locks": {
         "raftkv_expired_jobs_total": Row(COUNTER, "Jobs that expired before a worker took them."),
         "raftkv_expired_control_messages_total": Row(
-            COUNTER, "Those of the expired jobs that were events of Celery, or replies to its remote control."
+            COUNTER, "Expired jobs that were Celery events or replies to Celery's remote control commands."
         ),
         "raftkv_queue_jobs": Row(
             GAUGE,
-            "On the leader, the jobs of each long-lived queue that has had any in the last hour.",
+            "On the leader: the number of jobs in each long-lived queue that has had jobs in the last hour.",
             labels="queue state",
         ),
         "raftkv_queue_oldest_age_seconds": Row(
             GAUGE,
-            "On the leader, the longest wait of a job: since its put, the end of its delay, or its last attempt.",
+            "On the leader: the longest time that a job has been waiting since it was enqueued, its delay ended, or "
+            "it was last attempted.",
             labels="queue",
         ),
         "raftkv_queue_longest_hold_seconds": Row(
             GAUGE,
-            "On the leader, the longest hold of a job, without Celery's countdowns and rate limits.",
+            "On the leader: the longest time that a job has been held, excluding Celery's countdowns and rate limits.",
             labels="queue",
         ),
         "raftkv_queue_most_attempts": Row(
             GAUGE,
-            "On the leader, the most attempts of a job that is still in the queue; 0 if none has had several.",
+            "On the leader: the highest number of attempts of any job in the queue, or 0 if no job has had more than "
+            "one.",
             labels="queue",
         ),
         "raftkv_lock_longest_hold_seconds": Row(
-            GAUGE, "On the leader, the longest hold of a lock for which another client waits. Elections do not count."
+            GAUGE,
+            "On the leader: the longest time that a lock with waiting clients has been held. Elections do not count.",
         ),
     },
     "Quotas and limits": {
-        "raftkv_quotas": Row(GAUGE, "The number of quotas. Only the fullest have metrics of their own."),
+        "raftkv_quotas": Row(GAUGE, "The number of quotas. Only the fullest quotas have metrics of their own."),
         "raftkv_quota_limit_bytes": Row(GAUGE, "The quota of a prefix.", labels="prefix"),
         "raftkv_quota_keys": Row(GAUGE, "The number of keys with this prefix.", labels="prefix"),
         "raftkv_quota_used_bytes": Row(GAUGE, "The size of the keys with this prefix.", labels="prefix"),
@@ -278,7 +306,7 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "raftkv_quota_refused_writes_total": Row(COUNTER, "Writes that this quota has refused.", labels="prefix"),
         "raftkv_state_refused_writes_total": Row(COUNTER, "Writes that did not fit into MAX_STATE_BYTES."),
         "raftkv_limit_used": Row(GAUGE, "How much of this limit is in use.", labels="limit"),
-        "raftkv_limit_max": Row(GAUGE, "The limit; 0: none.", labels="limit"),
+        "raftkv_limit_max": Row(GAUGE, "The value of this limit, or 0 if there is no limit.", labels="limit"),
         "raftkv_limit_refusals_total": Row(COUNTER, "How often this limit has refused a client.", labels="limit"),
         "raftkv_limit_reached": Row(
             GAUGE, "1 if this limit has refused a client in the last minute, else 0.", labels="limit"
@@ -287,41 +315,41 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
     "Certificates": {
         "raftkv_certificate_expiry_timestamp_seconds": Row(
             GAUGE,
-            "When the certificates of this setting that are in use expire, in seconds since 1970.",
+            "The Unix time when the certificates that the node has loaded for this setting expire.",
             labels="certificate",
         ),
         "raftkv_client_certificate_expiry_timestamp_seconds": Row(
-            GAUGE, "When the first certificate of this member's recent clients expires, in seconds since 1970."
+            GAUGE, "The earliest expiry among the certificates of this member's recent clients, as a Unix time."
         ),
     },
     "Process": {
-        "raftkv_build_info": Row(GAUGE, "1, with the version of this program.", labels="version"),
+        "raftkv_build_info": Row(GAUGE, "Always 1. The label has the version of raftkv.", labels="version"),
         "raftkv_pure_python_protobuf": Row(
-            GAUGE, "1 if protobuf runs without its C extension, and takes many times as long; else 0."
+            GAUGE, "1 if protobuf runs without its C extension, which is many times slower, else 0."
         ),
         "etcd_server_version": Row(
-            GAUGE, "1, with the version of etcd whose API this member serves.", labels="server_version"
+            GAUGE, "Always 1. The label has the version of etcd whose API this member serves.", labels="server_version"
         ),
         "etcd_cluster_version": Row(
-            GAUGE, "1, with the cluster version that etcd's clients see.", labels="cluster_version"
+            GAUGE, "Always 1. The label has the cluster version that etcd's clients see.", labels="cluster_version"
         ),
         "process_cpu_seconds_total": Row(COUNTER, "The CPU time of this process."),
-        "process_start_time_seconds": Row(GAUGE, "When this process started, in seconds since 1970."),
-        "process_max_fds": Row(GAUGE, "The most file descriptors that this process may open."),
-        "os_fd_limit": Row(GAUGE, "The most file descriptors that this process may open."),
-        "process_resident_memory_bytes": Row(GAUGE, "The memory of this process."),
-        "process_virtual_memory_bytes": Row(GAUGE, "The address space of this process."),
+        "process_start_time_seconds": Row(GAUGE, "The Unix time when this process started."),
+        "process_max_fds": Row(GAUGE, "The maximum number of file descriptors that this process may open."),
+        "os_fd_limit": Row(GAUGE, "The maximum number of file descriptors that this process may open."),
+        "process_resident_memory_bytes": Row(GAUGE, "The resident memory of this process."),
+        "process_virtual_memory_bytes": Row(GAUGE, "The virtual memory size of this process."),
         "process_open_fds": Row(GAUGE, "The file descriptors that this process has open."),
         "os_fd_used": Row(GAUGE, "The file descriptors that this process has open."),
         "raftkv_scheduling_delay_seconds": Row(
             HISTOGRAM,
-            "How long a thread that was ready had to wait until it ran, four times a second. Long delays mean a CPU "
-            "limit, a busy machine or an overloaded node, and lengthen all other durations.",
+            "How long a runnable thread had to wait before it ran, sampled four times a second. Long delays indicate "
+            "a CPU limit, a busy machine or an overloaded node, and increase all other latencies.",
         ),
         "raftkv_internal_errors_total": Row(COUNTER, "Calls that have failed because of a bug. See the node's log."),
     },
     "Backups": {
-        "raftkv_backup_timestamp_seconds": Row(GAUGE, "When the last backup was completed, in seconds since 1970."),
+        "raftkv_backup_timestamp_seconds": Row(GAUGE, "The Unix time when the last backup was completed."),
     },
 }
 """A heading in the manual -> its metrics."""

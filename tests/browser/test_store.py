@@ -303,7 +303,7 @@ def test_doctor_names_a_stopped_member_and_keys_are_shown_without_a_majority(cli
     others[0].kill()
     wait_for_finding(page, "warning", f"member 2 ({others[0].address}) does not respond: connection refused")
     others[1].kill()
-    wait_for_finding(page, "critical", "the cluster serves nothing")
+    wait_for_finding(page, "critical", "the cluster is unavailable")
     click(page, "kept")
     wait_for_text(page, ".value pre", "1")
 

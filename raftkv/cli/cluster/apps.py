@@ -47,7 +47,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 PROGRAM: Final = "raftkv app"
 _DESCRIPTION: Final = """\
-Gives an application a user, the rights to the keys NAME/... and NAME.cache/..., a quota for each of the two, and the
+Gives an application a user, access to the keys NAME/... and NAME.cache/..., a quota for each of these prefixes, and the
 profile DIR/apps/NAME. It prints the settings for Client, Celery and Django. Repeat it to complete an interrupted run,
 to change a quota, or to see the settings again."""
 _NEEDS_INIT: Final = "run `raftkv init` first"
@@ -62,12 +62,22 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     parser = Parser(prog=PROGRAM, usage="%(prog)s add NAME --quota SIZE [options]", description=_DESCRIPTION)
     add = parser.add_argument
     add("action", choices=["add"], type=str.lower, help=argparse.SUPPRESS)
-    add("name", metavar="NAME", help="lower-case letters, digits and hyphens")
-    add("--quota", type=_size, metavar="SIZE", help="at this size, such as 1GiB, NAME/ refuses writes")
-    add("--cache-quota", type=_size, metavar="SIZE", help="at this size, NAME.cache/ evicts (at first: --quota / 10)")
+    add("name", metavar="NAME", help="the application's name: lower-case letters, digits and hyphens")
+    add("--quota", type=_size, metavar="SIZE", help="size limit of NAME/, such as 1GiB; writes beyond it are refused")
+    add(
+        "--cache-quota",
+        type=_size,
+        metavar="SIZE",
+        help="size limit of NAME.cache/; beyond it, the oldest keys are evicted (default for a new application: "
+        "--quota / 10)",
+    )
     add("--profile", type=path, default=os.environ.get(VARIABLE) or None, metavar="FOLDER", help=f"DIR/{ADMIN}")
-    add("--address", metavar="HOST:PORT", help="of any member, such as a forwarded port (default: the profile's)")
-    add("--timeout", type=seconds, default=10.0, metavar="SECONDS", help="for each step (default: 10)")
+    add(
+        "--address",
+        metavar="HOST:PORT",
+        help="address of any member, such as a forwarded port (default: the profile's addresses)",
+    )
+    add("--timeout", type=seconds, default=10.0, metavar="SECONDS", help="timeout for each step (default: 10)")
     add_ssh(parser)
     arguments = parser.parse_args(argv)
     if not is_app_name(arguments.name):
@@ -155,7 +165,7 @@ class _Application:
 
     def check(self) -> None:
         if not self._client.users.is_enabled():
-            raise Failed(f"users are off, so every client may use all keys; {_NEEDS_INIT}")
+            raise Failed(f"authentication is off, so every client may use all keys; {_NEEDS_INIT}")
         if foreign := self._foreign_name():
             raise Failed(f"{foreign} exists, but is not that of an application; choose another name, or remove it")
         for other in sorted(self._quotas.keys() - self.sizes.keys()):

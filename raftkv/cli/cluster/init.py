@@ -38,9 +38,9 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 PROGRAM: Final = "raftkv init"
 _DESCRIPTION: Final = """\
-Founds the cluster that `raftkv setup` has described, and switches its users on. All founding members have to run, and
-none may have data. It records the cluster's id in the administrator's folder. You can repeat it at any time: it then
-only completes that cluster."""
+Founds the cluster that `raftkv setup` has described, and enables authentication. All founding members must be
+running, and none may have data. The command records the cluster's id in the administrator's folder. It is safe to
+repeat: a later run only completes the setup of the recorded cluster."""
 _RECOVER: Final = 'see "Loss of a majority" in the manual'
 _PAUSE_S: Final = 0.2
 _FOLLOWERS_S: Final = 2.0
@@ -64,10 +64,23 @@ def main(argv: Sequence[str]) -> int:
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
     parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
     add = parser.add_argument
-    add("addresses", nargs="*", metavar="ADDRESS", help="of any member, such as a forwarded port (default: all)")
-    add("--profile", type=path, metavar="FOLDER", help=f"DIR/{ADMIN} (default: ${VARIABLE})")
-    add("--timeout", type=seconds, default=30.0, metavar="SECONDS", help="to wait for the members (default: 30)")
-    add("--abandon", default="", metavar="ID", help="give up the recorded cluster with this id, and all its data")
+    add(
+        "addresses",
+        nargs="*",
+        metavar="ADDRESS",
+        help="address of any member, such as a forwarded port (default: all members)",
+    )
+    add(
+        "--profile", type=path, metavar="FOLDER", help=f"the administrator's folder, DIR/{ADMIN} (default: ${VARIABLE})"
+    )
+    add(
+        "--timeout",
+        type=seconds,
+        default=30.0,
+        metavar="SECONDS",
+        help="how long to wait for the members (default: 30)",
+    )
+    add("--abandon", default="", metavar="ID", help="abandon the recorded cluster with this id, and all its data")
     add_ssh(parser)
     arguments = parser.parse_intermixed_args(argv)
     arguments.profile = arguments.profile or os.environ.get(VARIABLE)

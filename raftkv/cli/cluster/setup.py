@@ -62,35 +62,51 @@ def _parser() -> Parser:
         nargs="*",
         default=[],
         metavar="HOST",
-        help=f"each machine's name or IP address; with HOST:PORT, clients use that port in place of {CLIENT_PORT}, and "
-        "members and monitoring the next two; in Kubernetes: kv-0 kv-1 kv-2",
+        help=f"each machine's name or IP address; with HOST:PORT, clients use that port instead of {CLIENT_PORT}, and "
+        "members and monitoring use the next two ports; for Kubernetes, give pod names such as kv-0 kv-1 kv-2",
     )
-    parser.add_argument("--for", dest="form", choices=FORMS, help="what runs the nodes (default: systemd)")
+    parser.add_argument("--for", dest="form", choices=FORMS, help="the system that runs the nodes (default: systemd)")
     parser.add_argument(
-        "--memory", type=_memory, metavar="SIZE", help=f"of each node (default: {DEFAULT_MEMORY >> 30}GiB)"
+        "--memory",
+        type=_memory,
+        metavar="SIZE",
+        help="memory for each node, which determines the size limits of the store (default: "
+        f"{DEFAULT_MEMORY >> 30}GiB)",
     )
-    parser.add_argument("--image", type=_image, help="for Compose and Kubernetes (default: raftkv)")
-    parser.add_argument("--namespace", type=_namespace, help="for Kubernetes (default: default)")
+    parser.add_argument("--image", type=_image, help="container image for Compose and Kubernetes (default: raftkv)")
+    parser.add_argument("--namespace", type=_namespace, help="Kubernetes namespace (default: default)")
     parser.add_argument(
-        "--days", type=whole_number(1, CA_DAYS), help=f"how long new certificates are valid (default: {DAYS})"
+        "--days",
+        type=whole_number(1, CA_DAYS),
+        help=f"number of days for which new certificates are valid (default: {DAYS})",
     )
     add = parser.add_argument
     add("--domain", help="the DNS domain of Kubernetes (default: cluster.local)")
     add(
-        "--name", action="append", default=[], metavar="HOST", help="a further name of all nodes, as of a load balancer"
+        "--name",
+        action="append",
+        default=[],
+        metavar="HOST",
+        help="add a host name, such as a load balancer's, to the certificates of all nodes",
     )
-    add("--drop-name", action="append", default=[], metavar="HOST", help="take such a name out of the certificates")
+    add("--drop-name", action="append", default=[], metavar="HOST", help="remove a name that --name has added")
     later = parser.add_argument_group("later changes")
     add = later.add_mutually_exclusive_group().add_argument
-    add("--add", action=_Once, const="machine", metavar="HOST", help="write the folder of one more machine")
+    add("--add", action=_Once, const="machine", metavar="HOST", help="add a machine, and write its folder")
     add(
         "--remove",
         action=_Once,
         const="machine",
         metavar="HOST",
-        help="take a machine out of the profiles; once it is no member, revoke its certificates",
+        help="remove a machine from the profiles, and revoke its certificates once it is no longer a member",
     )
-    add("--move", action="append", nargs=2, metavar=("OLD", "NEW"), help="change a machine's host; give it for each")
+    add(
+        "--move",
+        action="append",
+        nargs=2,
+        metavar=("OLD", "NEW"),
+        help="change a machine's host; repeat the option for each machine that moves",
+    )
     add("--renew", action="store_true", help="renew the certificates of all nodes and profiles")
     add(
         "--revoke",
@@ -104,11 +120,18 @@ def _parser() -> Parser:
         action=_Once,
         const="step",
         choices=(*CA_STEPS, AT_ONCE),
-        help=f"replace both CAs and all keys: in these four steps without an outage, or {AT_ONCE}",
+        help="replace both CAs and all keys, either in these four steps without an outage, or in one step with "
+        f"{AT_ONCE}",
     )
-    later.add_argument("--force", action="store_true", help="take the step without asking the members")
     later.add_argument(
-        "--timeout", type=seconds, default=5.0, metavar="SECONDS", help="to wait until the step is safe (default: 5)"
+        "--force", action="store_true", help="take the step without asking the members whether it is safe"
+    )
+    later.add_argument(
+        "--timeout",
+        type=seconds,
+        default=5.0,
+        metavar="SECONDS",
+        help="how long to wait until the step is safe (default: 5)",
     )
     add_ssh(parser)
     return parser

@@ -12,8 +12,8 @@ from raftkv.client.internal import call_leader, partly_done, read_from_leader
 from raftkv.wire.etcd.rpc_pb2 import AlarmMember, AlarmRequest, AlarmResponse
 
 ALARM_ACTIONS: Final = """\
-ALARM LIST            the alarms that are raised
-ALARM DISARM          clear all alarms; how many. Remove the cause first, or they are raised again"""
+ALARM LIST            list the active alarms
+ALARM DISARM          clear all alarms, and print their number. Remove the cause first, or they are raised again"""
 _METHOD: Final = "/etcdserverpb.Maintenance/Alarm"
 
 

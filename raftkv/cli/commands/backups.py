@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 RESTORE: Final = "raftkv restore or raftkv recover --backup makes a new cluster out of a backup"
 DETAILS: Final = f"""\
-If the path is a directory, the file gets a name with the time. Once the new backup is checked and on disk,
+If the path is a directory, the file gets a timestamped name. Once the new backup is checked and on disk,
 --keep N deletes all but the latest N backups of this cluster there, and --metrics FILE writes the time for Prometheus.
---stdout, in place of the path, writes the backup to a pipe; it is complete only if the exit status is 0.
+--stdout, instead of the path, writes the backup to a pipe; it is complete only if the exit status is 0.
 {RESTORE}"""
 METRIC: Final = "raftkv_backup_timestamp_seconds"
 _BACKLOG_PIECES: Final = 1024

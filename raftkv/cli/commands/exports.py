@@ -29,9 +29,9 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import OldKey
 
 EXPORT_DETAILS: Final = """\
---revision N: the keys as they were at that revision
---backup FILE: the keys in a backup or a stopped node's directory; with --revision, from its history
-Both leave out locks, other keys of leases and expired keys, and jobs unless --jobs is given."""
+--revision N: export the keys as they were at that revision
+--backup FILE: export from a backup or a stopped node's directory; with --revision, from its history
+Both options omit locks, other keys with leases, and expired keys. They also omit jobs unless --jobs is given."""
 _BATCH_BYTES: Final = 512 << 10
 _BASE64: Final = "_base64"
 _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl"}

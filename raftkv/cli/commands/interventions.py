@@ -30,7 +30,7 @@ CANCEL_DETAILS: Final = """\
 --force: move the job to the failed jobs instead, even if a worker holds it. RETRY puts it back.
 An attempt that has begun is not interrupted."""
 RELEASE_DETAILS: Final = f"""\
-Give a lock's name, or a queue's name and a job's id. LOCKS and QUEUES name show the lease and the token.
+Give a lock's name, or a queue's name and a job's id. `LOCKS` and `QUEUES name` show the lease and the token.
 Stop the holder instead if you can, because after a release
 {_MAY_RUN_ON}."""
 

@@ -19,11 +19,11 @@ from raftkv.client.tasks import sleep
 ACTIONS: Final = """\
 LEASE GRANT seconds   create a lease, and print its id
 LEASE GRANT seconds -- program ...
-                      keep a lease while the program runs
-LEASE KEEPALIVE id    keep a lease until Ctrl-C
-LEASE REVOKE id       end a lease, and delete its keys
-LEASE TTL id          how many seconds it still has
-LEASE LIST            all leases"""
+                      keep a lease alive while the program runs
+LEASE KEEPALIVE id    keep a lease alive until Ctrl-C
+LEASE REVOKE id       revoke a lease, and delete its keys
+LEASE TTL id          print the seconds until it expires
+LEASE LIST            list all leases"""
 _OTHER_NAMES: Final = {"KEEP-ALIVE": "KEEPALIVE", "TIMETOLIVE": "TTL"}
 """etcdctl's names of the actions."""
 _RETRY_PAUSE_S: Final = 1.0

@@ -19,21 +19,21 @@ USER_ACTIONS: Final = """\
 USER ADD name         add a user, and ask for the password (name:password in a script)
 USER PASSWORD name    change the password
 USER GRANT name role  give the user a role
-USER REVOKE name role take a role from the user
+USER REVOKE name role remove a role from the user
 USER REMOVE name      remove a user
-USER LIST             all users, each with its roles"""
+USER LIST             list all users with their roles"""
 ROLE_ACTIONS: Final = """\
-ROLE ADD role         add a role, which gives no rights yet
+ROLE ADD role         add a role, which has no permissions yet
 ROLE ALLOW role read|write|readwrite key [end | --prefix | --from-key]
-                      allow access to key, the keys from key up to end, all that begin with key, or all from key on
+                      allow access to one key, the range from key up to end, a prefix, or all keys from key onwards
 ROLE FORBID role key [end | --prefix | --from-key]
-                      take back what ALLOW has given for exactly this key or range
-ROLE REMOVE role      remove a role, also from its users
-ROLE LIST             all roles, with a line for each right"""
+                      revoke the permission that ALLOW granted for exactly this key or range
+ROLE REMOVE role      remove a role, and revoke it from its users
+ROLE LIST             list all roles, with a line for each permission"""
 AUTH_ACTIONS: Final = """\
-AUTH ON               each client needs a user; add the user root first: AUTH ON gives it the role root
-AUTH OFF              all clients may do everything again
-AUTH STATUS           1 if clients need a user"""
+AUTH ON               require clients to log in; first add the user root, which then gets the role root
+AUTH OFF              disable authentication, so that all clients have full access
+AUTH STATUS           print 1 if authentication is enabled"""
 _OTHER_NAMES: Final = {
     **{"PASSWD": "PASSWORD", "DELETE": "REMOVE", "DEL": "REMOVE", "GET": "LIST"},
     **{"GRANT-ROLE": "GRANT", "REVOKE-ROLE": "REVOKE", "GRANT-PERMISSION": "ALLOW", "REVOKE-PERMISSION": "FORBID"},

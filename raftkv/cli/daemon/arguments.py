@@ -61,19 +61,19 @@ def _parser(program: str) -> Parser:
     probes.add_argument(
         "--health",
         action="store_true",
-        help="do not start a node, but ask the one that was started here with the same arguments and settings whether "
-        "it serves (readiness); exit status 0: yes, 1: no",
+        help="readiness check: instead of starting a node, ask the local node that has the same arguments and "
+        "settings whether it serves requests; exit with 0 if it does, else with 1",
     )
     probes.add_argument(
         "--live",
         action="store_true",
-        help="like --health, but ask only whether the node's process works, with or without a leader (liveness)",
+        help="liveness check: like --health, but ask only whether the node's process works, with or without a leader",
     )
     probes.add_argument(
         "--check",
         action="store_true",
-        help="do not start a node, but read its settings, its TLS files and its directory's identity as a start would; "
-        "this changes nothing, and works while the node runs; exit status 0: they are right",
+        help="instead of starting a node, validate its settings, its TLS files and its data directory's identity, and "
+        "exit with 0 if they are valid; this changes nothing, and works while the node runs",
     )
     parser.add_argument("--c", dest="config", type=path, help=argparse.SUPPRESS)  # it was short for --config
     parser.add_argument("--version", action="version", version=version())
@@ -85,7 +85,7 @@ def add_node_arguments(parser: Parser) -> None:
         "id",
         nargs="?",
         type=_id,
-        help="which of the members this node is; auto: the one whose address begins with this machine's host name",
+        help="this node's member id; auto selects the member whose address begins with this machine's host name",
     )
     parser.add_argument(
         "addresses",
@@ -102,11 +102,12 @@ def add_node_arguments(parser: Parser) -> None:
     parser.add_argument(
         "--listen",
         metavar="address",
-        help="host:port where this node listens, if others reach it elsewhere; :port means every local address",
+        help="host:port where this node listens, if others reach it at another address; :port means every local "
+        "address",
     )
     parser.add_argument("--config", type=path, help="file with settings (default: config.ini, if there is one)")
     parser.add_argument("--data-dir", type=path, help="where this node keeps its data (default: data/node-<id>)")
-    parser.add_argument("--log-level", choices=_LEVELS, help="(default: info)")
+    parser.add_argument("--log-level", choices=_LEVELS, help="the lowest level that is logged (default: info)")
 
 
 def _id(text: str) -> int:

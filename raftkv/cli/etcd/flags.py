@@ -76,20 +76,29 @@ HONOURED: Final = (
         "config-file=FILE", "a YAML file with these flags as keys. As in etcd, it replaces all flags and variables"
     ),
     FlagRow("name=NAME", "the member's name (default: `default`)", "NAME"),
-    FlagRow("data-dir=DIRECTORY", "has the member's files in its folder `member` (default: `NAME.etcd`)"),
+    FlagRow(
+        "data-dir=DIRECTORY", "the data directory. The member's files are in its folder `member` (default: `NAME.etcd`)"
+    ),
     FlagRow("listen-client-urls=URLS", "where clients connect (default: `http://localhost:2379`)", "CLIENT_LISTEN"),
-    FlagRow("listen-client-http-urls=URLS", "further such URLs. Each URL serves both gRPC and HTTP"),
-    FlagRow("advertise-client-urls=URLS", "the URLs that clients are told", "CLIENT_ADVERTISE"),
+    FlagRow("listen-client-http-urls=URLS", "additional client URLs. Each URL serves both gRPC and HTTP"),
+    FlagRow("advertise-client-urls=URLS", "the URLs that are advertised to clients", "CLIENT_ADVERTISE"),
     FlagRow("listen-peer-urls=URLS", "where members connect (default: `http://localhost:2380`)", "LISTEN"),
     FlagRow("listen-metrics-urls=URLS", "where only `/metrics` and the probes are served", "MONITORING_LISTEN"),
     FlagRow("initial-advertise-peer-urls=URL", "this member's URL for other members. A member has only one"),
-    FlagRow("initial-cluster=NAME=URL,...", "all members. Once the data directory exists, its own list counts"),
+    FlagRow(
+        "initial-cluster=NAME=URL,...",
+        "all members. Once the data directory exists, the membership stored there applies instead",
+    ),
     FlagRow("initial-cluster-state=STATE", "`new`, or `existing` after `etcdctl member add`"),
     FlagRow(
-        "initial-cluster-token=TEXT", "keeps new members out of other clusters; a directory with data opens with any"
+        "initial-cluster-token=TEXT",
+        "keeps new members from joining other clusters. It is not checked if the directory has data",
     ),
-    FlagRow("force-new-cluster", "makes this member a cluster of its own; ignored if the previous start had it too"),
-    FlagRow("max-learners=N", "how many learners there may be (default: 1)", "MAX_LEARNERS", _at_least_one),
+    FlagRow(
+        "force-new-cluster",
+        "creates a one-member cluster from this member. Ignored if the previous start also had this flag",
+    ),
+    FlagRow("max-learners=N", "the maximum number of learners (default: 1)", "MAX_LEARNERS", _at_least_one),
     FlagRow(
         "strict-reconfig-check",
         "refuses changes of the membership that endanger the quorum (default: true)",
@@ -97,9 +106,14 @@ HONOURED: Final = (
     ),
     FlagRow("heartbeat-interval=MS", "how often the leader contacts a follower", "HEARTBEAT_INTERVAL", _milliseconds),
     FlagRow("election-timeout=MS", "how long a follower waits for a leader", "ELECTION_TIMEOUT", _milliseconds),
-    FlagRow("quota-backend-bytes=N", "the limit of all keys and values; raises NOSPACE", "MAX_STATE_BYTES", _quota),
-    FlagRow("max-request-bytes=N", "the largest write. `MAX_BATCH_BYTES` grows with it", "MAX_REQUEST_BYTES"),
-    FlagRow("max-txn-ops=N", "the most operations in a transaction", "MAX_TXN_OPS"),
+    FlagRow(
+        "quota-backend-bytes=N",
+        "the size limit for all keys and values. Exceeding it raises NOSPACE",
+        "MAX_STATE_BYTES",
+        _quota,
+    ),
+    FlagRow("max-request-bytes=N", "the maximum size of a write. `MAX_BATCH_BYTES` grows with it", "MAX_REQUEST_BYTES"),
+    FlagRow("max-txn-ops=N", "the maximum number of operations in a transaction", "MAX_TXN_OPS"),
     FlagRow(
         "auto-compaction-mode=MODE auto-compaction-retention=N",
         "`periodic` sets `HISTORY_RETENTION`. `revision` compacts every five minutes (`COMPACTION_REVISIONS`). "
@@ -107,63 +121,90 @@ HONOURED: Final = (
     ),
     FlagRow(
         "watch-progress-notify-interval=TIME",
-        "how often a quiet watch is told the revision",
+        "the interval between progress notifications for an idle watch",
         "WATCH_PROGRESS_INTERVAL",
         duration,
     ),
     FlagRow("corrupt-check-time=TIME", "how often the members compare their states", "STATE_CHECK_INTERVAL", duration),
     FlagRow(
-        "initial-corrupt-check compact-hash-check-enabled", "the members always compare their states, also at a start"
+        "initial-corrupt-check compact-hash-check-enabled",
+        "the members always compare their states, including at startup",
     ),
     _security("cert-file=FILE", "the certificate for `https` URLs of clients and of metrics", "TLS_CERT"),
-    _security("key-file=FILE", "its key", "TLS_KEY"),
-    _security("trusted-ca-file=FILE", "clients need a certificate of these CAs", "TLS_CA"),
-    _security("client-cert-auth", "a certificate's common name logs in. Needs `--trusted-ca-file`", "CERT_LOGIN"),
+    _security("key-file=FILE", "the private key of that certificate", "TLS_KEY"),
+    _security("trusted-ca-file=FILE", "clients need a certificate signed by one of these CAs", "TLS_CA"),
+    _security(
+        "client-cert-auth", "a client logs in as its certificate's common name. Needs `--trusted-ca-file`", "CERT_LOGIN"
+    ),
     _security("client-crl-file=FILE", "the revoked certificates of clients", "TLS_CRL"),
-    _security("client-cert-allowed-hostname=NAMES", "a client's certificate needs one of these", "TLS_CLIENT_NAMES"),
+    _security(
+        "client-cert-allowed-hostname=NAMES", "a client's certificate must have one of these names", "TLS_CLIENT_NAMES"
+    ),
     _security(
         "auto-tls peer-auto-tls self-signed-cert-validity=YEARS",
-        "self-signed certificates in `fixtures/` of the data directory. They encrypt, and authenticate nobody",
+        "self-signed certificates in `fixtures/` of the data directory. They provide encryption, but no authentication",
     ),
     _security("peer-cert-file=FILE", "the certificate for `https` URLs of members", "PEER_TLS_CERT"),
-    _security("peer-key-file=FILE", "its key", "PEER_TLS_KEY"),
-    _security("peer-client-cert-file=FILE", "another one for connections to members", "PEER_TLS_CLIENT_CERT"),
-    _security("peer-client-key-file=FILE", "its key", "PEER_TLS_CLIENT_KEY"),
+    _security("peer-key-file=FILE", "the private key of that certificate", "PEER_TLS_KEY"),
+    _security(
+        "peer-client-cert-file=FILE",
+        "a separate certificate for outgoing connections to members",
+        "PEER_TLS_CLIENT_CERT",
+    ),
+    _security("peer-client-key-file=FILE", "the private key of that certificate", "PEER_TLS_CLIENT_KEY"),
     _security("peer-trusted-ca-file=FILE", "the members' CA. Without it, nobody is authenticated", "PEER_TLS_CA"),
     _security("peer-client-cert-auth", "members with a CA always check each other's certificates"),
     _security("peer-crl-file=FILE", "the revoked certificates of members", "PEER_TLS_CRL"),
-    _security("peer-skip-client-san-verification", "any certificate of the members' CA is a member's"),
-    _security("peer-cert-allowed-cn=NAMES", "a member needs one of these common names", "PEER_TLS_NAME", _each("CN:")),
-    _security("peer-cert-allowed-hostname=NAMES", "or one of these alternative names", "PEER_TLS_NAME", _each("SAN:")),
+    _security(
+        "peer-skip-client-san-verification", "any certificate signed by the members' CA is accepted as a member's"
+    ),
+    _security(
+        "peer-cert-allowed-cn=NAMES",
+        "a member's certificate must have one of these common names",
+        "PEER_TLS_NAME",
+        _each("CN:"),
+    ),
+    _security(
+        "peer-cert-allowed-hostname=NAMES",
+        "a member's certificate must have one of these subject alternative names",
+        "PEER_TLS_NAME",
+        _each("SAN:"),
+    ),
     _security("tls-min-version=VERSION", "`TLS1.2` or `TLS1.3`", "TLS_MIN_VERSION", _tls_version),
-    _security("tls-max-version=VERSION", "likewise", "TLS_MAX_VERSION", _tls_version),
-    _security("cipher-suites=NAMES", "only these suites of TLS 1.2, as far as a node offers them", "TLS_CIPHERS"),
+    _security("tls-max-version=VERSION", "`TLS1.2` or `TLS1.3`", "TLS_MAX_VERSION", _tls_version),
+    _security(
+        "cipher-suites=NAMES", "the allowed TLS 1.2 cipher suites, among those that a node supports", "TLS_CIPHERS"
+    ),
     _security("cors=ORIGINS", "the web pages that may use the JSON gateway (default: none, not `*`)", "CORS"),
     _security("host-whitelist=HOSTS", "the host names that HTTP requests without TLS may have", "HTTP_HOSTS"),
     _security("enable-grpc-gateway", "whether the JSON gateway is served (default: true)", "JSON_GATEWAY"),
     _security(
         "auth-token=TYPE",
-        "`simple`, or `jwt,...`, of which only `ttl` counts: the cluster signs its tokens with a key of its own",
+        "`simple`, or `jwt,...`. Only the JWT option `ttl` is used, because the cluster signs its tokens with a key "
+        "of its own",
     ),
     _security("auth-token-ttl=SECONDS", "a token expires after this time without use", "TOKEN_TTL", _positive),
-    _security("bcrypt-cost=N", "how hard it is to guess a password from its hash", "BCRYPT_COST"),
-    FlagRow("log-level=LEVEL debug", "the least level that is logged"),
+    _security("bcrypt-cost=N", "the bcrypt cost of password hashes", "BCRYPT_COST"),
+    FlagRow("log-level=LEVEL debug", "the lowest level that is logged"),
     FlagRow("log-format=FORMAT", "`json` (the default), or `console`", "LOG_FORMAT", _log_format),
     FlagRow(
         "warning-apply-duration=TIME warning-unary-request-duration=TIME",
-        "a slower request is logged. Of both, the lower counts",
+        "requests that take longer are logged. If both flags are set, the lower value applies",
         "SLOW_REQUEST",
         duration,
     ),
     FlagRow("log-outputs=TARGETS log-output=TARGETS", "`stderr` (the default), `stdout` or files"),
-    FlagRow("enable-log-rotation log-rotation-config-json=JSON", "rotates these files, with all of etcd's options"),
+    FlagRow("enable-log-rotation log-rotation-config-json=JSON", "rotates the log files, with all of etcd's options"),
 )
 
 WITHOUT_EFFECT: Final = (
     FlagRow("unsafe-no-fsync", "a node always syncs its log"),
     FlagRow("wal-dir=DIRECTORY", "the log is in the data directory; for another disk, put `--data-dir` there"),
     FlagRow("enable-v2 enable-v2v3=PREFIX", "the v2 API is not served, as in etcd 3.6"),
-    FlagRow("client-cert-file=FILE client-key-file=FILE", "etcd connects to itself with these, and a node does not"),
+    FlagRow(
+        "client-cert-file=FILE client-key-file=FILE",
+        "etcd uses these to connect to itself, which a raftkv node never does",
+    ),
     FlagRow(
         "snapshot-count=N snapshot-catchup-entries=N snapshot-catch-up-entries=N max-snapshots=N max-wals=N "
         "backend-batch-interval=TIME backend-batch-limit=N backend-bbolt-freelist-type=TYPE memory-mlock "
@@ -186,7 +227,7 @@ WITHOUT_EFFECT: Final = (
         "logger=NAME log-package-levels=LEVELS "
         "metrics=LEVEL enable-pprof enable-distributed-tracing distributed-tracing-address=ADDRESS "
         "distributed-tracing-service-name=NAME distributed-tracing-instance-id=ID distributed-tracing-sampling-rate=N",
-        "these show etcd's insides",
+        "these expose etcd's internals",
     ),
     FlagRow(
         "discovery-fallback=MODE discovery-proxy=URL discovery-srv-name=NAME discovery-dial-timeout=TIME "
@@ -195,7 +236,7 @@ WITHOUT_EFFECT: Final = (
         "discovery-password=TEXT discovery-insecure-transport discovery-insecure-skip-tls-verify proxy-failure-wait=MS "
         "proxy-refresh-interval=MS proxy-dial-timeout=MS proxy-write-timeout=MS proxy-read-timeout=MS "
         "v2-deprecation=PHASE",
-        "these are options of features that do not exist",
+        "these configure features that raftkv does not have",
     ),
 )
 
@@ -207,7 +248,7 @@ REFUSED: Final = (
     ),
     FlagRow(
         "proxy=MODE",
-        "a node is no proxy, and would store the clients' writes itself: let clients connect to the members",
+        "a node cannot act as a proxy, and would store the clients' writes itself: let clients connect to the members",
         allowed="off",
     ),
 )
@@ -225,8 +266,8 @@ _USAGE: Final = """\
 usage: raftkv-etcd [flags] | --version | --help
 
 Runs one node of raftkv with the flags of etcd 3.4, 3.5 or 3.6. A flag has one or two dashes, and may begin with
-experimental-. Each is also a variable: ETCD_DATA_DIR for --data-dir. The node's other settings (raftkv-node --help)
-come from RAFTKV_* variables, and from the file that RAFTKV_CONFIG names."""
+experimental-. Each flag can also be set by an environment variable, such as ETCD_DATA_DIR for --data-dir. The node's
+other settings (raftkv-node --help) come from RAFTKV_* variables, and from the file that RAFTKV_CONFIG names."""
 
 
 def plain_name(name: str) -> str:

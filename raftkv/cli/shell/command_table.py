@@ -155,15 +155,16 @@ def _no_action(*_: object) -> NoReturn:
 _MEMBER_ACTIONS: Final = {
     command.name.split()[1]: command
     for command in (
-        Command("MEMBER LIST", "who belongs to the cluster", Client.members, (0, 0)),
+        Command("MEMBER LIST", "list the members of the cluster", Client.members, (0, 0)),
         Command(
             "MEMBER ADD id=address",
-            "add a member, to be started with --join",
+            "add a member; then start its node with --join",
             add_member,
             (1, 1),
             changes=True,
             example="4=10.0.0.4:2380",
-            details="If a member has this id already, MEMBER ADD moves it, as MEMBER MOVE does, and says so.",
+            details="If a member already has this id, MEMBER ADD changes its address like MEMBER MOVE, and reports "
+            "the change.",
             preview=preview_addition,
         ),
         Command(
@@ -182,20 +183,25 @@ _FORMER_NAMES: Final = {"MEMBERS" if name == "LIST" else name: command for name,
 COMMANDS: Final = {
     command.name: command
     for command in (
-        Command("SET key value", "give the key this value", _set, (2, 2), last_is_raw=True, changes=True),
+        Command("SET key value", "set the key to this value", _set, (2, 2), last_is_raw=True, changes=True),
         Command(
             "GET key",
-            "the key's value, or (nil); --revision N: as of revision N",
+            "print the key's value, or (nil); --revision N reads it as of revision N",
             get,
             (1, 1),
             options={"revision": number},
         ),
         Command(
-            "DEL key", "remove the key; 1 if it existed", Client.delete, (1, 1), changes=True, details=_DELETE_SEVERAL
+            "DEL key",
+            "delete the key; print 1 if it existed",
+            Client.delete,
+            (1, 1),
+            changes=True,
+            details=_DELETE_SEVERAL,
         ),
         Command(
             "DELPREFIX [prefix] [--all]",
-            "remove the keys that begin with the prefix, in steps; how many",
+            "delete the keys with this prefix, in batches; print their number",
             delete_prefix,
             (0, 1),
             preview=preview_deletion,
@@ -204,7 +210,7 @@ COMMANDS: Final = {
         ),
         Command(
             "SETNX key value",
-            "set the key if it does not exist; 1 if done",
+            "set the key if it does not exist; print 1 if it was set",
             Client.set_if_absent,
             (2, 2),
             last_is_raw=True,
@@ -212,43 +218,45 @@ COMMANDS: Final = {
         ),
         Command(
             "CAS key expected new",
-            "set the key if it has the expected value; 1 if done",
+            "set the key if it has the expected value; print 1 if it was set",
             Client.compare_and_set,
             (3, 3),
             changes=True,
         ),
-        Command("MGET key ...", "the values of several keys at one moment", _get_many, (1, sys.maxsize)),
-        Command("EXISTS key", "1 if the key exists", Client.exists, (1, 1)),
+        Command("MGET key ...", "read the values of several keys atomically", _get_many, (1, sys.maxsize)),
+        Command("EXISTS key", "print 1 if the key exists, else 0", Client.exists, (1, 1)),
         Command(
             "INCR key [amount] [--ttl SECONDS]",
-            "add 1, or the amount, to the key's number",
+            "add 1, or the amount, to the key's integer value",
             _incr,
             (1, 2),
             changes=True,
             options={"ttl": number},
-            details="--ttl: a key without a time to live is deleted after so many seconds",
+            details="--ttl: if the key has no time to live yet, it expires after this many seconds",
         ),
-        Command("INCRX key [amount]", "like INCR, if the key exists", _incr_existing, (1, 2), changes=True),
-        Command("EXPIRE key seconds", "delete the key after so long; 1 if it exists", _expire, (2, 2), changes=True),
-        Command("TTL key", "the seconds until the key is deleted, or (nil)", Client.ttl, (1, 1)),
-        Command("KEYS [prefix]", "the keys that begin with the prefix", _keys, (0, 1)),
+        Command("INCRX key [amount]", "like INCR, but only if the key exists", _incr_existing, (1, 2), changes=True),
+        Command(
+            "EXPIRE key seconds", "set the key's time to live; print 1 if the key exists", _expire, (2, 2), changes=True
+        ),
+        Command("TTL key", "print the seconds until the key expires, or (nil)", Client.ttl, (1, 1)),
+        Command("KEYS [prefix]", "list the keys that begin with the prefix", _keys, (0, 1)),
         Command(
             "RANGE [start [end]] [--prefix] [--limit N] [--revision N] [--descending]",
-            "the keys from start up to end (exclusive), with their values",
+            "list the keys from start up to end (exclusive), with their values",
             read_range,
             (0, 2),
             options={"prefix": None, "limit": number, "revision": number, "descending": None},
         ),
         Command(
             "WATCH key [end] [--prefix] [--limit N] [--revision N] [--previous]",
-            "each change of the key from now on, until Ctrl-C",
+            "print each change of the key from now on, until Ctrl-C",
             watch,
             (1, 2),
             options={"prefix": None, "limit": number, "revision": number, "previous": None},
         ),
         Command(
             "TXN [IF condition THEN] operation [ELSE operation]",
-            "do all operations in one step; put AND between two operations or conditions",
+            "run a transaction; join several operations or conditions with AND",
             transact,
             (2, sys.maxsize),
             changes=True,
@@ -256,7 +264,7 @@ COMMANDS: Final = {
         ),
         Command(
             "PUT key value [--ttl SECONDS] [--lease ID]",
-            "set the key; with --ttl or --lease, until the lease ends",
+            "set the key; with --ttl or --lease, it is deleted when the lease expires",
             put,
             (2, 2),
             changes=True,
@@ -264,7 +272,7 @@ COMMANDS: Final = {
         ),
         Command(
             "LEASE action",
-            "leases: when one ends, its keys are deleted",
+            "manage leases, which delete their keys when they expire",
             lease,
             (0, 2),
             changes=True,
@@ -273,17 +281,19 @@ COMMANDS: Final = {
         ),
         Command(
             "LOCK name [--ttl SECONDS] [--timeout SECONDS] [-- program ...]",
-            "run a program while no other client holds the lock",
+            "acquire the lock, and hold it while a program runs",
             lock,
             (1, 1),
             options={"ttl": number, "timeout": seconds},
             runs_program=True,
             waits_for="another client holds the lock",
         ),
-        Command("LOCKS [prefix]", "who holds each lock and election, and how many wait", locks, (0, 1)),
+        Command(
+            "LOCKS [prefix]", "list the locks and elections, with their holders and numbers of waiters", locks, (0, 1)
+        ),
         Command(
             "RELEASE name [id] --lease ID --token N",
-            "take a lock or a job from this holder; 1 if it still had it",
+            "force the release of a lock or job; print 1 if this holder still had it",
             release,
             (1, 2),
             changes=True,
@@ -292,42 +302,44 @@ COMMANDS: Final = {
         ),
         Command(
             "ELECT name [value] [--ttl SECONDS] [--timeout SECONDS] [-- program ...]",
-            "win an election among clients; without a value: show who has won",
+            "campaign in an election among clients; without a value, show the winner",
             elect,
             (1, 2),
             options={"ttl": number, "timeout": seconds},
             runs_program=True,
             waits_for="another client has won the election",
         ),
-        Command("QUEUES [name]", "how many jobs are in each state; with a name: who holds them", queues, (0, 1)),
+        Command("QUEUES [name]", "count the jobs in each state; with a name, also list their holders", queues, (0, 1)),
         Command(
             "ENQUEUE name value [--priority N] [--delay SECONDS] [--expires SECONDS] [--id ID]",
-            "put a job into a queue; its id",
+            "add a job to a queue, and print its id",
             enqueue,
             (2, 2),
             changes=True,
             options={"priority": priority, "delay": seconds, "expires": seconds, "id": str},
-            details="Workers expect JSON, unless their queue has another codec. A higher priority goes first.",
+            details="Workers expect JSON, unless their queue has another codec. Jobs with a higher priority run first.",
         ),
         Command(
             "CANCEL name id [--force]",
-            "remove a job that no worker holds; --force: set any job aside",
+            "delete a job that no worker holds; --force moves any job to the failed jobs",
             cancel,
             (2, 2),
             changes=True,
             options={"force": None},
             details=CANCEL_DETAILS,
         ),
-        Command("FAILED name [--limit N]", "the failed jobs of a queue", failed, (1, 1), options={"limit": number}),
+        Command(
+            "FAILED name [--limit N]", "list the failed jobs of a queue", failed, (1, 1), options={"limit": number}
+        ),
         Command(
             "RETRY name [id ...] [--all]",
-            "put these failed jobs, or with --all each, back into the queue; how many",
+            "requeue these failed jobs, or all of them with --all; print their number",
             retry,
             (1, sys.maxsize),
             changes=True,
             options={"all": None},
         ),
-        Command("STATUS", "which member leads, and the state of each", Client.status, (0, 0)),
+        Command("STATUS", "show the leader and the state of each member", Client.status, (0, 0)),
         Command(
             "TOP [--once]",
             "watch the members, their logs and elections; q quits",
@@ -337,20 +349,22 @@ COMMANDS: Final = {
         ),
         Command(
             "DOCTOR [--production]",
-            "what is wrong with the cluster, and how to fix it",
+            "diagnose problems of the cluster, and suggest fixes",
             diagnose,
             (0, 0),
             options={"production": None},
-            details="--production: also check the checklist for production, and name the points that are left to you",
+            details="--production: also go through the production checklist, and list the items that you have to "
+            "check yourself",
         ),
         Command(
             "CLIENTS [--limit N]",
-            "the busiest programs and keys, and who is denied",
+            "show the busiest clients and keys, and the clients that were denied access",
             clients,
             (0, 0),
             options={"limit": number},
-            details=f"It lists {CLIENTS_SHOWN} programs with up to {PROCESSES_SHOWN} processes each, or N of both.\n"
-            "Only root sees those of all users.",
+            details=f"It lists {CLIENTS_SHOWN} programs with up to {PROCESSES_SHOWN} processes each. --limit N sets "
+            "both numbers.\n"
+            "Only root sees the clients of all users.",
         ),
         Command(
             "ALARM action",
@@ -360,16 +374,22 @@ COMMANDS: Final = {
             changes=True,
             details=ALARM_ACTIONS,
         ),
-        Command("USAGE [prefix]", "keys and bytes for each next part of the name, largest first", Client.usage, (0, 1)),
+        Command(
+            "USAGE [prefix]",
+            "show the number and size of the keys under each sub-prefix, largest first",
+            Client.usage,
+            (0, 1),
+        ),
         Command(
             "QUOTA [prefix [size]] [--evict]",
-            "limit the size of a prefix; without a size: list the quotas",
+            "limit the size of a prefix; without a size, list the quotas",
             quota,
             (0, 3),
             changes=True,
             options={"evict": None},
             preview=preview_quota,
-            details="size: such as 64MiB; none removes the quota\n--evict: delete the oldest keys to make room",
+            details="size: a size such as 64MiB, or none to remove the quota\n"
+            "--evict: delete the oldest keys when the quota is reached, instead of refusing writes",
         ),
         Command(
             "MEMBER action",
@@ -385,11 +405,15 @@ COMMANDS: Final = {
             ),
         ),
         Command(
-            "TRANSFER [id]", "make this member the leader; without an id: any follower", _transfer, (0, 1), changes=True
+            "TRANSFER [id]",
+            "transfer the leadership to this member, or by default to any follower",
+            _transfer,
+            (0, 1),
+            changes=True,
         ),
         Command(
             "USER action",
-            "users, and their passwords",
+            "manage users and their passwords",
             user,
             (0, 3),
             changes=True,
@@ -398,7 +422,7 @@ COMMANDS: Final = {
         ),
         Command(
             "ROLE action",
-            "roles, which say what users may do",
+            "manage roles, which give users their permissions",
             role,
             (0, 5),
             changes=True,
@@ -406,11 +430,16 @@ COMMANDS: Final = {
             details=ROLE_ACTIONS,
         ),
         Command(
-            "AUTH action", "whether clients need a user", authentication, (0, 1), changes=True, details=AUTH_ACTIONS
+            "AUTH action",
+            "enable, disable or show authentication",
+            authentication,
+            (0, 1),
+            changes=True,
+            details=AUTH_ACTIONS,
         ),
         Command(
             "BACKUP path [--keep N] [--metrics FILE] [--stdout]",
-            "write the state to a new file",
+            "save a backup of the cluster's data to a new file",
             backups.backup,
             (0, 1),
             changes=True,
@@ -429,7 +458,7 @@ COMMANDS: Final = {
         ),
         Command(
             "IMPORT [path] [--missing]",
-            "write the keys of EXPORT, from a file or a pipe",
+            "import the output of EXPORT from a file or a pipe",
             import_keys,
             (0, 1),
             changes=True,
@@ -438,16 +467,19 @@ COMMANDS: Final = {
             takes_any_word=True,
         ),
         Command(
-            "HELP [command]", "all commands, or one in detail", lambda _, *name: help_on(*map(to_text, name)), (0, 2)
+            "HELP [command]",
+            "list all commands, or describe one in detail",
+            lambda _, *name: help_on(*map(to_text, name)),
+            (0, 2),
         ),
-        Command("EXIT", "leave (so does Ctrl-D)", lambda _: None, (0, 0)),
+        Command("EXIT", "quit (or press Ctrl-D)", lambda _: None, (0, 0)),
     )
 }
 
 _FIRST_COMMANDS: Final = ("SET", "GET", "DEL", "KEYS", "STATUS", "HELP", "EXIT")
 _ABOUT_WORDS: Final = """\
-Quotes may enclose a word that has blanks in it: SET "my key" 'my value'. In SET and SETNX a value that does not begin
-with a quote is the rest of the line as it stands. Ctrl-C clears the line, or gives up the command that is under way."""
+Put quotes around a word that contains spaces: SET "my key" 'my value'. In SET and SETNX, a value that does not begin
+with a quote extends to the end of the line. Ctrl-C clears the line, or stops waiting for the running command."""
 
 
 def help_on(name: str = "", action: str = "") -> str:
@@ -470,15 +502,15 @@ def _summary(command: Command) -> list[str]:
 
 
 def _about_tool(name: str) -> str:
-    return f"run `raftkv {name}` in your shell, with no address before it (`raftkv help {name}` tells more)"
+    return f"run `raftkv {name}` in your shell, with no address before it (`raftkv help {name}` shows the details)"
 
 
 _TASKS: Final = {
     "SET": "read and write keys",
     "LEASE": "coordinate programs",
     "QUEUES": "manage work queues",
-    "STATUS": "see how the cluster is doing",
-    "USAGE": "see and limit what takes the space",
+    "STATUS": "monitor the cluster",
+    "USAGE": "inspect and limit space usage",
     "MEMBER": "manage members",
     "USER": "manage users",
     "BACKUP": "back up and copy data",

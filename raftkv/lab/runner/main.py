@@ -71,14 +71,18 @@ def run(command: str, argv: Sequence[str]) -> NoReturn:
 
 
 def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
-    parser = Parser(prog=command, description="Run your solution as one node of a real gRPC cluster, with your rights.")
+    parser = Parser(
+        prog=command, description="Run your solution as one node of a real gRPC cluster. It runs with your permissions."
+    )
     parser.add_argument("file", type=path, metavar="FILE", help="your solution")
-    parser.add_argument("id", type=member_id, metavar="ID", help="which of the members this node is")
+    parser.add_argument("id", type=member_id, metavar="ID", help="this node's member id")
     parser.add_argument(
         "addresses", nargs="+", metavar="ADDRESS", help="host:port of each member, node 1 first; or id=address"
     )
     parser.add_argument("--data-dir", type=path, help="where this node keeps its data (default: data/lab-node-<id>)")
-    parser.add_argument("--listen", metavar="ADDRESS", help="where this node listens, if others reach it elsewhere")
+    parser.add_argument(
+        "--listen", metavar="ADDRESS", help="where this node listens, if others reach it at another address"
+    )
     parser.add_argument("--config", type=path, help="take ELECTION_TIMEOUT and HEARTBEAT_INTERVAL from this file")
     parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
     parser.add_argument("--heartbeats", action="store_true", help="also log each heartbeat, as --log-level debug does")

@@ -124,7 +124,7 @@ def test_silent_majority_may_serve_elsewhere():
     one, two, three = cluster()
     two.reply.role, two.reply.leader_id = "pre-candidate", 0
     text = report_on(ExaminedCluster([silent(one), two, silent(three)])).text()
-    assert ("they may still serve" in text, "force-new-cluster" in text) == (True, False)
+    assert ("they may still be serving" in text, "force-new-cluster" in text) == (True, False)
 
 
 def test_leader_tells_members_out_of_reach_from_those_that_are_down():
@@ -167,7 +167,7 @@ def test_majority_without_data_is_told_which_member_has_them():
     seen[0].reply.members[1].is_wiped = seen[0].reply.members[2].is_wiped = True
     text = report_on(ExaminedCluster(seen)).text()
     assert f"keep the data of {seen[0].name} with `raftkv recover`" in text
-    assert "a leader repairs it" not in text
+    assert "the leader repairs" not in text
 
 
 def test_missing_learner_is_not_needed_for_a_majority():

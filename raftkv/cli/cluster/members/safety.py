@@ -78,7 +78,7 @@ class Members:
                 reasons = {m: check(m, leader, found) if leader else "the cluster has no leader" for m in machines}
                 is_final = leader is not None and not (waits and any(reasons.values()))
             except (NoResponse, WrongValue) as error:
-                reasons = dict.fromkeys(machines, f"no member can be asked: {error}; --force goes on without them")
+                reasons = dict.fromkeys(machines, f"no member can be asked: {error}; --force skips this check")
                 is_final = not waits or isinstance(error, WrongValue) or error.is_final
             if is_final or not self._may_wait():
                 return reasons
@@ -148,7 +148,7 @@ def missing_for(
             is_covered = client.name == BACKUP_USER and not client.is_connected
             is_new = any(is_issued_by(client.certificate, ca) for ca in cas[CLIENT_CA])
             if not (is_new or is_covered or client.certificate.serial_number in revoked):
-                advice = "restart it if this lasts" if client.is_connected else "let it connect"
+                advice = "restart it if this persists" if client.is_connected else "let it connect"
                 yield f"{client.name!r} at {client.host} has shown an old certificate (copy its profile, and {advice})"
 
 

@@ -120,4 +120,4 @@ def _reason(address: str, error: RpcError) -> str:
         return "not the clients' port of a node, or its version is too old"
     if error.code is StatusCode.FAILED_PRECONDITION:
         return error.details
-    return reason + "; check the profile, and that this is its cluster's port for clients" * bool(advice)
+    return reason + "; check the profile, and that this is a client port of the profile's cluster" * bool(advice)

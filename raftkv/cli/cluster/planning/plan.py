@@ -17,8 +17,8 @@ from raftkv.cli.cluster.scripts.ask_cluster import restart_risk
 from raftkv.doctor.folder_checks import differences
 
 NO_LEADER: Final = (
-    "no leader responds; a majority of the members must be running, and this computer must reach their port for "
-    "clients, directly or through ssh"
+    "no leader responds; a majority of the members must be running, and this computer must reach their client port, "
+    "directly or through ssh"
 )
 _NO_LOCKS: Final = "this run can't lock a majority of the machines"
 
@@ -221,7 +221,10 @@ def _problems(now: ObservedState) -> Iterator[str]:
         elif state.is_running and state.is_outdated and (why := _why_no_restart(now, machine)):
             yield f"{machine.name} is not restarted, since {why}"
         elif _awaits_backup(now, state):
-            yield f"{machine.name} keeps its version, since no backup can be made; add --no-backup to go on without one"
+            yield (
+                f"{machine.name} keeps its version, since no backup can be made; add --no-backup to continue without "
+                "one"
+            )
         elif now.leader and machine.id not in now.voting:
             yield f"{machine.name} is running, but does not vote; check `raftkv-machine logs` on that machine"
     for machine in now.cluster.removed:

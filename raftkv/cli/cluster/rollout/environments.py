@@ -119,7 +119,7 @@ def _best_python(package: Package, pythons: Sequence[Python], installer: str) ->
     if misfits := package.required_misfits(python):
         raise Failed(
             f"it has {python}, but {misfits[0].file_name} is for another Python or platform. Add the wheels that "
-            f"`python3.{python.minor} -m pip wheel -w wheels .` gathers on such a machine. Or give --package only the "
+            f"`python3.{python.minor} -m pip wheel -w wheels .` builds on such a machine. Or give --package only the "
             "plain wheel of raftkv, so that the machine downloads the dependencies"
         )
     return python

@@ -32,7 +32,9 @@ def with_members(now: ObservedState, admin: Path) -> ObservedState:
     cas = read_certificates(admin / f"{CLIENT_CA}.pem")
     now = replace(now, lockouts=(*lockouts(now.cluster, cas, [*map(reported_by, view.responding)]),))
     if not view.responding and not now.awaits_init and any(state.is_running for _, state in now.reached):
-        now = replace(now, lockouts=("no member says who its clients are; any with an old profile may be locked out",))
+        now = replace(
+            now, lockouts=("no member has reported its clients; any client with an old profile may be locked out",)
+        )
     if (leader := view.leader) is None:
         return now
     # For a moment, the leader still counts a member that has stopped as reachable.
@@ -82,4 +84,4 @@ def lockouts(
         trusted_then = () if serial in revoked else cas[-1:] if cluster.ca_step == "servers" else cas
         is_served, will_be = (any(is_issued_by(certificate, ca) for ca in each) for each in (trusted_now, trusted_then))
         if is_served and not will_be and serial not in of_machines and (serial, client.host) not in leaving:
-            yield f"this locks out {client.name!r} at {client.host}, unless it has got a new profile"
+            yield f"this locks out {client.name!r} at {client.host}, unless it already has a new profile"

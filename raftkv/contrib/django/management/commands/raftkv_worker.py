@@ -14,13 +14,20 @@ from raftkv.contrib.common import LOG
 
 
 class Command(BaseCommand):
-    help = "Runs tasks until SIGTERM or Ctrl-C, and completes those that have begun. A second signal ends it at once."
+    help = (
+        "Runs tasks until SIGTERM or Ctrl-C, then finishes the running tasks. A second signal stops the worker "
+        "immediately."
+    )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        parser.add_argument("queues", nargs="*", metavar="queue", help="default: all QUEUES of the backend")
-        parser.add_argument("--backend", default="default", help="its name in the setting TASKS")
-        parser.add_argument("--processes", type=int, default=1, help="for each queue (default: 1)")
-        parser.add_argument("--threads", type=int, default=1, help="in each process (default: 1)")
+        parser.add_argument(
+            "queues", nargs="*", metavar="queue", help="the queues to serve (default: all QUEUES of the backend)"
+        )
+        parser.add_argument(
+            "--backend", default="default", help="the backend's name in the TASKS setting (default: default)"
+        )
+        parser.add_argument("--processes", type=int, default=1, help="number of processes for each queue (default: 1)")
+        parser.add_argument("--threads", type=int, default=1, help="number of threads in each process (default: 1)")
 
     def execute(self, *arguments: Any, **options: Any) -> Any:
         # Before the system checks, which import the project's views, and with them its tasks.
