@@ -1,7 +1,7 @@
 """The program `raftkv serve`: runs one node, or a cluster, on this machine until Ctrl-C. The data stays.
 
-Each node is a process of its own that runs `raftkv-node`. The launcher (local/forks.py) kills them if this program is
-killed. Their logs go to this program's standard error.
+Each node is a process of its own that runs `raftkv-node`. The launcher (local/launcher.py) kills them if this program
+is killed. Their logs go to this program's standard error.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from raftkv.cli.program import Failed, exit_status
 from raftkv.cli.startup import flush_or_discard_output, handle_stop_signals
 from raftkv.client import arguments as client_arguments
 from raftkv.config import load_config
-from raftkv.local.forks import Launcher, Program
-from raftkv.local.process import NodeProcess, Process
+from raftkv.local.launcher import Launcher, Program
+from raftkv.local.process import SIGCONT, NodeProcess, Process
 
 _MAX_NODES: Final = 9
 _POLL_S: Final = 0.05
@@ -127,7 +127,7 @@ def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[
         return 0 if signals else 1
     finally:
         for node in nodes:
-            node.send_signal(signal.SIGCONT)
+            node.send_signal(SIGCONT)
             node.send_signal(signal.SIGTERM)
         while len(signals) < 2 and any(node.is_running for node in nodes):
             time.sleep(_POLL_S)

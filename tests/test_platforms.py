@@ -19,7 +19,6 @@ from tests.support.platforms import MACOS, WINDOWS
 from tests.support.processes import ROOT, free_addresses, run
 
 PROGRAMS = Path(sys.executable).parent
-NO_NODES = "do not run on Windows"
 
 
 def python(directory, program, *words, **variables):
@@ -34,26 +33,17 @@ def on_windows(directory, *command):
 @pytest.mark.parametrize(
     "command",
     [
-        [PROGRAMS / "raftkv-node", "1", "127.0.0.1:1"],
         [PROGRAMS / "raftkv-etcd"],
-        *([PROGRAMS / "raftkv", name] for name in ("serve", "playground", "restore")),
-        *([sys.executable, ROOT / name] for name in ("raft_node.py", "storage.py")),
-        [sys.executable, ROOT / "client.py", "playground"],
-        [sys.executable, "-m", "raftkv.admin"],
-        [sys.executable, "-m", "raftkv", "serve"],
+        *([PROGRAMS / "raftkv", name] for name in ("setup", "apply", "init", "app")),
+        [sys.executable, ROOT / "client.py", "setup"],
+        [sys.executable, "-m", "raftkv", "apply"],
     ],
     ids=lambda command: " ".join(Path(word).name for word in command),
 )
 @slow_variants
-def test_programs_say_in_one_line_that_windows_has_no_nodes(tmp_path, command):
+def test_programs_for_production_point_to_wsl_in_one_line(tmp_path, command):
     done = on_windows(tmp_path, *command)
-    assert (done.status, [NO_NODES in line for line in done.stderr.splitlines()]) == (1, [True]), done.stderr
-
-
-@pytest.mark.parametrize("line", ["from raftkv import RaftNode", "from raftkv.testing import RaftCluster"])
-@slow_variants
-def test_library_says_that_windows_has_no_nodes(tmp_path, line):
-    assert NO_NODES in on_windows(tmp_path, sys.executable, "-c", line).stderr.splitlines()[-1]
+    assert (done.status, ["use WSL" in line for line in done.stderr.splitlines()]) == (1, [True]), done.stderr
 
 
 def test_send_to_a_peer_that_does_not_read_returns_on_macos(tmp_path):

@@ -32,7 +32,7 @@ class Parser(argparse.ArgumentParser):
 
 def program_name() -> str:
     """The name with which the user has started the program `raftkv`."""
-    name = Path(sys.argv[0]).name
+    name = Path(sys.argv[0]).name.removesuffix(".exe")
     return "raftkv" if name in ("", "__main__.py") else name
 
 

@@ -8,12 +8,10 @@ connection caused it: without one of its threads, or after a failed write, the n
 from __future__ import annotations
 
 import argparse
-import ctypes
 import errno
 import gc
 import logging
 import os
-import resource
 import shlex
 import signal
 import socket
@@ -21,7 +19,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -31,6 +28,7 @@ from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, def
 from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.cli.daemon.check import check_start, identity_at_start
 from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
+from raftkv.cli.daemon.process import CAN_RESTART, raise_file_limit, restart, share_freed_memory
 from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_package, require_packages_of_node
@@ -69,7 +67,6 @@ _RESTART_PAUSE_S: Final = 0.5
 """The peer that has named another place for an empty node may be out of date, and do so again."""
 _CATCH_UP_S: Final = 1.0
 """The time for which a node that has started leaves the interpreter to its catch-up, before it imports the rest."""
-_M_ARENA_MAX: Final = -8
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
 Writing a vote takes two."""
@@ -149,8 +146,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log, program.owns_process)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
-        _raise_file_limit()
-        _share_freed_memory()
+        raise_file_limit()
+        share_freed_memory()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         members = members and _as_known(members, known, directory)
         start = Start(arguments.id, directory, found, members, given.values(), config, tls)
@@ -314,22 +311,7 @@ def _address_warnings(address: str, hosts: Sequence[str], members: Mapping[int, 
 
 def _program() -> str:
     """The name with which the program was started."""
-    return "raftkv-node" if Path(sys.argv[0]).name == "raftkv-node" else "raft_node.py"
-
-
-def _raise_file_limit() -> None:
-    """Raise the limit on file descriptors to the highest allowed value, since each connection needs one."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-
-
-def _share_freed_memory() -> None:
-    """Let all threads allocate from one arena of glibc. By default each has its own, which reuses only what was
-    allocated there: values that one thread has loaded from a snapshot and another overwrites would take their memory
-    twice. Python's threads take turns anyway."""
-    with suppress(AttributeError, OSError):  # another C library
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+    return "raftkv-node" if Path(sys.argv[0]).stem == "raftkv-node" else "raft_node.py"
 
 
 def _tune_garbage_collection() -> None:
@@ -344,23 +326,24 @@ class _StopSignals:
     """Handles the signals that stop a node. While the node starts, they end the process at once, since its data
     directory survives even a crash. Later the main thread waits for them.
 
-    Python runs signal handlers in the main thread, which may be blocked by a disk. So another thread reads a pipe to
+    Python runs signal handlers in the main thread, which may be blocked by a disk. So another thread reads a socket to
     which Python writes each signal at once (`signal.set_wakeup_fd`).
     """
 
     def __init__(self) -> None:
         self.is_starting = True
         self.received = threading.Event()
-        self._reader, writer = os.pipe()
-        os.set_blocking(writer, False)
-        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+        self._reader, writer = socket.socketpair()
+        writer.setblocking(False)
+        signal.set_wakeup_fd(writer.detach(), warn_on_full_buffer=False)
         for number in STOP_SIGNALS:
-            if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup: SIGHUP stays ignored
+            # Under nohup, SIGHUP stays ignored.
+            if signal.Signals(number).name != "SIGHUP" or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, lambda *_: None)
         threading.Thread(target=self._watch, name="signals", daemon=True).start()
 
     def _watch(self) -> None:
-        os.read(self._reader, 1)
+        self._reader.recv(1)
         if self.is_starting:
             os._exit(0)
         self.received.set()
@@ -381,23 +364,16 @@ class _ReplayProgress:
             self._log.note(f"replays {total:,} entries: {100 * done // total}% {node_status.REPLAYING}")
 
 
-def _own_command_line() -> list[str]:
-    """The interpreter's arguments. In a node that a launcher has forked, `sys.orig_argv` has those of the launcher."""
-    words, given = sys.argv[1:], sys.orig_argv[1:]
-    return given if given[len(given) - len(words) :] == words else sys.argv
-
-
 def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoReturn:
     """End the process after an exception in any thread: say why on stderr, and exit with status 1."""
     _FAILING.acquire()  # and never released: only the first error is printed
     try:
         if isinstance(error, Misplaced):
-            if may_restart:
+            if may_restart and CAN_RESTART:
                 log.warning("%s; it starts again", error)
                 node_log.flush()
                 time.sleep(_RESTART_PAUSE_S)
-                with suppress(OSError):
-                    os.execv(sys.executable, [sys.executable, *_own_command_line()])
+                restart()
             node_log.fail(f"stopped: {error}; start it again", None)
         elif isinstance(error, StorageError) or missing_package(error):
             node_log.fail(f"stopped: {missing_package(error) or error}", None)

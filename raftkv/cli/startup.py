@@ -18,6 +18,7 @@ import os
 import signal
 import sys
 
+from raftkv.cli.streams import is_broken_pipe, use_utf8
 from raftkv.protocol.packages import OF_NODE, ROOT, falls_back, install_command
 from raftkv.protocol.platforms import Unsupported, require_posix
 
@@ -43,15 +44,16 @@ def signals(*names: str) -> tuple[int, ...]:
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
-STOP_SIGNALS: Final = signals("SIGTERM", "SIGINT", "SIGHUP")
-"""The signals that stop a node. It gets SIGHUP when its terminal is closed; under `nohup`, SIGHUP stays ignored."""
+STOP_SIGNALS: Final = signals("SIGTERM", "SIGINT", "SIGHUP", "SIGBREAK")
+"""The signals that stop a node. It gets SIGHUP when its terminal is closed; under `nohup`, SIGHUP stays ignored.
+SIGBREAK is Ctrl-Break on Windows."""
 INTERRUPTED: Final = 130
 """The exit status that shells use for a program ended by Ctrl-C."""
 
 
 def explain(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
-    """A `sys.excepthook` that prints one line if a package is not installed, or the system is Windows. The exit status
-    is 1, as after any uncaught exception."""
+    """A `sys.excepthook` that prints one line if a package is not installed, or the program needs another system. The
+    exit status is 1, as after any uncaught exception."""
     if not (problem := str(error) if isinstance(error, Unsupported) else missing_package(error)):
         sys.__excepthook__(kind, error, traceback)
         return
@@ -79,7 +81,6 @@ def require_packages_of_node(has_tls: bool = False) -> None:
     """Raise ImportError now: not in each process that is about to be started, nor in a node that already serves."""
     from importlib.util import find_spec
 
-    require_posix()
     for name in ("google.protobuf", *OF_NODE, *["cryptography"] * has_tls):
         if not falls_back(name) and find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
@@ -108,10 +109,10 @@ def leave_ctrl_c() -> None:
 def give_up_output(problem: str, error: OSError) -> bool:
     """After a write to standard output has failed, print the error, and discard all later output. If the reader of a
     pipe has closed it, as `head` does, this is no error: print nothing, and return False. Otherwise return True."""
-    if not isinstance(error, BrokenPipeError):
+    if not is_broken_pipe(error):
         print(f"{problem}: {error.strerror}", file=sys.stderr)
     _discard_output()  # otherwise the flush at exit would fail too
-    return not isinstance(error, BrokenPipeError)
+    return not is_broken_pipe(error)
 
 
 def _open_closed_streams() -> None:
@@ -176,9 +177,10 @@ def prepare(program: str) -> None:
         return
     sys.excepthook = explain
     _open_closed_streams()
+    use_utf8()
     _ignore_errors_of_stderr()
     is_node = name in ("raft_node.py", "raftkv-node", "raftkv-etcd")
-    if is_node or name in ("admin.py", "storage.py"):
+    if name == "raftkv-etcd":
         require_posix()
     if is_node:
         gc.set_threshold(200_000)  # imports leave little garbage; a node that has started sets its own threshold

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from raftkv.cli import startup
 from raftkv.protocol.packages import refuse_fallbacks
+from raftkv.protocol.platforms import require_posix
 
 
 class Tool(NamedTuple):
@@ -83,6 +84,8 @@ TOOLS: Final = {tool.usage.split()[0]: tool for tools in TOOLS_BY_TASK.values() 
 
 def run_tool(name: str, arguments: Sequence[str]) -> int:
     """Returns the exit status."""
+    if name in ("setup", "apply", "init", "app"):  # their folder has secrets, which file modes protect
+        require_posix(name)
     if name not in ("cert", "lab"):
         startup.require_packages_of_node()
     if name == "serve":  # its nodes do not start through a front door

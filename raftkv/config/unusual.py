@@ -7,7 +7,7 @@ from typing import Final
 from raftkv.config.fields import MIB, TIB, other_unit
 from raftkv.config.node_config import FIELDS, NodeConfig
 from raftkv.protocol.packages import OF_NODE, describe_fallbacks
-from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE, has_pure_python_protobuf
+from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE, SYSTEM_WARNINGS, has_pure_python_protobuf
 from raftkv.protocol.units import show_seconds
 
 _USUAL: Final = {
@@ -26,8 +26,8 @@ _USUAL: Final = {
 
 
 def unusual(config: NodeConfig) -> list[str]:
-    """Return a line for each setting whose value is allowed but unusual, and for a slow installation."""
-    lines = []
+    """Return a line for each setting whose value is allowed but unusual, and for an unsuitable installation."""
+    lines = [*SYSTEM_WARNINGS]
     for name, (low, high, meaning) in _USUAL.items():
         value, unit = getattr(config, name), FIELDS[name].metadata["unit"]
         if value and not low <= value <= high:

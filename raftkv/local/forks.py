@@ -5,7 +5,7 @@ once, and each program is a fork of it. A fork has its own arguments, environmen
 killed like any other process. Only settings that Python reads at its start can't be changed (PYTHONHASHSEED, -W).
 
 On other systems than Linux, the launching process imports nothing, and each fork becomes a new interpreter: libraries
-of macOS may crash in a fork without exec.
+of macOS may crash in a fork without exec. Windows has no fork, and uses windows.py.
 
 When its connection to this process ends, the launching process kills all programs that it has started, including paused
 ones, and deletes their directory.
@@ -13,7 +13,6 @@ ones, and deletes their directory.
 
 from __future__ import annotations
 
-import atexit
 import gc
 import importlib
 import json
@@ -103,7 +102,7 @@ class Program:
         *,
         cwd: Path,
         env: Mapping[str, str] | None = None,
-        stdin: int,
+        stdin: socket.socket | int,
         stdout: int,
         stderr: int,
     ) -> None:
@@ -113,7 +112,7 @@ class Program:
         self._status, status = os.pipe()
         request = [*words], str(cwd), dict(os.environ if env is None else env)
         try:
-            launcher.send(request, [stdin, stdout, stderr, status])
+            launcher.send(request, [stdin if isinstance(stdin, int) else stdin.fileno(), stdout, stderr, status])
         finally:
             os.close(status)
         self.returncode: int | None = None
@@ -184,35 +183,18 @@ def private_connection() -> tuple[socket.socket, socket.socket]:
     return ours, theirs
 
 
-_launcher: Launcher | None = None
-_launcher_lock = threading.Lock()
-
-
-def node_launcher() -> Launcher:
-    """This process's launcher for nodes. The first call starts it."""
-    global _launcher
-    with _launcher_lock:
-        if _launcher is None:
-            _launcher = Launcher("raftkv.cli.node")
-            atexit.register(_close_launcher)
-        return _launcher
-
-
-def _close_launcher() -> None:
-    if _launcher is not None:  # None: in a fork
-        _launcher.close()
+def input_socket() -> socket.socket:
+    """In a program, the socket that was passed to `Program` as `stdin`."""
+    return socket.socket(fileno=os.dup(0))
 
 
 def _after_fork() -> None:
-    global _launcher, _launcher_lock
     for opened in _private:
         opened.close()
-    if _launcher is not None:
-        _launcher.leave_to_parent()
-    _launcher, _launcher_lock = None, threading.Lock()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 # ---- the launching process -------------------------------------------------------------------------------------------
@@ -223,7 +205,7 @@ class _Service:
 
     def __init__(self, directory: str) -> None:
         self._directory = directory
-        self._requests = socket.socket(fileno=os.dup(0))
+        self._requests = input_socket()
         self._woken, self._wakes = socket.socketpair()
         self._wakes.setblocking(False)
         signal.set_wakeup_fd(self._wakes.fileno())

@@ -3,6 +3,7 @@ nothing installed."""
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import time
@@ -16,6 +17,11 @@ from raftkv.rpc.clock import monotonic
 START_SECONDS: Final = 30.0
 """The limit for a node to start, and for a cluster to have a leader, on a busy machine."""
 STOP_SECONDS: Final = 10.0
+
+# Windows lacks these signals. There they have Linux's numbers, and windows.py imitates them.
+SIGKILL: Final[int] = getattr(signal, "SIGKILL", 9)
+SIGCONT: Final[int] = getattr(signal, "SIGCONT", 18)
+SIGSTOP: Final[int] = getattr(signal, "SIGSTOP", 19)
 
 Found = TypeVar("Found")
 
@@ -45,6 +51,11 @@ def process_state(pid: int) -> str:
             return ""
     shown = subprocess.run(["ps", "-o", "state=", "-p", str(pid)], capture_output=True, text=True, check=False)
     return shown.stdout.strip()[:1]
+
+
+def _has_paused(pid: int) -> bool:
+    """Whether SIGSTOP has taken effect. Its imitation on Windows is a system call, and needs no waiting."""
+    return not hasattr(signal, "SIGSTOP") or process_state(pid) in ("T", "Z", "")
 
 
 class Process(Protocol):
@@ -120,7 +131,7 @@ class NodeProcess(ABC):
     def kill(self) -> None:
         """End the process at once, as a crash does (`kill -9`)."""
         if self.process is not None:
-            self.send_signal(signal.SIGKILL)
+            self.send_signal(SIGKILL)
             self.process.wait()
             self.is_paused = False
 
@@ -133,14 +144,14 @@ class NodeProcess(ABC):
     def pause(self) -> None:
         """Pause the process (SIGSTOP). It keeps its connections, but responds to nothing."""
         if self.is_awake:
-            self.send_signal(signal.SIGSTOP)
-            wait_until(lambda: process_state(self.pid) in ("T", "Z", ""), f"node {self.id} is paused", STOP_SECONDS)
+            self.send_signal(SIGSTOP)
+            wait_until(lambda: _has_paused(self.pid), f"node {self.id} is paused", STOP_SECONDS)
             self.is_paused = True
 
     def resume(self) -> None:
         """Continue a paused process."""
         if self.is_paused:
-            self.send_signal(signal.SIGCONT)
+            self.send_signal(SIGCONT)
             self.is_paused = False
 
     # ---- its state ---------------------------------------------------------------------------------------------------
@@ -196,6 +207,6 @@ def text_from(path: Path, offset: int = 0) -> str:
     try:
         with path.open("rb") as file:
             file.seek(offset)
-            return file.read().decode(errors="replace")
+            return file.read().decode(errors="replace").replace(os.linesep, "\n")
     except FileNotFoundError:
         return ""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.protocol.platforms import require_posix
-
 __all__ = ["RaftNode"]
 
 
@@ -13,7 +11,6 @@ def __getattr__(name: str) -> Any:
     """Import the node itself when it is first used: the interactive client needs only small parts of this folder."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    require_posix()
     from raftkv.node.embedded import RaftNode
 
     return RaftNode

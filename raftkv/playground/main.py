@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import os
 import signal
-import sys
 import threading
 import webbrowser
 from collections.abc import Mapping, Sequence
@@ -21,6 +20,7 @@ from raftkv.playground.document import page
 from raftkv.playground.lessons.lesson import SIZE
 from raftkv.playground.server import HOST, PageServer
 from raftkv.playground.session import PlaygroundSession
+from raftkv.protocol.platforms import HAS_DESKTOP
 
 
 class _StopRequested(BaseException):
@@ -94,4 +94,4 @@ def _serve(arguments: argparse.Namespace) -> None:
 
 def has_browser(environment: Mapping[str, str]) -> bool:
     """Whether there probably is a browser with a window. A text browser would hide what this program prints."""
-    return sys.platform == "darwin" or any(environment.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))
+    return HAS_DESKTOP or any(environment.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))

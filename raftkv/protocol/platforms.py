@@ -5,6 +5,11 @@ from __future__ import annotations
 import sys
 from importlib.util import find_spec
 
+IS_WINDOWS = sys.platform == "win32"
+HAS_DESKTOP = sys.platform in ("darwin", "win32")
+"""Whether the system always has a graphical desktop."""
+SYSTEM_WARNINGS = ["on Windows, nodes are for learning and development; use Linux in production"] if IS_WINDOWS else []
+"""What a node says about this system when it starts."""
 PURE_PYTHON = "protobuf runs without its C extension, so requests take many times as long"
 PURE_PYTHON_ADVICE = (
     "unset PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION, or build the extension (pip install --force-reinstall --no-binary "
@@ -13,13 +18,13 @@ PURE_PYTHON_ADVICE = (
 
 
 class Unsupported(ImportError):
-    """A node can't run on this system."""
+    """A program can't run on this system."""
 
 
-def require_posix() -> None:
-    """Call this before importing any part of a node. Raises Unsupported."""
-    if sys.platform.startswith("win") or find_spec("fcntl") is None:
-        raise Unsupported("nodes and their tools do not run on Windows, only clients do: use WSL or a container")
+def require_posix(program: str = "this program") -> None:
+    """Call this before importing a program that does not run on Windows. Raises Unsupported."""
+    if IS_WINDOWS or find_spec("fcntl") is None:
+        raise Unsupported(f"{program} does not run on Windows: use WSL (wsl --install) or a container")
 
 
 def has_pure_python_protobuf() -> bool:

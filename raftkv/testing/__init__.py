@@ -17,10 +17,6 @@ __all__ = ["Node", "RaftCluster"]
 if not TYPE_CHECKING:  # a type checker that saw this function would accept any misspelt name
 
     def __getattr__(name: str) -> object:
-        if name in __all__:
-            from raftkv.protocol.platforms import require_posix
-
-            require_posix()
         if name == "RaftCluster":
             from raftkv.testing.cluster import RaftCluster
 

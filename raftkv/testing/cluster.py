@@ -15,7 +15,7 @@ from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client
 from raftkv.local.calls import NoResponse
 from raftkv.local.certificates import make_certificate, tls_settings
-from raftkv.local.forks import node_launcher
+from raftkv.local.launcher import node_launcher
 from raftkv.local.ports import ReservedPort
 from raftkv.local.process import START_SECONDS, text_from, wait_until
 from raftkv.raft.types import NO_INCARNATION

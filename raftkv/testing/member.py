@@ -7,7 +7,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from raftkv.local.calls import LocalMember
-from raftkv.local.forks import Program, node_launcher, private_connection
+from raftkv.local.forks import private_connection
+from raftkv.local.launcher import Program, node_launcher
 from raftkv.local.ports import ReservedPort
 from raftkv.local.process import START_SECONDS, Process
 
@@ -43,7 +44,7 @@ class Node(LocalMember):
         cwd = self._directory
         words = [self.program, self._faults(), *self._arguments(self._founders, cwd / "config.ini")]
         with theirs:
-            return Program(node_launcher(), words, cwd=cwd, stdin=theirs.fileno(), stdout=stdout, stderr=stderr)
+            return Program(node_launcher(), words, cwd=cwd, stdin=theirs, stdout=stdout, stderr=stderr)
 
     def kill(self) -> None:
         """End the process at once, as a crash does (`kill -9`)."""

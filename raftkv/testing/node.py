@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Any
 
 from raftkv.cli import node
+from raftkv.local.launcher import input_socket
 from raftkv.rpc import stream
 from raftkv.rpc.sockets import connecting
 
@@ -70,7 +71,7 @@ class Links:
 
     def read_commands(self) -> None:
         """Carry out the commands on standard input until it is closed, then exit."""
-        with socket.socket(fileno=os.dup(0)) as test, test.makefile("rb", buffering=0) as commands:
+        with suppress(ConnectionError), input_socket() as test, test.makefile("rb", buffering=0) as commands:
             for command in commands:
                 self.carry_out(command.decode())
                 test.sendall(b".")

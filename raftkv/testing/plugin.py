@@ -104,10 +104,7 @@ def _options(request: pytest.FixtureRequest, common: dict[str, Any]) -> dict[str
 
 
 def _new_cluster(options: dict[str, Any]) -> RaftCluster:
-    from raftkv.protocol.platforms import require_posix
-
-    require_posix()
-    from raftkv.local.forks import node_launcher
+    from raftkv.local.launcher import node_launcher
 
     node_launcher()  # call this first: the launcher's process starts up during the next import
     from raftkv.testing.cluster import RaftCluster

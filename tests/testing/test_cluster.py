@@ -11,8 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import Client, Error
-from raftkv.local import forks as launcher
-from raftkv.local import ports
+from raftkv.local import forks, launcher, ports
 from raftkv.local.calls import call
 from raftkv.local.certificates import make_certificate
 from raftkv.protocol.versions import STATE_VERSION
@@ -240,7 +239,7 @@ def test_exception_in_the_with_block_prints_the_logs(capfd, error):
 @slow_test
 def test_systems_without_forks_start_a_new_interpreter(monkeypatch):
     monkeypatch.setattr(launcher, "_launcher", None)
-    monkeypatch.setattr(launcher, "can_fork", lambda: False)
+    monkeypatch.setattr(forks, "can_fork", lambda: False)
     monkeypatch.setattr(ports, "can_share", lambda: False)
     with RaftCluster() as cluster, cluster.client() as client:
         client.set("k", "v")

@@ -21,7 +21,6 @@ from raftkv.lab.program import Program, SolutionError, check_log
 from raftkv.lab.runner.console import Console
 from raftkv.lab.runner.node import RaftNode, Storage
 from raftkv.protocol.addresses import canonical, check_address, check_reachable, parse_members
-from raftkv.protocol.platforms import require_posix
 from raftkv.rpc.sockets.listening import CannotListen, bind
 from raftkv.storage.data_directory import enclosing_data_directory, make_directories, without_system_files
 from raftkv.storage.disk import OS_DISK, disk_errors, replace_file
@@ -37,7 +36,6 @@ _FILE_PREFIX: Final = "lab-"
 def run(command: str, argv: Sequence[str]) -> NoReturn:
     """Serve until a signal or an error ends the process. Raises WrongUsage or Failed if the node can't start."""
     options = _parse_arguments(command, argv)
-    require_posix()  # for OS_DISK
     members = _members(options)
     config = options.config and load_config(options.config)
     try:

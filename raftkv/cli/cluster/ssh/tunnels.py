@@ -114,7 +114,7 @@ def through_ssh(program: str, arguments: argparse.Namespace, addresses: Iterable
         yield
         return
     try:
-        require_posix()
+        require_posix("--ssh")
     except Unsupported:
         raise WrongUsage("--ssh needs connection sharing, which OpenSSH lacks on Windows; use WSL") from None
     with closing(Connections(arguments.ssh_user)) as connections:

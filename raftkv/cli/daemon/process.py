@@ -1,0 +1,44 @@
+"""Adjusts and restarts the process of a node, as far as the system allows. Windows allows none of it."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+from contextlib import suppress
+from typing import Final
+
+CAN_RESTART: Final = sys.platform != "win32"
+"""On Windows, exec starts a new process and ends this one. The node would go on running, unknown to its parent."""
+_M_ARENA_MAX: Final = -8
+
+
+def raise_file_limit() -> None:
+    """Raise the limit on file descriptors to the highest allowed value, since each connection needs one."""
+    if sys.platform != "win32":
+        import resource
+
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def share_freed_memory() -> None:
+    """Let all threads allocate from one arena of glibc. By default each has its own, which reuses only what was
+    allocated there: values that one thread has loaded from a snapshot and another overwrites would take their memory
+    twice. Python's threads take turns anyway."""
+    if sys.platform != "win32":
+        with suppress(AttributeError, OSError):  # another C library
+            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
+def restart() -> None:
+    """Run this process's command line again, in the same process. Returns only if that fails."""
+    with suppress(OSError):
+        os.execv(sys.executable, [sys.executable, *_own_command_line()])
+
+
+def _own_command_line() -> list[str]:
+    """The interpreter's arguments. In a node that a launcher has forked, `sys.orig_argv` has those of the launcher."""
+    words, given = sys.argv[1:], sys.orig_argv[1:]
+    return given if given[len(given) - len(words) :] == words else sys.argv
