@@ -61,9 +61,10 @@ from raftkv.storage.superseded import SUPERSEDED
 
 PROGRAM: Final = "raftkv recover"
 _DESCRIPTION: Final = """\
-After the loss of a majority: makes a new cluster of this member alone, from its own data or from a backup. Run it with
-the arguments or the environment of the stopped node. It only reports, until you repeat it with the token of that
-report. Recover exactly one member, and run it with --set-aside for all others. The old files are kept."""
+Creates a new one-member cluster after the loss of a majority, from this member's data or from a backup. Run it with
+the arguments or the environment of the stopped node. The first run only prints a report with a token. To make the
+change, repeat the command with --confirm TOKEN. Recover exactly one member, and run the command with --set-aside
+for all others. The old files are kept."""
 _AGAIN: Final = "run the command without --confirm for a new report"
 _MAY_SERVE: Final = "the old cluster may still serve there: stop it, or give this command the node's TLS settings"
 _UNUSABLE_TLS: Final = (
@@ -119,12 +120,22 @@ def main(argv: Sequence[str]) -> int:
 
 def _parser() -> Parser:
     parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
-    parser.add_argument("--confirm", metavar="TOKEN", help="do what the report with this token has described")
+    parser.add_argument(
+        "--confirm", metavar="TOKEN", help="carry out the changes described in the report that has this token"
+    )
     source = parser.add_mutually_exclusive_group()
     source.add_argument("--backup", type=path, metavar="FILE", help="take the data from this backup or data directory")
-    source.add_argument("--set-aside", action="store_true", help="only move the old data aside, so that it can join")
-    parser.add_argument("--even-if-superseded", action="store_true", help="although its cluster has given way")
-    parser.add_argument("--address", help="host:port of the recovered member (default: as before)")
+    source.add_argument(
+        "--set-aside",
+        action="store_true",
+        help="only move the old data aside, so that this node can join the recovered cluster",
+    )
+    parser.add_argument(
+        "--even-if-superseded",
+        action="store_true",
+        help="recover this member even if it was stopped because another cluster had superseded its own",
+    )
+    parser.add_argument("--address", help="host:port of the recovered member (default: its previous address)")
     add_replaces_original(parser)
     add_node_arguments(parser)
     return parser
