@@ -6,12 +6,12 @@ import socket
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from raftkv.compiling import mypyc_attr
 from raftkv.rpc.frames import Outgoing
 from raftkv.rpc.sockets import portable
+from raftkv.rpc.sockets.system import shut_down
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
 _DONT_WAIT: Final = portable.DONT_WAIT
@@ -105,8 +105,7 @@ class Channel(ABC):
     def break_off(self) -> None:
         """End the connection at once. Safe from any thread. The reading thread cleans up."""
         self.is_broken = True
-        with suppress(OSError):  # it is no longer connected
-            self.socket.shutdown(socket.SHUT_RDWR)
+        shut_down(self.socket)
 
     def close(self) -> None:
         """Close the socket when the connection has ended. It needs no lock, since `push` first sets `_sender`, and

@@ -235,7 +235,7 @@ class ServerConnection(Http2Connection):
             may_end = self._is_leaving or (not self._is_responding and not self._has_unread())
             if silence > 2 * silence_s and may_end:
                 self.break_off()
-        elif self.asked_at < self.heard_at:
+        elif self.asked_at <= self.heard_at:  # on a coarse clock, the response has the same time as the ping
             self.asked_at = now
             if self._has_only_idle_calls():
                 for option, value in _IDLE_PROBES.items():

@@ -72,6 +72,8 @@ class Loop:
     def start(self) -> None:
         self._poll = select.epoll() if _HAS_EPOLL else system.new_poll()
         self._awaken, self._awoken = socket.socketpair()
+        # Where the pair uses TCP, Nagle's algorithm would delay a wake-up until the previous one is acknowledged.
+        system.tune(self._awaken, socket.IPPROTO_TCP, "TCP_NODELAY", 1)
         self._awaken.setblocking(False)
         self._awoken.setblocking(False)
         self._poll.register(self._awoken, _READABLE)

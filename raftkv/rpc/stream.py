@@ -39,7 +39,7 @@ from raftkv.rpc.sockets.portable import (
     take_interrupts,
     wait_for,
 )
-from raftkv.rpc.sockets.system import allow_rebinding, describe, tune
+from raftkv.rpc.sockets.system import allow_rebinding, describe, shut_down, tune
 from raftkv.rpc.tls.secure_socket import Incomplete, SecureSocket
 from raftkv.version import __version__
 
@@ -237,8 +237,7 @@ class Stream(Channel):
         """End the connection after a signal handler's exception. A message may be incomplete, and the stream's threads
         may wait for a lock that the calling thread still holds."""
         self.is_broken = True
-        with suppress(OSError):
-            self._plain.shutdown(socket.SHUT_RDWR)
+        shut_down(self._plain)
         release_if_held(self.lock)
         if isinstance(secure := self.socket, SecureSocket):
             secure.release_lock()

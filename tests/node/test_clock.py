@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import runpy
 import time
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -23,3 +26,13 @@ def test_clock_also_runs_during_suspend(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(time, "clock_gettime", {time.CLOCK_BOOTTIME: 1234.5}.__getitem__)
 
     assert clock.now() == 1234.5
+
+
+def test_clock_is_precise_where_the_monotonic_one_is_coarse(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on Windows before Python 3.13."""
+    for name in "CLOCK_BOOTTIME", "CLOCK_MONOTONIC":
+        monkeypatch.delattr(time, name, raising=False)
+    now = runpy.run_path(str(Path(clock.__file__).with_name("clock.py")))["now"]
+    now.__globals__["time"] = SimpleNamespace(monotonic=lambda: 1.0, perf_counter=lambda: 1.015)
+
+    assert now() == 1.015

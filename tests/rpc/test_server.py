@@ -630,6 +630,17 @@ def test_client_that_responds_to_pings_keeps_its_calls(rpc: Serving) -> None:
         assert client.read_response(1)[0] == messages.head(1) + b"x"
 
 
+def test_response_to_a_ping_counts_if_a_coarse_clock_has_not_advanced(rpc: Serving) -> None:
+    with rpc.connect() as client:
+        client.begin(1)
+        noted = rpc.next_call()
+        client.hear_now()
+        (connection,) = rpc.server._connections
+        connection.asked_at = connection.heard_at
+        connection.check_liveness(connection.heard_at + 12, 10)
+        assert noted.call.is_active()
+
+
 def test_client_whose_response_to_a_ping_is_not_read_yet_keeps_its_calls(rpc: Serving) -> None:
     """The disk may hold up the thread that reads."""
     go_on, is_stuck = threading.Event(), threading.Event()

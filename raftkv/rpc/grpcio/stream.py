@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 import ssl
 import threading
@@ -32,7 +33,8 @@ _SLOWEST_BYTES_PER_S: Final = 64 << 10
 """grpcio does not show how much of a message has arrived, so a long one gets the time that it needs at this rate."""
 _NO_CONNECTION: Final = "failed to connect to all addresses"
 _FAILURES: Final = (
-    ("(?i)connection refused", StatusCode.UNAVAILABLE, "Connection refused"),
+    # grpcio reports only a text. It has the system's code in parentheses, or after " -- " on Windows.
+    (rf"(?i)connection refused|(\(|-- ){errno.ECONNREFUSED}\)", StatusCode.UNAVAILABLE, "Connection refused"),
     ("(?i)resolving|resolution|DNS", StatusCode.UNAVAILABLE, "cannot resolve the host"),
     (
         "CERTIFICATE_VERIFY_FAILED|[Pp]eer name|Hostname Verification",

@@ -18,6 +18,8 @@ from contextlib import suppress
 from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final
 
+from raftkv.rpc.sockets.system import select_ready
+
 DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
 """The flag for a `send` that must not block. Windows has none, and macOS ignores it: they get a `PolledSocket`."""
 _GREEN: Final = ("gevent", "eventlet")
@@ -97,11 +99,7 @@ def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = Fals
         for descriptor in descriptors:
             poll.register(descriptor, select.POLLOUT if to_write else select.POLLIN)
         return [descriptor for descriptor, _ in poll.poll(seconds * 1000)]
-    sockets = [*descriptors]
-    if not to_write:
-        return select.select(sockets, [], [], seconds)[0]
-    _, writable, failed = select.select([], sockets, sockets, seconds)  # on Windows, a refused connection has failed
-    return [*{*writable, *failed}]
+    return select_ready(descriptors, seconds, to_write)
 
 
 def take_interrupts() -> None:

@@ -8,12 +8,17 @@ This module is never compiled, so that the compiled ones need not ask where they
 from __future__ import annotations
 
 import errno
+import math
 import os
 import select
 import socket
 import sys
+import weakref
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any, Final, Protocol
+
+from raftkv.rpc.clock import monotonic
 
 AF_UNIX: Final[int | None] = getattr(socket, "AF_UNIX", None)
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
@@ -31,7 +36,10 @@ _TEXTS: Final[dict[int | None, str]] = {
     errno.ECONNABORTED: "Software caused connection abort",
     errno.ENETUNREACH: "Network is unreachable",
     errno.EHOSTUNREACH: "No route to host",
+    errno.ESHUTDOWN: "the connection was closed",
 }
+_Events = list[tuple[int, int]]
+"""Pairs of a descriptor and READABLE or WRITABLE."""
 
 
 class _HasDescriptor(Protocol):
@@ -51,6 +59,23 @@ if sys.platform == "win32":
         "excludedportrange protocol=tcp), or another process holds it exclusively; choose another port below 49152"
     )
 
+    _SHUTDOWN_CHECK_S: Final = 0.05
+    _shut_down: Final[dict[int, weakref.ref[_HasDescriptor]]] = {}
+    """Descriptor -> the last socket with this descriptor that was passed to `shut_down`."""
+
+    def _wait(select_for: Callable[[float], _Events], descriptors: Collection[int], seconds: float) -> _Events:
+        """Call `select_for` until it has events, or one of these sockets has been shut down."""
+        deadline = monotonic() + seconds
+        while True:
+            ended = [(each, READABLE) for each in descriptors if each in _shut_down and _is_shut_down(each)]
+            events = select_for(0.0 if ended else min(seconds, _SHUTDOWN_CHECK_S)) + ended
+            if events or (seconds := deadline - monotonic()) <= 0:
+                return events
+
+    def _is_shut_down(descriptor: int) -> bool:
+        connected = _shut_down[descriptor]()
+        return connected is not None and connected.fileno() == descriptor  # otherwise the descriptor has been reused
+
     class _Select:
         """Has the methods of `select.poll()`."""
 
@@ -69,8 +94,11 @@ if sys.platform == "win32":
             self._reading.remove(watched.fileno())
             self._writing.discard(watched.fileno())
 
-        def poll(self, timeout_ms: float | None) -> list[tuple[int, int]]:
-            readable, writable = windows.select(self._reading, self._writing, timeout_ms and timeout_ms / 1000)
+        def poll(self, timeout_ms: float | None) -> _Events:
+            return _wait(self._select, self._reading, math.inf if timeout_ms is None else timeout_ms / 1000)
+
+        def _select(self, seconds: float) -> _Events:
+            readable, writable = windows.select(self._reading, self._writing, seconds)
             return [(each, WRITABLE) for each in writable] + [(each, READABLE) for each in readable]
 
 else:
@@ -85,6 +113,30 @@ def new_poll() -> Any:
         return _Select()
     else:
         return select.poll()
+
+
+def select_ready(descriptors: Collection[int], seconds: float, to_write: bool) -> list[int]:
+    """Implements `portable.wait_for` without poll()."""
+
+    def select_for(timeout: float) -> _Events:
+        reading, writing = ([], [*descriptors]) if to_write else ([*descriptors], [])
+        # Windows reports a refused connection only in the third list.
+        readable, writable, failed = select.select(reading, writing, writing, timeout)
+        return [(each, READABLE) for each in readable] + [(each, WRITABLE) for each in (*writable, *failed)]
+
+    if sys.platform == "win32":
+        return [*dict(_wait(select_for, descriptors, seconds))]
+    else:
+        return [*dict(select_for(seconds))]
+
+
+def shut_down(connected: Any, how: int = socket.SHUT_RDWR) -> None:
+    """End the receiving side of a connection, or both sides, and wake the threads that wait for it. Windows does not
+    wake them until the peer reacts, so there they check at short intervals."""
+    with suppress(OSError):  # it is no longer connected
+        connected.shutdown(how)
+        if sys.platform == "win32":
+            _shut_down[connected.fileno()] = weakref.ref(connected)
 
 
 def tune(connected: Any, level: int, name: str, value: int) -> None:

@@ -22,11 +22,11 @@ _WINDOWS_10_1709: Final = 16299
 _winsock: Final = ctypes.WinDLL("ws2_32", use_last_error=True)
 
 
-def select(reading: Collection[int], writing: Collection[int], seconds: float | None) -> tuple[list[int], list[int]]:
+def select(reading: Collection[int], writing: Collection[int], seconds: float) -> tuple[list[int], list[int]]:
     """Like `select.select`, which takes at most 512 sockets. Winsock has no such limit: its set is a count, followed by
     that many sockets."""
     readable, writable = ((c_size_t * (1 + len(each)))(len(each), *each) for each in (reading, writing))
-    timeout = None if seconds is None else (c_int32 * 2)(*divmod(math.ceil(seconds * 1e6), 10**6))
+    timeout = (c_int32 * 2)(*divmod(math.ceil(seconds * 1e6), 10**6))
     count = _winsock.select(0, readable, writable if writing else None, None, timeout)
     if count < 0:
         raise ctypes.WinError(ctypes.get_last_error())

@@ -16,6 +16,7 @@ from typing import Final
 
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import DONT_WAIT, release_if_held
+from raftkv.rpc.sockets.system import shut_down
 from raftkv.rpc.tls.names import Certificate, common_name
 
 _AT_ONCE: Final = 1 << 16
@@ -104,8 +105,7 @@ class SecureSocket:
 
     def sever(self) -> None:
         """Make the connection fail. Safe from any thread. The reading thread cleans up."""
-        with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
+        shut_down(self._socket)
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -197,8 +197,7 @@ class SecureSocket:
     def _end(self, parts: list[bytes]) -> bytes:
         """Return the last data, after which the peer sends no more."""
         if parts:
-            with suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RD)  # so that poll() reports the end after this data
+            shut_down(self._socket, socket.SHUT_RD)  # so that poll() reports the end after this data
         return b"".join(parts)
 
     def shake_hands(self, deadline: float) -> None:
