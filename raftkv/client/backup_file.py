@@ -10,24 +10,23 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterator
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from io import BytesIO
 from pathlib import Path
-from typing import BinaryIO, Final, cast
+from typing import BinaryIO, Final
 
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import REFUSALS, without_advice
 from raftkv.client.search import Backoff
-from raftkv.client.windows_disk import WindowsDisk
 from raftkv.protocol.checksum import crc32c
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.state.snapshot_format import Contents, check
-from raftkv.storage.disk import OS_DISK, Disk, disk_errors
+from raftkv.storage.disk import OS_DISK, disk_errors, lock_descriptor, open_descriptor
 from raftkv.storage.interface import StorageError
 from raftkv.storage.snapshot_file import SnapshotFile
 from raftkv.wire.raft_pb2 import BackupReply, BackupRequest, StatusRequest
@@ -127,12 +126,10 @@ class _Output:
 
 
 def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress) -> BackupInfo:
-    is_posix = hasattr(os, "pwrite")
     is_directory = os.path.isdir(path)
     part = (os.path.join(path, "raftkv") if is_directory else path) + PART_SUFFIX
-    with _locked(part) if is_posix else nullcontext():
-        disk = OS_DISK if is_posix else cast(Disk, WindowsDisk())
-        file = SnapshotFile.create(disk, part, at_disks_pace=False)
+    with _locked(part):
+        file = SnapshotFile.create(OS_DISK, part, at_disks_pace=False)
         try:
             if not is_directory:
                 _refuse_existing(path)
@@ -181,12 +178,10 @@ def _move(file: SnapshotFile, path: str) -> None:
 def _locked(path: str) -> BinaryIO:
     """Open the file and lock it until it is closed. Without the lock, a second client could write to the same
     file, even after the first client has completed and renamed it. Raises NotApplied or StorageError."""
-    import fcntl  # here, because Windows lacks it
-
     with disk_errors(path):
-        file = open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
+        file = open(path, "rb", opener=lambda name, _: open_descriptor(name, os.O_RDWR | os.O_CREAT))  # noqa: SIM115
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_descriptor(file.fileno())
             if not os.path.samestat(os.fstat(file.fileno()), os.stat(path)):
                 raise BlockingIOError  # the former holder has renamed it
         except (BlockingIOError, FileNotFoundError):

@@ -235,8 +235,11 @@ def _check_whole(file: File, stored: StoredFile) -> Iterator[None]:
         raise _wrong_size(stored, size)
     checksum = 0
     for offset in range(0, size, READ_BYTES):
+        # Pause only between pieces. The metadata must not stay open during a pause, since an open file cannot be
+        # replaced on Windows, and this thread may meanwhile wait for the one that stores a vote.
+        if offset:
+            yield
         checksum = crc32c(file.read(offset, READ_BYTES), checksum)
-        yield
     if checksum != stored.checksum:
         raise _wrong_checksum(stored)
 

@@ -42,6 +42,7 @@ RECOVERY: Final = "decided-recovery"
 NESTED: Final = "member/raftkv"
 """Where `raftkv-etcd` keeps these files, within the directory that its user names."""
 _OF_VOLUMES: Final = ("lost+found", "@eaDir", "#recycle", "#snapshot", "$RECYCLE.BIN", "System Volume Information")
+_OF_DESKTOPS: Final = ("desktop.ini", "Thumbs.db")
 _BEFORE_IDENTITY: Final = {LOCK, METADATA, IDENTITY, segment_name(1)}
 """What a directory without an identity may contain: the files of an interrupted first start, with or without
 TEMPORARY_SUFFIX."""
@@ -248,7 +249,7 @@ def _refuse_interrupted_recovery(path: str, names: Sequence[str]) -> None:
 def without_system_files(names: Iterable[str]) -> list[str]:
     """Leave out what file systems, file servers and desktops put into an empty volume, such as .snapshot or .DS_Store.
     No file of a node or of etcd is hidden."""
-    return [name for name in names if not name.startswith(".") and name not in _OF_VOLUMES]
+    return [name for name in names if not name.startswith(".") and name not in _OF_VOLUMES + _OF_DESKTOPS]
 
 
 def enclosing_data_directory(path: str) -> str | None:

@@ -16,7 +16,7 @@ import os
 import shutil
 import stat
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
@@ -185,6 +185,28 @@ def lock_descriptor(descriptor: int, *, shared: bool = False) -> None:
         fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
 
+@contextmanager
+def locked_directory(directory: Path, on_wait: Callable[[], object] = lambda: None) -> Iterator[None]:
+    """Wait until no other process is in such a block for this directory. Raises OSError if it cannot be opened."""
+    if sys.platform == "win32":  # it can lock only files
+        descriptor = open_descriptor(str(directory / ".lock"), os.O_RDWR | os.O_CREAT)
+    else:
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        with suppress(OSError):  # NFS can't lock a directory
+            try:
+                lock_descriptor(descriptor)
+            except BlockingIOError:
+                on_wait()
+                if sys.platform == "win32":
+                    _system.lock(descriptor, shared=False, seconds=float("inf"))
+                else:
+                    fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
 class _OsLock:
     """`flock` belongs to the open file, which a forked process shares. So the child closes its copy: otherwise the
     directory would stay locked until the last child has ended."""
@@ -315,7 +337,7 @@ OS_DISK: Final = OsDisk()
 def share_access(model: os.stat_result, path: Path) -> None:
     """Give a file or folder the owner and the group of `model`, as far as this user may, and durably. If that group
     can write, as with Kubernetes' fsGroup, it gets the owner's rights."""
-    if sys.platform != "win32" and not os.geteuid() == model.st_uid != 0:
+    if sys.platform != "win32" and (os.geteuid() != model.st_uid or model.st_uid == 0):
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
         try:
             with suppress(PermissionError):
@@ -338,6 +360,7 @@ _ADVICE: Final = {
     errno.EDQUOT: "raise the quota or free some space, then start the node again",
     errno.EACCES: "let the user who runs the node own the directory and what is in it",
     errno.EPERM: "let the user who runs the node own the directory and what is in it",
+    errno.EIO: "check the disk (the kernel's log says more), then start the node again",
     errno.EROFS: "mount the file system for writing",
     errno.ENOTDIR: "name a directory",
     errno.EMFILE: "raise the limit of open files (ulimit -n), then start the node again",
@@ -350,7 +373,7 @@ if sys.platform == "win32":
 def disk_error(error: OSError, path: str) -> StorageError:
     if error.errno == errno.ENOENT:
         return Damaged(error.filename or path, str(error.strerror))
-    advice = _ADVICE.get(error.errno or 0, "check the disk (the kernel's log says more), then start the node again")
+    advice = _ADVICE.get(error.errno or 0, _ADVICE[errno.EIO])
     return StorageError(f"{error.filename or path}: {error.strerror or error}", advice)
 
 

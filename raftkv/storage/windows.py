@@ -156,11 +156,11 @@ def rmdir(path: str) -> None:
     _retry(lambda: _check(_kernel.RemoveDirectoryW(os.fspath(path)), path), [*_BUSY, _DIR_NOT_EMPTY])
 
 
-def lock(descriptor: int, shared: bool) -> None:
-    """Raises BlockingIOError if another lock conflicts."""
+def lock(descriptor: int, shared: bool, seconds: float = _LOCK_TIMEOUT_S) -> None:
+    """Raises BlockingIOError if another lock still conflicts after this time."""
     handle, flags = _handle(descriptor), _FAIL_IMMEDIATELY | (0 if shared else _EXCLUSIVE_LOCK)
     place = _at(_LOCKED_BYTE)
-    _retry(lambda: _check(_kernel.LockFileEx(handle, flags, 0, 1, 0, place)), [_LOCK_VIOLATION], _LOCK_TIMEOUT_S)
+    _retry(lambda: _check(_kernel.LockFileEx(handle, flags, 0, 1, 0, place)), [_LOCK_VIOLATION], seconds)
 
 
 def unlock(descriptor: int) -> None:

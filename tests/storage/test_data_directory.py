@@ -11,6 +11,7 @@ from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory, NoStoppedNode, read_identity, stopped_node
 from raftkv.storage.interface import StorageError
 from tests.support.memory_disk import MemoryDisk
+from tests.support.platforms import IS_WINDOWS
 from tests.support.storages import (
     DIRECTORY,
     INCARNATION,
@@ -231,7 +232,7 @@ def test_file_instead_of_a_directory_is_refused(tmp_path):
             open_files(path)
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
+@pytest.mark.skipif(IS_WINDOWS or os.geteuid() == 0, reason="file modes restrict neither root nor Windows")
 def test_directory_without_write_permission_is_refused(tmp_path):
     (tmp_path / "node").mkdir(0o500)
     with pytest.raises(StorageError, match="Permission denied; let the user who runs the node own the directory"):

@@ -6,15 +6,24 @@ import shutil
 import subprocess
 import sys
 import textwrap
-from pathlib import Path
+from contextlib import closing
+from pathlib import Path, PurePosixPath
 
 import pytest
 
 from raftkv.storage import disk as disk_module
-from raftkv.storage.disk import OsDisk
+from raftkv.storage.disk import OsDisk, replace_file
 from tests.support.memory_disk import MemoryDisk
+from tests.support.platforms import needs_posix
 
 ROOT = Path(__file__).parents[2]
+
+
+@pytest.fixture
+def tmp_path(request, tmp_path):
+    """A directory on the test's disk."""
+    is_in_memory = "disk" in request.fixturenames and request.node.callspec.params["disk"] == "memory"
+    return PurePosixPath("/data/node") if is_in_memory else tmp_path
 
 
 @pytest.fixture(params=["os", "memory"])
@@ -62,6 +71,7 @@ def test_file_is_shortened_by_a_number_of_bytes(disk, tmp_path):
         disk.shorten(str(tmp_path / "missing"), 1)
 
 
+@needs_posix
 def test_replaced_file_stays_readable_while_it_is_open(disk, tmp_path):
     old, new = disk.create(str(tmp_path / "old")), disk.create(str(tmp_path / "new"))
     old.write(0, b"old")
@@ -74,6 +84,16 @@ def test_replaced_file_stays_readable_while_it_is_open(disk, tmp_path):
     disk.remove(str(tmp_path / "old"))
     disk.make_directory(str(tmp_path / "new"))
     disk.remove_directory(str(tmp_path / "new"))
+    assert disk.names(str(tmp_path)) == []
+
+
+def test_open_file_stays_readable_when_it_is_renamed_and_deleted(disk, tmp_path):
+    every_byte = bytes(range(256)) + b"\r\n\x1a"
+    replace_file(disk, str(tmp_path / "old"), every_byte).close()
+    with closing(disk.open(str(tmp_path / "old"))) as reader:
+        disk.replace(str(tmp_path / "old"), str(tmp_path / "new"))
+        disk.remove(str(tmp_path / "new"))
+        assert reader.read(0, 1000) == every_byte
     assert disk.names(str(tmp_path)) == []
 
 
@@ -134,6 +154,7 @@ def test_file_is_synced_where_the_system_cannot_start_writing(tmp_path, monkeypa
     file.close()
 
 
+@needs_posix
 def test_files_are_private_whatever_the_umask_and_the_mode_of_an_older_file(tmp_path):
     (tmp_path / "older").touch(0o666)
     before = os.umask(0)
@@ -149,9 +170,10 @@ def test_files_are_private_whatever_the_umask_and_the_mode_of_an_older_file(tmp_
 
 
 def test_partial_writes_and_reads_are_completed(tmp_path, monkeypatch):
-    pread, pwrite = os.pread, os.pwrite
-    monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: pwrite(fd, data[:3], offset))
-    monkeypatch.setattr(os, "pread", lambda fd, length, offset: pread(fd, min(length, 4), offset))
+    system = disk_module._system
+    pread, pwrite = system.pread, system.pwrite
+    monkeypatch.setattr(system, "pwrite", lambda fd, data, offset: pwrite(fd, data[:3], offset))
+    monkeypatch.setattr(system, "pread", lambda fd, length, offset: pread(fd, min(length, 4), offset))
     file = OsDisk().create(str(tmp_path / "file"))
     file.write(0, b"hello, world")
     assert file.read(0, 12) == b"hello, world"
@@ -173,6 +195,7 @@ def run(program, *command):
         (errno.EIO, "full EIO full EIO"),
     ],
 )
+@needs_posix
 def test_files_and_directories_get_a_full_sync_where_the_system_has_one(tmp_path, error, expected):
     program = f"""
         import errno, fcntl, os
@@ -198,6 +221,7 @@ def test_files_and_directories_get_a_full_sync_where_the_system_has_one(tmp_path
 
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
+@needs_posix
 def test_batch_is_one_pwrite_and_one_fdatasync(tmp_path):
     program = f"""
         from raftkv.raft.types import Entry, EntryKind, HardState
@@ -218,6 +242,7 @@ def test_batch_is_one_pwrite_and_one_fdatasync(tmp_path):
     assert [call.split("(")[0] for call in calls[begin : begin + 4]] == ["pwrite64", "fdatasync"] * 2
 
 
+@needs_posix
 def test_vote_is_stored_when_connections_have_used_up_the_file_descriptors(tmp_path):
     program = f"""
         import os, resource

@@ -13,7 +13,6 @@ completes it.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -24,7 +23,7 @@ from typing import Final
 
 from raftkv.cli.restore import UNFINISHED
 from raftkv.storage.data_directory import IDENTITY, LOCK, NESTED, is_data, make_directories, without_system_files
-from raftkv.storage.disk import OS_DISK, Disk, disk_errors, replace_file
+from raftkv.storage.disk import OS_DISK, Disk, disk_errors, locked_directory, replace_file
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.interface import StorageError
 from raftkv.storage.quarantine import is_quarantine
@@ -56,9 +55,7 @@ class MemberDirectory:
         """Keep other starts out, and complete what a crash has interrupted. Turns an OSError into a StorageError."""
         with disk_errors(str(self.path)), ExitStack() as held:
             with suppress(FileNotFoundError, PermissionError):
-                held.callback(os.close, descriptor := os.open(self.path, os.O_RDONLY | os.O_DIRECTORY))
-                with suppress(OSError):  # the file system has no locks on directories
-                    fcntl.flock(descriptor, fcntl.LOCK_EX)
+                held.enter_context(locked_directory(self.path))
             self._refuse_unfinished_restore()
             self._migrate()
             if self._next.exists():

@@ -7,6 +7,7 @@ from uuid import uuid4
 
 import pytest
 
+from tests.support import mock_windows
 from tests.support.long_tests import slow_test
 from tests.support.platforms import MACOS, WINDOWS
 from tests.support.processes import ROOT
@@ -385,7 +386,11 @@ def test_clients_work_with_the_sockets_of_macos(addresses):
 def test_library_needs_nothing_that_windows_lacks(addresses, tmp_path):
     backup = f"assert Client(addresses).backup({str(tmp_path / 'backup')!r}).keys"
     in_asyncio = "asyncio.run(AsyncClient(addresses).put(name, ''))"
-    run(addresses, WINDOWS, IMPORT, CREATE, EVERYTHING, "Client(addresses).delete('large')", backup, in_asyncio)
+    files = f"""
+        import runpy
+        sys.modules["raftkv.storage.disk"] = runpy.run_path({mock_windows.__file__!r})["MockFiles"]().module
+    """
+    run(addresses, WINDOWS, IMPORT, files, CREATE, EVERYTHING, "Client(addresses).delete('large')", backup, in_asyncio)
     assert [path.name for path in tmp_path.iterdir()] == ["backup"]
 
 
