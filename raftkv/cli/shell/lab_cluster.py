@@ -14,8 +14,8 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftkv.cli.responses import Value
-from raftkv.cli.shell.command_table import ParsedCommand
-from raftkv.cli.words import UsageError
+from raftkv.cli.shell.command_table import ParsedCommand, find
+from raftkv.cli.words import UsageError, to_text
 from raftkv.client.client import Client, NodeStatus, NotApplied, OutcomeUnknown
 from raftkv.client.errors import NOT_DONE, NOT_READ
 from raftkv.client.failures import NO_EFFECT, Cause, member_failure, received_error
@@ -30,6 +30,14 @@ from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire import raft_pb2 as wire
 
+_ONLY: Final = "lab nodes serve only GET key, SET key value and STATUS"
+_HELP: Final = {
+    "SET": "SET key value   store a text under a key of one word",
+    "GET": "GET key         the value of the key, or (nil)",
+    "STATUS": "STATUS          the role, the term and the log of each node",
+    "HELP": "HELP [command]  the commands that lab nodes serve, or one of them",
+    "EXIT": "EXIT            leave the client",
+}
 _STATUS_TIMEOUT_S: Final = 2.0
 _STATUS_FIELDS: Final = (
     "role",
@@ -65,8 +73,10 @@ class LabCluster:
     def run(self, client: Client, request: ParsedCommand) -> Value:
         """Run a command, and return its response. Raises Error."""
         name = request.command.name
+        if name == "HELP":
+            return _help(*request.words[:1])
         if name not in ("GET", "SET", "STATUS") or request.options:
-            raise NotApplied(f"lab nodes serve only GET key, SET key value and STATUS; {NOT_DONE}", "UNIMPLEMENTED")
+            raise NotApplied(f"{_ONLY}; {NOT_DONE}", "UNIMPLEMENTED")
         if name == "STATUS":
             return sorted(self._statuses(client), key=lambda row: row.id)
         if not request.words[0] or b" " in request.words[0]:
@@ -125,6 +135,15 @@ class LabCluster:
                         raise received_error(OutcomeUnknown, code, problem, "the write may have been applied") from None
             if not cluster.pause(backoff, deadline):
                 raise received_error(NotApplied, "UNAVAILABLE", gave_up(problem, cluster.timeout), no_effect)
+
+
+def _help(name: bytes = b"") -> str:
+    """Describe one command, or all. The usual help has commands and options that lab nodes lack. Raises UsageError."""
+    if not name:
+        return "\n".join(_HELP.values())
+    if (command := find(to_text(name))) is None or command.name not in _HELP:
+        raise UsageError(_ONLY)
+    return _HELP[command.name]
 
 
 def _status_of(client: Client, address: str) -> wire.StatusReply | str:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from raftkv.cli.arguments import Parser, WrongUsage, check_is_member, member_id, path
+from raftkv.cli.arguments import LIKE_AN_ADDRESS, Parser, WrongUsage, check_is_member, member_id, path
 from raftkv.cli.program import Failed, print_result
 from raftkv.cli.startup import handle_stop_signals
 from raftkv.config import load_config
@@ -72,7 +72,7 @@ def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
     parser = Parser(
         prog=command, description="Run your solution as one node of a real gRPC cluster. It runs with your permissions."
     )
-    parser.add_argument("file", type=path, metavar="FILE", help="your solution")
+    parser.add_argument("file", type=_solution, metavar="FILE", help="your solution")
     parser.add_argument("id", type=member_id, metavar="ID", help="this node's member id")
     parser.add_argument(
         "addresses", nargs="+", metavar="ADDRESS", help="host:port of each member, node 1 first; or id=address"
@@ -85,6 +85,13 @@ def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
     parser.add_argument("--heartbeats", action="store_true", help="also log each heartbeat, as --log-level debug does")
     return parser.parse_intermixed_args(argv)
+
+
+def _solution(word: str) -> Path:
+    """If the user has left out FILE, the next argument arrives here."""
+    if (word.isdigit() or LIKE_AN_ADDRESS.fullmatch(word)) and not os.path.isfile(word):
+        raise argparse.ArgumentTypeError("missing; name your solution first, as in `lab run my_raft.py ID ADDRESS...`")
+    return path(word)
 
 
 def _members(options: argparse.Namespace) -> dict[int, str]:

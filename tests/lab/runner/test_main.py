@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftkv.lab.main import main
 from raftkv.storage import Storage, StorageError
 from tests.lab.runner.conftest import CLIENT
 from tests.scripts.test_front_doors import ABSENT, customized
@@ -32,6 +33,12 @@ def test_wrong_arguments_and_syntax_create_nothing(new_lab):
     assert "not one of the members" in refusal(lab, 4, *lab.founders, status=2)
     assert "mine.py: Line 1: SyntaxError" in refusal(lab, 1, *lab.founders)
     assert not (lab.directory / "data").exists()
+
+
+@pytest.mark.parametrize("words", ["1", "1 127.0.0.1:1", "1 127.0.0.1:1 127.0.0.1:2", "127.0.0.1:1 127.0.0.1:2"])
+def test_missing_file_is_named(words, capsys):
+    assert main(["run", *words.split()]) == 2
+    assert "FILE: missing; name your solution first" in capsys.readouterr().err
 
 
 def test_port_and_directory_have_one_owner(new_lab):

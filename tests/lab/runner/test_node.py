@@ -52,6 +52,15 @@ def test_client_follows_the_leader_and_nodes_log_each_rpc(new_lab):
     assert [each.status for each in lab.stop()] == [0, 0, 0]
 
 
+def test_help_lists_only_what_lab_nodes_serve(new_lab):
+    lab = new_lab()
+    lab.start_with_fixed_leader()
+    _, *listed, of_get, of_del = lab.commands(lab[1], "GET k", "HELP", "HELP get", "HELP DEL").stdout.splitlines()
+    assert [line.split()[0] for line in listed] == ["SET", "GET", "STATUS", "HELP", "EXIT"]
+    assert of_get == listed[1]
+    assert "lab nodes serve only" in of_del
+
+
 def test_messages_arrive_as_they_were_sent():
     request = AppendEntries(5, 4, 3, (Entry(3), Entry(4, "NO-OP"), Entry(5, "")), 2, note=-1)
     assert messages.decode(messages.encode_request(request, messages.identity(1, 2, {}))) == request
