@@ -120,7 +120,7 @@ _NAMES = {
 if not TYPE_CHECKING:  # a type checker that saw this function would accept any misspelt name
 
     def __getattr__(name: str) -> object:
-        if name == "RaftNode":  # not in `__all__`: `import *` must not load the server, which Windows cannot run
+        if name == "RaftNode":  # not in `__all__`: `import *` must not load the server
             return importlib.import_module("raftkv.node").RaftNode
         for module, names in _NAMES.items():
             if name in names.split():

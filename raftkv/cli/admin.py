@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import argparse
 import re
-import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
@@ -49,6 +48,7 @@ from raftkv.cli.restore import (
 )
 from raftkv.cli.tools import TOOLS
 from raftkv.peers.belonging.lineage import Lineage, lineage_of
+from raftkv.protocol import shell
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.protocol.revisions import to_etcd
 from raftkv.raft.log import configurations_of
@@ -213,7 +213,7 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
                 words += ["--replaces-original"]
             if arguments.data_dir:
                 words += ["--data-dir", _directory_of(other, member, arguments.data_dir)]
-            lines.append(f"  {arguments.program} restore {shlex.join(words)}")
+            lines.append(f"  {arguments.program} restore {shell.join(words)}")
     return [
         *lines,
         f"when all are restored, start member {member} with",
@@ -301,7 +301,7 @@ def _start(member: int, addresses: Sequence[str], directory: str) -> str:
     words = ["raftkv-node", str(member), *addresses]
     if Path(directory) != default_directory(member):
         words += ["--data-dir", directory]
-    return shlex.join(words)
+    return shell.join(words)
 
 
 # ---- force-new-cluster -----------------------------------------------------------------------------------------------
@@ -384,7 +384,7 @@ def _set_addresses(arguments: argparse.Namespace) -> list[str]:
         lines += ["now the same for the other members, each on its machine, with its own data directory:"]
         words = [f"{m}={address}" for m, address in members.items()]
         words += ["--cluster-id", identity.cluster_id.hex()] if identity.cluster_id else []
-        lines += [f"  {arguments.program} set-addresses DIRECTORY {shlex.join(words)}"]
+        lines += [f"  {arguments.program} set-addresses DIRECTORY {shell.join(words)}"]
     founders = [f"{m}={address}" for m, address in identity.members.items()]
     others = ["--join", *([address for m, address in members.items() if m != me] or [members[me]])]
     return [

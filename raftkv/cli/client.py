@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import logging
 import os
-import select
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
@@ -46,11 +45,13 @@ from raftkv.cli.shell.command_table import (
 )
 from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
+from raftkv.cli.streams import is_terminal, read_typed_line
 from raftkv.client import arguments as client_arguments
 from raftkv.client.access.profile import choose_target
 from raftkv.client.client import Client, Error, NodeStatus
 from raftkv.protocol.lab import LAB_VERSION
 from raftkv.protocol.packages import describe_fallbacks, falls_back
+from raftkv.protocol.shell import quote
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
@@ -86,10 +87,12 @@ def main(argv: Sequence[str] | None = None) -> int:
                 lines = (words.to_text(os.fsencode(command)) for command in arguments.commands)
                 _run_lines(shell, lines, arguments.stop_at_error)
                 if shell.status and any(map(_lacks_quotes, arguments.commands, arguments.commands[1:])):
-                    print(f"{program}: after -c, put each whole command in quotes: -c 'GET key'", file=sys.stderr)
+                    print(
+                        f"{program}: after -c, put each whole command in quotes: -c {quote('GET key')}", file=sys.stderr
+                    )
             elif sys.stdin is None:
                 pass  # closed by the caller: there are no commands
-            elif sys.stdin.isatty() and sys.stdout.isatty():
+            elif is_terminal(sys.stdin) and is_terminal(sys.stdout):
                 _run_prompt(shell, arguments.timeout)
             else:
                 _run_lines(shell, _lines_of(sys.stdin, program), arguments.stop_at_error, program_input=DEVNULL)
@@ -294,10 +297,7 @@ def _run_typed_lines(shell: Shell, prompt: Callable[[str], str], learn: Callable
 def _confirm(effect: str) -> bool:
     try:
         print(f"{effect}. Go on? [y/N] ", end="", flush=True)
-        # Python handles a Ctrl-C that arrives just before a blocking read only after it. Windows selects only sockets.
-        while sys.platform != "win32" and not select.select([sys.stdin], [], [], 0.1)[0]:
-            pass
-        return sys.stdin.buffer.readline().strip().lower() in (b"y", b"yes")
+        return read_typed_line().strip().lower() in (b"y", b"yes")
     except KeyboardInterrupt:
         print()
         return False

@@ -12,7 +12,6 @@ import errno
 import gc
 import logging
 import os
-import shlex
 import signal
 import socket
 import sys
@@ -40,7 +39,7 @@ from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
 from raftkv.peers.belonging.start import is_former_list
 from raftkv.peers.belonging.types import CannotJoin, Misplaced, NoMajority, NotAMember, State
 from raftkv.peers.membership import digest_of
-from raftkv.protocol import node_status
+from raftkv.protocol import node_status, shell
 from raftkv.protocol.addresses import (
     AddressError,
     are_same,
@@ -280,7 +279,7 @@ def _as_known(members: dict[int, str], known: Identity | None, directory: Path) 
         f"{directory}: belongs to a cluster with other addresses ({then}): start this node with those, also after "
         "MEMBER ADD or MEMBER REMOVE, or name another --data-dir for a new cluster; only if the members have moved "
         "from there to the addresses given now, stop them all, and run this for each, with its own directory: "
-        f"{SET_ADDRESSES} {shlex.quote(str(directory))} {now}"
+        f"{SET_ADDRESSES} {shell.quote(str(directory))} {now}"
     )
 
 
@@ -305,7 +304,7 @@ def _address_warnings(address: str, hosts: Sequence[str], members: Mapping[int, 
     if others and all(is_loopback(f"{each}:1") for each in hosts):
         yield (
             f"listens only on {', '.join(sorted(hosts))}, where no other machine can connect: give this "
-            f"node an address that {others[0]} can reach, or correct this machine's entry in /etc/hosts"
+            f"node an address that {others[0]} can reach, or correct this machine's entry in {shell.HOSTS_FILE}"
         )
 
 

@@ -67,13 +67,13 @@ def missing_package(error: BaseException) -> str:
     missing = error.name if isinstance(error, ModuleNotFoundError) and error.name else ""
     if missing.partition(".")[0] not in PACKAGES:
         return ""
-    from shlex import quote
+    from raftkv.protocol.shell import command, python_of
 
     is_clone = os.path.exists(SCRIPTS[1])
     advice = "to install all that it needs, run " + install_command(*["-e", ROOT] if is_clone else PACKAGES.values())
-    environment = f"{ROOT}/.venv"
-    if os.path.exists(f"{environment}/bin/python") and os.path.realpath(sys.prefix) != os.path.realpath(environment):
-        advice += f"; or use {quote(environment)}/bin/python"
+    environment = os.path.join(ROOT, ".venv")
+    if os.path.exists(python_of(environment)) and os.path.realpath(sys.prefix) != os.path.realpath(environment):
+        advice += f"; or use {command(python_of(environment))}"
     return f"the package {missing} is not installed for {sys.executable}: {advice}"
 
 

@@ -9,6 +9,10 @@ import sys
 
 from raftkv.protocol.platforms import IS_WINDOWS
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import TextIO
+
 
 def use_utf8() -> None:
     """Write UTF-8 to pipes and files, as the client does with values, unless PYTHONIOENCODING names an encoding.
@@ -22,3 +26,36 @@ def use_utf8() -> None:
 def is_broken_pipe(error: OSError) -> bool:
     """Whether a write has failed because the reader has closed the pipe. Windows reports that as EINVAL."""
     return isinstance(error, BrokenPipeError) or (IS_WINDOWS and error.errno == errno.EINVAL)
+
+
+def is_terminal(stream: TextIO) -> bool:
+    """Like `isatty`, which on Windows is also true of NUL."""
+    if sys.platform == "win32" and stream.isatty():
+        from raftkv.cli.windows_console import mode_of
+
+        try:
+            return mode_of(stream.fileno()) is not None
+        except OSError:  # IDLE's streams have no descriptor
+            return True
+    return stream.isatty()
+
+
+def enable_escape_sequences(terminal: TextIO) -> None:
+    """Make the terminal obey the sequences for colours and the cursor. Windows' classic console would print them."""
+    if sys.platform == "win32":
+        from contextlib import suppress
+
+        from raftkv.cli import windows_console
+
+        with suppress(OSError):
+            windows_console.enable_escape_sequences(terminal.fileno())
+
+
+def read_typed_line() -> bytes:
+    """Read a line from the terminal. Raises KeyboardInterrupt."""
+    import select
+
+    # Python handles a Ctrl-C that arrives just before a blocking read only after it. Windows selects only sockets.
+    while not IS_WINDOWS and not select.select([sys.stdin], [], [], 0.1)[0]:
+        pass
+    return sys.stdin.buffer.readline()

@@ -12,6 +12,7 @@ from raftkv.doctor.report import Finding, lease_wait_text, sentence
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.protocol.shell import HOSTS_FILE
 from raftkv.protocol.versions import TOO_OLD, is_too_old, refuses_old_peers
 
 _BEHIND: Final = 1000
@@ -146,7 +147,7 @@ def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str
     if causes == {Cause.CONNECTION_REFUSED}:
         return f"Start the node (a new member with --join); the last line of its log says why it has stopped.{if_gone}"
     if Cause.UNRESOLVED in causes:
-        return "Correct the name in DNS or /etc/hosts, or give the member another address (MEMBER MOVE id=address)."
+        return f"Correct the name in DNS or {HOSTS_FILE}, or give the member another address (MEMBER MOVE id=address)."
     if Cause.OTHER_CLUSTER in causes:
         return 'A node of another cluster listens there. Before you stop it, see "Two clusters" in the manual.'
     return (

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client.internal import cluster_of, settings_of
+from raftkv.protocol.shell import can_pass, quote_bytes
 
 if TYPE_CHECKING:
     from raftkv.client.client import Client  # which a node does not need
@@ -29,23 +29,16 @@ def commands_with_route(options: Sequence[str]) -> Iterator[None]:
         _route_options[:] = former
 
 
-def _shell_word(word: bytes) -> str:
-    """Quote a word for the shell. Unprintable characters become escapes, so that a terminal does not obey them."""
-    text = word.decode(errors="surrogateescape")
-    if text.isprintable() and not text.startswith("="):  # zsh would expand =word
-        return shlex.quote(text)
-    return "$'" + "".join(chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03o}" for byte in word) + "'"
-
-
 def with_command(advice: str, client: Client | None, command: str, *names: bytes) -> str:
     """End the advice with a line that runs `command` on the client's cluster, with its login but without a password.
 
     Applications choose the `names`, so these follow `--`, where they cannot become options."""
-    if any(b"\0" in name for name in names):  # a shell would cut the name short, and so name something else
-        return f"{advice}. Pipe `{command}` and the name into raftkv, since a shell cannot pass the name's zero byte."
-    connection = [] if client is None else [_shell_word(os.fsencode(word)) for word in _connection_arguments(client)]
+    if not all(map(can_pass, names)):  # a shell would change the name, and so name something else
+        obstacle = "zero byte" if any(b"\0" in name for name in names) else "characters"
+        return f"{advice}. Pipe `{command}` and the name into raftkv, since a shell cannot pass the name's {obstacle}."
+    connection = [] if client is None else [quote_bytes(os.fsencode(word)) for word in _connection_arguments(client)]
     return f"{advice}:\n    " + " ".join(
-        ["raftkv", *connection, *_route_options, command, *(["--"] if names else []), *map(_shell_word, names)]
+        ["raftkv", *connection, *_route_options, command, *(["--"] if names else []), *map(quote_bytes, names)]
     )
 
 

@@ -6,7 +6,6 @@ import argparse
 import json
 import os
 import re
-import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import redirect_stdout
@@ -20,6 +19,7 @@ from raftkv.lab.cluster import READS, STAGES
 from raftkv.lab.files import read_text, write_text
 from raftkv.lab.judge import Run
 from raftkv.lab.verdict import Verdict, check, parse_story
+from raftkv.protocol import shell
 from raftkv.view.document import document
 
 _TITLE: Final = "raftkv lab"
@@ -85,7 +85,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
 
 
 def _command(program: str, action: str, file: Path) -> str:
-    return f"{'python ' * ('.py ' in program)}{program} {action} {shlex.quote(str(file))}"
+    return f"{'python ' * ('.py ' in program)}{program} {action} {shell.quote(str(file))}"
 
 
 def _new(program: str, file: Path) -> int:

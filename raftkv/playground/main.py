@@ -21,6 +21,7 @@ from raftkv.playground.lessons.lesson import SIZE
 from raftkv.playground.server import HOST, PageServer
 from raftkv.playground.session import PlaygroundSession
 from raftkv.protocol.platforms import HAS_DESKTOP
+from raftkv.rpc.sockets.system import FORBIDDEN_PORT, is_forbidden
 
 
 class _StopRequested(BaseException):
@@ -82,7 +83,8 @@ def _serve(arguments: argparse.Namespace) -> None:
             lambda action: replicas.submit(session.act, action).result(),
         )
     except OSError as error:
-        raise Failed(f"port {arguments.port} of {HOST} can't be used: {error.strerror}") from None
+        reason = FORBIDDEN_PORT if is_forbidden(error) else error.strerror
+        raise Failed(f"port {arguments.port} of {HOST} can't be used: {reason}") from None
     print(f"starts {arguments.nodes} nodes ...", flush=True)
     with server:
         print(f"The playground is at {server.url}\nCtrl-C ends it, and deletes its data.", flush=True)

@@ -16,6 +16,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from raftkv.playground.actions import ActionError
+from raftkv.rpc.sockets.system import allow_rebinding
 from raftkv.view.document import security_headers
 from raftkv.view.observer import parse_query
 
@@ -38,6 +39,8 @@ ShowCluster = Callable[[str, int, float | None], object]
 
 
 class PageServer(ThreadingHTTPServer):
+    allow_reuse_address = False  # `server_bind` decides
+
     def __init__(self, port: int, page: Callable[[str], str], view: ShowCluster, act: Callable[[object], None]) -> None:
         """`port` 0: any free one. `page` makes the HTML document with the secret that its requests need. `view` gets
         the id of a run of the playground, the number of the last event that the page got from this run, and the time of
@@ -48,6 +51,10 @@ class PageServer(ThreadingHTTPServer):
         self.html = page(self.secret)
         self.view, self.act = view, act
         self.url = f"http://{HOST}:{self.server_address[1]}/"
+
+    def server_bind(self) -> None:
+        allow_rebinding(self.socket)
+        super().server_bind()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Print the exception, unless the browser has only closed the connection."""

@@ -47,10 +47,10 @@ def describe_fallbacks(*packages: str) -> str:
 
 def install_command(*requirements: str) -> str:
     """The shell command that installs packages for this interpreter. The environments of pipx and uv have no pip."""
-    from shlex import join
+    from raftkv.protocol.shell import command
 
     if os.path.exists(f"{sys.prefix}/pipx_metadata.json"):
-        return join(["pipx", "runpip", os.path.basename(sys.prefix), "install", *requirements])
+        return command("pipx", "runpip", os.path.basename(sys.prefix), "install", *requirements)
     try:
         with open(f"{sys.prefix}/pyvenv.cfg", "rb") as file:
             is_uv = any(line.startswith(b"uv =") for line in file)
@@ -59,4 +59,4 @@ def install_command(*requirements: str) -> str:
     installer = (
         ["uv", "pip", "install", "--python", sys.executable] if is_uv else [sys.executable, "-m", "pip", "install"]
     )
-    return join([*installer, *requirements])
+    return command(*installer, *requirements)

@@ -6,10 +6,10 @@ No node starts in such a directory, and none repairs it: it may hold the only co
 from __future__ import annotations
 
 import os
-import shlex
 from contextlib import suppress
 from typing import Final
 
+from raftkv.protocol import shell
 from raftkv.storage.disk import OS_DISK, Disk, read_file, replace_file
 from raftkv.storage.interface import StorageError
 
@@ -20,10 +20,10 @@ class DivergedDirectory(StorageError):
     """The member must not run with this directory."""
 
     def __init__(self, directory: str, reason: str) -> None:
-        path, copy = shlex.quote(directory), shlex.quote(f"{directory}.saved")
+        path, copy = shell.quote(directory), shell.copy_command(directory, f"{directory}.saved")
         super().__init__(
             f"{directory}: {reason}",
-            f"it may hold the only copy of a write, so first save it (cp -a {path} {copy}). To look for such writes, "
+            f"it may hold the only copy of a write, so first save it ({copy}). To look for such writes, "
             f'run `raftkv dump {path}`, and see "A member differs from the majority" in the manual. '
             "To have the leader repair this member, then move the directory away, and start the node as usual",
         )

@@ -7,10 +7,10 @@ again and again, until it once fails to reach the other cluster, and serves.
 from __future__ import annotations
 
 import os
-import shlex
 from contextlib import suppress
 from typing import Final
 
+from raftkv.protocol import shell
 from raftkv.storage.disk import OS_DISK, Disk, read_file, replace_file
 from raftkv.storage.interface import StorageError
 
@@ -27,7 +27,7 @@ class SupersededDirectory(StorageError):
             "move the directory aside (or use `raftkv recover --set-aside`), add this member (MEMBER ADD) unless "
             "MEMBER LIST shows it, and start it with --join (or --initial-cluster-state=existing). "
             "To use this directory's cluster instead, stop the other one for good, "
-            f"and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
+            f"and delete {shell.quote(os.path.join(directory, SUPERSEDED))}",
         )
 
 

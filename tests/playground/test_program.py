@@ -70,5 +70,5 @@ def test_wrong_usage_is_explained_in_a_line(arguments, capsys):
     ("environment", "expected"), [({}, False), ({"DISPLAY": ":0"}, True), ({"DISPLAY": ""}, False)]
 )
 def test_browser_is_opened_only_on_a_desktop(environment, expected, monkeypatch):
-    monkeypatch.setattr(sys, "platform", "linux")
+    monkeypatch.setattr("raftkv.playground.main.HAS_DESKTOP", False)
     assert has_browser(environment) == expected

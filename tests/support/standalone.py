@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,7 +13,7 @@ from raftkv.client.access.access import make_access
 from raftkv.client.client import Client
 from raftkv.local.calls import LocalMember
 from raftkv.local.ports import ReservedPort
-from raftkv.local.process import START_SECONDS, Process, wait_until
+from raftkv.local.process import SIGKILL, START_SECONDS, Process, wait_until
 from raftkv.testing.cluster import RaftCluster, has_all_features, is_settled, write_config
 from raftkv.version import __version__
 
@@ -115,7 +114,7 @@ class StandaloneCluster(RaftCluster):
         """kill -9 for these nodes at the same moment, by default for all."""
         chosen = list(nodes) or self.nodes
         for node in chosen:
-            node.send_signal(signal.SIGKILL)
+            node.send_signal(SIGKILL)
         for node in chosen:
             node.kill()
 

@@ -16,7 +16,9 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.commands.file_names import to_file_name
 from raftkv.cli.responses import TransientLine, notify, shown_keys
+from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied, OutcomeUnknown
@@ -51,7 +53,7 @@ def backup(
 def _to_stdout(client: Client) -> str:
     from raftkv.client.backup_file import confirm_backup, stream_backup
 
-    if sys.__stdout__ is None or sys.stdout.isatty():
+    if sys.__stdout__ is None or is_terminal(sys.stdout):
         raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout | gzip > backup.gz")
     try:
         with closing(_Backlog()) as backlog:
@@ -107,7 +109,7 @@ def _summary(made: BackupInfo) -> str:
 def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> str:
     from raftkv.client.backup_file import earlier_backups  # here, since it imports the storage, which takes long
 
-    place = os.path.expanduser(os.fsdecode(path))
+    place = os.path.expanduser(to_file_name(path))
     is_directory = os.path.isdir(place)
     if keep and not is_directory:
         raise UsageError(f"--keep needs a directory, and {place} is none: make it first")

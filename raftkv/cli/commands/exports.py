@@ -12,9 +12,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from raftkv.cli.commands.file_names import to_file_name
 from raftkv.cli.commands.keys import read_pages
 from raftkv.cli.commands.old_keys import from_backup, from_history, restorable
 from raftkv.cli.responses import JsonLines, shown_keys
+from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
@@ -89,12 +91,12 @@ def _field(name: str, data: bytes) -> dict[str, str]:
 
 def import_keys(client: Client, path: bytes = b"", missing: bool = False) -> str:
     """Check all lines, and then write the keys."""
-    name = os.fsdecode(path)
+    name = to_file_name(path)
     try:
         if name:
             with open(os.path.expanduser(name), "rb") as file:
                 puts = _parse(file)
-        elif sys.stdin is None or sys.stdin.isatty():
+        elif sys.stdin is None or is_terminal(sys.stdin):
             raise UsageError("expected IMPORT path, or the lines of EXPORT on standard input")
         else:
             puts = _parse(sys.stdin.buffer)

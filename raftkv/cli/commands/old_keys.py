@@ -77,8 +77,6 @@ def from_backup(path: Path, prefix: bytes, revision: int | None) -> Iterator[Old
 
 
 def _read_state(path: Path) -> FrozenState:
-    if not hasattr(os, "pwrite"):
-        raise UsageError("--backup needs a system on which a node runs: on Windows, use WSL")
     if os.path.exists(path) and not (os.path.isfile(path) or os.path.isdir(path)):
         raise UsageError(f"{path} is not a regular file: save the backup in one first")
     from raftkv.cli.backup_source import read_source  # here, since a node's code takes long to import

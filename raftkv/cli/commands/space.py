@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 
 from raftkv.cli.responses import notify, shown_keys
@@ -12,6 +11,7 @@ from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.internal import cluster_of, run_on_store
 from raftkv.client.keys.space import Quota, before_deletion, checked_size, delete_in_steps, describe_revision
+from raftkv.protocol import shell
 from raftkv.protocol.key_ranges import describe_keys, prefix_range, quoted
 from raftkv.protocol.units import parse_bytes, show_bytes
 from raftkv.wire.raft_pb2 import BeforeDeletionRequest, BeforeDeletionResponse
@@ -85,7 +85,7 @@ def preview_deletion(client: Client, prefix: bytes = b"", all: bool = False) -> 
 
 
 def _export_command(prefix: bytes, revision: int) -> str:
-    word = shlex.quote(text) if (text := to_text(prefix)).isprintable() else "PREFIX"
+    word = shell.quote_for_prompt(text) if (text := to_text(prefix)).isprintable() else "PREFIX"
     if text.startswith("-"):
         return f"EXPORT --revision {revision} -- {word}"
     return f"EXPORT {word} --revision {revision}"

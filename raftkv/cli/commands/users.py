@@ -10,6 +10,7 @@ from typing import Final, get_args
 from raftkv.cli import words
 from raftkv.cli.responses import Value
 from raftkv.cli.startup import leave_ctrl_c
+from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError, shown, to_text
 from raftkv.client.arguments import NO_END, range_of_prefix
 from raftkv.client.client import Client
@@ -160,7 +161,7 @@ def ask_password(question: str) -> str:
     """Ask on the terminal, which does not show what is typed. Returns an empty text if there is no terminal, or the
     user types nothing. Call this in the main thread only: Ctrl-C raises KeyboardInterrupt only there, and `getpass`
     then makes the terminal show typed text again."""
-    if sys.stdin is None or not sys.stdin.isatty():
+    if sys.stdin is None or not is_terminal(sys.stdin):
         return ""
     from getpass import getpass
 

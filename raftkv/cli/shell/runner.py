@@ -19,6 +19,7 @@ from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, Transient
 from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, note, parse
 from raftkv.cli.shell.lab_cluster import LabCluster, find_lab
 from raftkv.cli.startup import INTERRUPTED
+from raftkv.cli.streams import is_terminal
 from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError
 from raftkv.client import arguments as client_arguments
@@ -78,7 +79,7 @@ class Shell:
                 signals = STOP_SIGNALS if request.command.runs_program else (signal.SIGINT,)
                 asked = None if name in _NOT_WAITING else self._client
                 told = partial(self._note, "")
-                if request.options.get("stdout") and not self._out.isatty():
+                if request.options.get("stdout") and not is_terminal(self._out):
                     self._reserve_output()
                 self._has_responded = True
                 if confirm is not None and self._lab is None:
@@ -122,7 +123,7 @@ class Shell:
                     self._replace_client()  # ends its call, which would search for a real leader until the timeout
 
         run = partial(request.command.run, **request.options)
-        if request.command.name == "HELP":
+        if request.command.name == "HELP" and self._lab is None:
             return self.call(run, *request.words)
         if self._lab is None:
             try:
@@ -189,7 +190,7 @@ class Shell:
 
     def _show(self, cluster: ObservedCluster) -> None:
         with closing(cluster):
-            if cluster.once or isinstance(self._printer, JsonPrinter) or not self._out.isatty():
+            if cluster.once or isinstance(self._printer, JsonPrinter) or not is_terminal(self._out):
                 self._printer.value(self.call(lambda _: cluster.moment()))
             else:
                 cluster.show(self._out)

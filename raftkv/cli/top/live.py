@@ -16,6 +16,7 @@ from typing import Any, Final, TextIO
 
 from raftkv.cli.commands.programs import Terminated, caught
 from raftkv.cli.startup import signals
+from raftkv.cli.streams import enable_escape_sequences, is_terminal
 from raftkv.cli.top.picture import Screen, draw, leader_of
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.client import Client
@@ -160,7 +161,8 @@ class _Rate:
 
 def text_of(moment: Moment) -> str:
     """The picture as text, for `TOP --once` or an output that is not a terminal."""
-    has_terminal = sys.stdout.isatty()
+    if has_terminal := is_terminal(sys.stdout):
+        enable_escape_sequences(sys.stdout)
     width = get_terminal_size().columns if has_terminal else _WIDEST
     screen = Screen(width, 10 + len(moment["members"]) + 10, *(_capabilities(sys.stdout) if has_terminal else ()))
     return "\n".join(draw(moment, screen, time.time()))
@@ -178,7 +180,13 @@ def _screen(out: TextIO) -> Iterator[Callable[[float], bool]]:
     whether the user has pressed a key to quit."""
     with ExitStack() as at_end:
         at_end.callback(lambda: (out.write(_LEAVE), out.flush()))
+        enable_escape_sequences(out)
         out.write(_ENTER)
+        if sys.platform == "win32" and sys.stdin is not None and is_terminal(sys.stdin):
+            from raftkv.cli.windows_console import keys_after
+
+            yield lambda seconds: bool(keys := keys_after(seconds)) and is_quit(keys)
+            return
         if sys.stdin is None or not sys.stdin.isatty() or not _HAS_TERMIOS:
             yield threading.Event().wait  # only a signal ends the picture
             return

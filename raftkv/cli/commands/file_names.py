@@ -1,0 +1,13 @@
+"""Turns a word of a command into the name of a file."""
+
+import os
+
+from raftkv.cli.words import UsageError, printable
+
+
+def to_file_name(word: bytes) -> str:
+    """Raises UsageError if the system has no such names: on Windows, they are always Unicode."""
+    try:
+        return os.fsdecode(word)
+    except UnicodeDecodeError:
+        raise UsageError(f"the file name {printable(word)} is not in UTF-8") from None
