@@ -84,7 +84,9 @@ class Users:
     def set_password(self, user: str, password: str) -> None:
         """Change a user's password. If this client logs in as that user, it uses the new password from now on, unless
         it reads its password from a file."""
-        request = rpc.AuthUserChangePasswordRequest(name=_name("user", user), password=_name("password", password))
+        request = rpc.AuthUserChangePasswordRequest(
+            name=_name("user", user), password=_name("password", password), strict=True
+        )
         self._change("UserChangePassword", request)
         self._client._cluster.access.password_changed(user, password)
 

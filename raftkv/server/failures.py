@@ -98,6 +98,11 @@ WRONG_PASSWORD: Final = RpcError(
 NO_PASSWORD: Final = RpcError(
     StatusCode.UNKNOWN, "auth: authentication failed, password was given for no password user"
 )
+CERTIFICATE_ONLY: Final = RpcError(
+    StatusCode.FAILED_PRECONDITION,
+    "this user was added without a password, and can log in only with a certificate: "
+    "for a login with a password, add another user with the same roles",
+)
 PASSWORD_MISSING: Final = RpcError(
     StatusCode.INVALID_ARGUMENT, "the request has no new password: give password or hashedPassword"
 )

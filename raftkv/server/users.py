@@ -17,7 +17,7 @@ from raftkv.server.access.callers import Caller
 from raftkv.server.access.passwords import Passwords, decode_hash
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
-from raftkv.server.failures import AUTH_NOT_ENABLED, NO_PASSWORD, PASSWORD_MISSING, WRONG_PASSWORD
+from raftkv.server.failures import AUTH_NOT_ENABLED, CERTIFICATE_ONLY, NO_PASSWORD, PASSWORD_MISSING, WRONG_PASSWORD
 from raftkv.server.kv import KV, HasHeader
 from raftkv.server.methods import Method, Respond
 from raftkv.server.steps import Steps, stepwise
@@ -75,6 +75,11 @@ class UserService:
     @stepwise
     def change(self, request: Message, caller: Caller) -> Steps[object]:
         kind = _KINDS[type(request)]
+        if isinstance(request, rpc.AuthUserChangePasswordRequest) and request.strict:
+            # The state machine would ignore the password of such a user and report success, as etcd does.
+            auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, caller)
+            if (user := auth.users.get(request.name)) is not None and not user.password:
+                return CERTIFICATE_ONLY
         public, secret = yield from self._split_off_secret(request)
         # If authentication is enabled before an unchecked request is applied, the request must fail. So it gets the
         # lowest revision, which the state machine refuses then. The current one would not do: enabling authentication

@@ -135,6 +135,7 @@ CASES["Txn"] += [
 
 WITH_TESTS_OF_THEIR_OWN = {
     *("RangeStream serializable", "LeaseGrant process", "LeaseTimeToLive process", "Txn reserve"),
+    "UserChangePassword strict",
     *("Range serializable", "MemberList linearizable", "Downgrade action", "Downgrade version"),
     *("Watch create_request.fragment", "Watch create_request.progress_notify", "Watch progress_request"),
 }
@@ -340,6 +341,14 @@ def test_each_downgrade_is_refused():
         for action in rpc.DowngradeRequest.DowngradeAction.values():
             with pytest.raises(grpc.RpcError, match="invalid downgrade target version"):
                 calls.Maintenance.Downgrade(action=action, version="3.4.0")
+
+
+def test_password_for_a_user_without_one_is_refused_only_on_request():
+    with new_node() as (_, calls):
+        calls.Auth.UserAdd(name="robot", options={"no_password": True})
+        calls.Auth.UserChangePassword(name="robot", password="p")
+        with pytest.raises(grpc.RpcError, match="only with a certificate"):
+            calls.Auth.UserChangePassword(name="robot", password="p", strict=True)
 
 
 def test_process_of_a_lease_is_told_only_on_request_and_with_its_keys():

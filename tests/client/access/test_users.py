@@ -8,8 +8,10 @@ from raftkv import Client, NotApplied, Put
 from raftkv.cli.client import main
 from raftkv.cli.commands.users import has_password
 from raftkv.client.access import login
+from raftkv.client.internal import call_leader
 from raftkv.client.users import Permission
 from raftkv.testing import RaftCluster
+from raftkv.wire.etcd.rpc_pb2 import AuthUserAddRequest
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.programs import run_main
@@ -125,6 +127,17 @@ def test_client_goes_on_after_it_has_changed_its_own_password(cluster):
         cluster.client().users.set_password("carol", "third")
         with pytest.raises(NotApplied, match="wrong name or password of user 'carol'"):
             carol.get("key")
+
+
+def test_password_for_a_user_who_logs_in_only_by_certificate_is_refused(cluster):
+    request = AuthUserAddRequest(name="robot", options={"no_password": True})
+    call_leader(cluster.client(), "/etcdserverpb.Auth/UserAdd", request)
+    options = "--cacert", cluster.ca, "--user", "root:root"
+    done = run_main(main, *cluster.addresses, *options, "-c", "USER PASSWORD robot:secret")
+    [line] = done.out.decode().splitlines()
+    assert done.status == 1
+    assert line.startswith("ERROR FAILED_PRECONDITION: this user was added without a password")
+    assert line.endswith("; nothing was done")
 
 
 def test_asyncio_client_manages_users(cluster):
