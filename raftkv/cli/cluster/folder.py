@@ -288,8 +288,10 @@ def known_cas(cluster: Description, kind: str) -> list[x509.Certificate]:
 
 
 def other_owner(folder: Path, cluster: Description) -> str:
-    """Whose profile has been copied or moved to this application's folder; empty if nobody's. A new certificate for its
-    key would give the application's rights to all who have that key."""
+    """Return the owner of a foreign profile that was copied or moved to this application's folder, or an empty text.
+
+    A new certificate for that profile's key would give the application's rights to everyone who has the key.
+    """
     trusted, own = folder / PROFILE_CA, folder / PROFILE_CERT
     if trusted.exists() and {*read_certificates(trusted)}.isdisjoint(known_cas(cluster, CLIENT_CA)):
         return "another cluster"

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds, ssh_options, whole_number
+from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds, whole_number
 from raftkv.cli.cluster.editing.inventory import unrevoked_machines, with_inventory, with_revoked
 from raftkv.cli.cluster.editing.issuing import KINDS
 from raftkv.cli.cluster.editing.next_steps import Report
@@ -179,7 +179,7 @@ def _run(arguments: argparse.Namespace) -> int:
             renews = arguments.renew or bool(arguments.days and not arguments.replace_cas)
             cluster, notes = write_folder(directory, cluster, before, renews)
             notes += [f"Warning: {each}" for each in exposed_keys(directory / ADMIN)]
-            report = Report(directory, cluster, before or cluster, ssh_options(arguments.ssh, arguments.ssh_user))
+            report = Report(directory, cluster, before or cluster, arguments.ssh, arguments.ssh_user)
             lines = [*notes, *obstacles, *report.lines(arguments)]
     return print_result("\n".join(lines), f"{_PROGRAM}: done, but cannot say so")
 

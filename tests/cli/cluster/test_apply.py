@@ -77,6 +77,31 @@ def test_setup_passes_its_ssh_user_on_to_apply(options, printed):
     assert f"`raftkv apply {DIR}{printed} --package WHEELS`" in done.out.decode()
 
 
+def test_steps_by_hand_log_in_as_the_ssh_user_and_use_sudo():
+    printed = set_up(DIR, "a", "--ssh-user", "deploy")
+    assert f"  tar -cC {DIR} a | ssh deploy@a tar -xo && ssh -t deploy@a 'sudo a/install.sh'\n" in printed
+    write_description(ADMIN, replace(read_description(ADMIN), cluster_id="ab" * 16))
+    printed = set_up(DIR, "--move", "a", "b", "--ssh-user", "deploy")
+    assert "ssh -t deploy@b 'sudo raftkv-machine " in printed
+    assert "root@" not in printed
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "warns"),
+    [
+        ("hub:5000/raftkv:1.10.0", "hub:5000/raftkv:v1.9.0", True),
+        ("raftkv:1.9.0", "raftkv:1.10.0", False),
+        ("raftkv:1.9.0", "raftkv:1.9", False),
+        ("raftkv:1.9.0", "ours:1.0.0", False),
+    ],
+)
+def test_plan_warns_if_the_tags_of_the_images_show_a_downgrade(old, new, warns, installed):
+    set_up(DIR, "a", "--for", "compose", "--image", old)
+    installed |= contents(DIR)
+    set_up(DIR, "--image", new)
+    assert (f"Warning: a gets a downgrade from the image {old} to {new}" in apply(DIR, "--dry-run")[1]) == warns
+
+
 @pytest.mark.parametrize("form", ["systemd", "compose"])
 def test_only_a_changed_setting_of_the_node_leads_to_a_restart(form, installed):
     set_up(DIR, "a", "--for", form)

@@ -9,6 +9,7 @@ from pathlib import Path
 from shlex import join, quote
 from typing import Final
 
+from raftkv.cli.arguments import ssh_options
 from raftkv.cli.cluster.editing.inventory import all_leaves, app_folders, unrevoked_machines
 from raftkv.cli.cluster.editing.options import find_machine, find_removed, next_step
 from raftkv.cli.cluster.folder import (
@@ -41,8 +42,12 @@ _AFTER_STEP: Final = {
 class Report:
     """The output of `raftkv setup` after it has changed the folder."""
 
-    def __init__(self, directory: Path, cluster: Description, before: Description, ssh: Sequence[str] = ()) -> None:
-        """`ssh` has the options with which the printed commands reach the members."""
+    def __init__(
+        self, directory: Path, cluster: Description, before: Description, uses_ssh: bool, ssh_user: str | None
+    ) -> None:
+        """The printed commands follow `uses_ssh` and `ssh_user`, the values of --ssh and --ssh-user."""
+        ssh = ssh_options(uses_ssh, ssh_user)
+        self._ssh_user = ssh_user or "root"
         self._directory, self._cluster, self._before = directory, cluster, before
         self._profile = " ".join(["--profile", _word(directory / ADMIN), *ssh])
         self._setup = " ".join(["raftkv setup", _word(directory), *ssh])
@@ -247,13 +252,21 @@ class Report:
             return f"kubectl apply -f {_word(directory / KUBERNETES)}"
         if is_loopback(machine.peer_address):
             return f"sudo {_word(directory / machine.name / 'install.sh')}"
-        there = f"tar -xo && {machine.name}/install.sh"
-        return f"tar -cC {_word(directory)} {machine.name} | ssh root@{machine.host} '{there}'"
+        pack, install = f"tar -cC {_word(directory)} {machine.name}", f"{machine.name}/install.sh"
+        if self._ssh_user == "root":
+            return f"{pack} | {self._as_root(machine.host, f'tar -xo && {install}')}"
+        # sudo may need a terminal for its password, and the connection that carries the archive cannot have one.
+        return f"{pack} | ssh {quote(self._ssh_user)}@{machine.host} tar -xo && {self._as_root(machine.host, install)}"
 
     def _on(self, machine: Machine, host: str, *words: str) -> str:
         member = ["--member", machine.first_name or machine.name] if self._cluster.form == "compose" else []
         command = join(["raftkv-machine", *member, *words])
-        return f"  sudo {command}" if is_loopback(machine.peer_address) else f"  ssh root@{host} {quote(command)}"
+        return f"  sudo {command}" if is_loopback(machine.peer_address) else f"  {self._as_root(host, command)}"
+
+    def _as_root(self, host: str, command: str) -> str:
+        if self._ssh_user == "root":
+            return f"ssh root@{host} {quote(command)}"
+        return f"ssh -t {quote(self._ssh_user)}@{host} {quote(f'sudo {command}')}"
 
 
 def _host(client_address: str) -> str:

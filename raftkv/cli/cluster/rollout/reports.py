@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import re
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -16,6 +17,7 @@ from raftkv.cli.cluster.folder import Machine
 from raftkv.cli.cluster.planning.observed import MachineState
 from raftkv.cli.cluster.rendering.variables import PEER_LISTS, decoded, effective_lines
 from raftkv.cli.cluster.rollout.environments import Target
+from raftkv.cli.cluster.rollout.package import version_key
 
 Files = Mapping[str, bytes]
 Facts = Mapping[str, str]
@@ -25,6 +27,7 @@ INSTALLED_FILES: Final = (
     *(f"{name}.{kind}" for name in ("server", "peer", "backup/client") for kind in ("pem", "key")),
     *("raftkv-machine", "ask_cluster.py"),
 )
+_VERSIONED_IMAGE: Final = re.compile(r"(?P<name>[^@]+):v?(?P<version>\d+\.\d+\.\d+[\w.-]*)(@.+)?")
 
 
 def facts_in(output: str) -> Facts:
@@ -43,6 +46,17 @@ def node_service(compose: bytes) -> dict[str, Any]:
     with suppress(yaml.YAMLError, TypeError, KeyError):
         return {**yaml.safe_load(decoded(compose))["services"]["node"]}
     return {}
+
+
+def image_warnings(installed: Files, files: Files) -> Iterator[str]:
+    """Yield a warning if the folder's compose.yaml names an older version of the installed image.
+
+    This compares only the tags, because a machine may not have pulled the new image when the plan is shown.
+    """
+    images = (str(node_service(each.get("compose.yaml", b"")).get("image")) for each in (installed, files))
+    old, new = map(_VERSIONED_IMAGE.fullmatch, images)
+    if old and new and old["name"] == new["name"] and version_key(new["version"]) < version_key(old["version"]):
+        yield f"gets a downgrade from the image {old[0]} to {new[0]}"
 
 
 def compare(

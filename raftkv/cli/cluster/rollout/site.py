@@ -38,6 +38,7 @@ from raftkv.cli.cluster.rollout.reports import (
     blocked_ports,
     compare,
     facts_in,
+    image_warnings,
     node_service,
     settings_in,
 )
@@ -124,6 +125,9 @@ class SshSite:
         notes = [f"once these steps or `raftkv setup` have updated the folder: {each}" for each in self._merge_notes]
         notes += [note for each in new for note in missing_settings(self._directory, cluster, each)]
         notes += [f"{each.name} {warning}" for each, target in self._targets.items() for warning in target.warnings]
+        for each in cluster.members:
+            if each.id in found and (installed := self._installed_settings.get(each)):
+                notes += [f"{each.name} {warning}" for warning in image_warnings(installed, self._files[each])]
         now = ObservedState(
             cluster,
             found,
