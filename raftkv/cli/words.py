@@ -25,7 +25,8 @@ class UsageError(NotApplied, ValueError):
     """The line is not a valid command. Nothing has been sent."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(f"{message}; nothing was done", "INVALID_ARGUMENT")
+        consequence = " (nothing was done)" if message.endswith("?") else "; nothing was done"
+        super().__init__(message + consequence, "INVALID_ARGUMENT")
 
 
 def first_word(text: str) -> tuple[str | None, str]:

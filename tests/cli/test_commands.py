@@ -93,7 +93,7 @@ def test_blank_line_is_no_command(line):
         (r'SET "my key" "C:\Users\new\"', r'in double quotes \\" is a quote and \\\\ a backslash'),
         ("KYES", r"do you mean KEYS \[prefix\]\?"),
         ("ALARM DISARM NOSPACE", "leave out the alarm's name"),
-        ("GTE a", r"do you mean GET key\?"),
+        ("GTE a", r"do you mean GET key\? \(nothing was done\)$"),
         ("SET 'k' 'v' 'EX' '5'", "expected SET key value; SET has no options, but PUT has --ttl SECONDS"),
     ],
 )

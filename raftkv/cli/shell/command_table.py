@@ -731,6 +731,8 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"{shown(first)} was read as a lock: to release a job, give its id after the queue's name"
     if name == "CANCEL" and not value and not request.options:
         return "no job with this id is waiting: CANCEL --force also stops one that a worker holds"
+    if name == "RETRY" and not value:
+        return "nothing was requeued: there is no such failed job, or a job with the same id is already in the queue"
     if name == "FAILED" and isinstance(value, list) and len(value) == FAILED_SHOWN and not request.options:
         return f"FAILED shows at most {FAILED_SHOWN} jobs, unless --limit N is given"
     if name == "STATUS" and isinstance(value, list):

@@ -84,17 +84,26 @@ def test_failed_and_retry_leave_out_a_nested_queue(say, client, mail):
 
 
 def test_retry_puts_back_the_named_jobs(say, mail):
-    assert say("RETRY mail b none a", "RETRY mail b") == "2\n0\n"
+    assert say("RETRY mail b none a") == "2\n"
     assert ([*mail.failed], mail.count()) == (["c"], 2)
 
 
 def test_retry_of_all_keeps_the_order_of_the_failures(say, mail, monkeypatch):
     monkeypatch.setattr(keys, "_PAGE_KEYS", 2)
     monkeypatch.setattr(queues, "_RETRIED_AT_ONCE", 2)
-    assert say("RETRY mail --all", "RETRY mail --all") == "3\n0\n"
+    assert say("RETRY mail --all") == "3\n"
     for id in "cab":
         with mail.take(0) as job:
             assert (job.id, job.value, job.attempts) == (id, id, 1)
+
+
+@pytest.mark.parametrize(("jobs", "count"), [("b", 1), ("--all", 3)])
+def test_repeated_retry_changes_nothing_and_explains_its_zero_on_stderr(run, say, mail, jobs, count):
+    assert say(f"RETRY mail {jobs}") == f"{count}\n"
+    done = run("RETRY", "mail", jobs)
+    assert (done.status, done.out) == (0, b"0\n")
+    assert b"no such failed job" in done.errors
+    assert mail.count() == count
 
 
 @pytest.mark.parametrize("line", ["RETRY mail", "RETRY mail a --all", "RETRY --all", "RETRY mail a --al", "QUEUES ''"])
