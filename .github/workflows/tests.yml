@@ -56,3 +56,41 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: scripts/start_cluster.sh && scripts/stop_cluster.sh
       - run: scripts/test.sh
+
+  # The tests that `.ci/run windows` runs under Wine.
+  windows:
+    name: Windows, Python ${{ matrix.python }}
+    if: ${{ !inputs.part || inputs.part == 'basics' }}
+    runs-on: windows-2025
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.14"]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python -m venv .venv
+      - run: .venv\Scripts\python -m pip install -e . google-crc32c hypothesis pytest pytest-timeout
+      - run: .venv\Scripts\python -m pytest -rsfE tests/windows tests/storage
+
+  macos:
+    name: macOS
+    if: ${{ !inputs.part || inputs.part == 'basics' }}
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: scripts/start_cluster.sh && scripts/stop_cluster.sh
+      - run: scripts/test.sh
+      - name: The fixtures and Unix sockets
+        run: scripts/test.sh tests/testing tests/node/test_ports.py tests/cli/daemon/test_service_manager.py

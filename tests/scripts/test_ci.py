@@ -58,7 +58,7 @@ class Machine:
     def __init__(self, home):
         self.home, self.clone, self.programs = home, home / "a clone", home / "bin"
         shutil.copytree(ROOT / ".ci", self.clone / ".ci")
-        for name in ("test", "test_compiled", "start_cluster", "stop_cluster", "install_clients"):
+        for name in ("test", "test_compiled", "test_windows", "start_cluster", "stop_cluster", "install_clients"):
             script(self.clone / f"scripts/{name}.sh", RECORD)
         for name in ("scripts/lib.sh", "pyproject.toml", ".gitignore"):
             shutil.copy(ROOT / name, self.clone / name)
@@ -234,6 +234,14 @@ def test_the_part_of_another_python_has_the_installed_programs(machine, part):
 @pytest.mark.parametrize("word", ["mutant", "long faults", "long-4", "--all"])
 def test_an_unknown_part_is_refused_before_any_runs(machine, word):
     assert_one_line(machine.run("long", word), 2, f"unknown argument: {word}")
+
+
+def test_wine_and_the_workflow_test_the_same_pythons_for_windows(machine):
+    job = yaml.safe_load((WORKFLOWS / "tests.yml").read_text())["jobs"]["windows"]
+    done = machine.run("windows", failing="test_windows.sh 3.12")
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: Python 3.12 for Windows, under Wine")
+    versions = [line.split()[-1] for line in machine.commands() if "test_windows" in line]
+    assert sorted(versions) == job["strategy"]["matrix"]["python"]
 
 
 def test_wheels_are_built_up_to_the_newest_python():

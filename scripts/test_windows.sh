@@ -1,0 +1,130 @@
+#!/usr/bin/env bash
+# Runs tests with Python for Windows, under Wine. The arguments after the version go to pytest.
+#
+#   scripts/test_windows.sh 3.14                            tests/windows, tests/storage, and data moved from and to Linux
+#   scripts/test_windows.sh 3.12 tests/windows -k backup    some tests
+#
+# It needs root and micromamba, on Debian for x86-64. The first run installs Wine with apt, and puts that Python and its
+# packages into .venv-windows. Wine runs in namespaces of its own, so it reaches only loopback and leaves no process.
+
+# shellcheck source=scripts/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+
+case "${1:-}" in
+-h | --help) show_help && exit ;;
+3.[1-9][0-9]) version=$1 && shift ;;
+*) wrong_usage "the first argument must be a version of Python, such as 3.14" ;;
+esac
+wine=/usr/lib/wine/wine64
+place=$root/.venv-windows/$version
+# Users have a virtual environment too. Its python.exe only starts the real interpreter, as another process.
+python=$place/venv/Scripts/python.exe
+test_packages=(google-crc32c hypothesis pytest pytest-timeout)
+stamp="$root ${test_packages[*]} $(cksum <"$root/pyproject.toml")"
+
+# exclusively COMMAND...: another version may be installed at the same time.
+exclusively() {
+    flock 3
+    "$@" 3>&-
+} 3>"$root/.venv-windows/lock"
+
+is_installed() {
+    [ "$(cat "$place/installed" 2>/dev/null)" = "$stamp" ]
+}
+
+install_wine() {
+    type "$wine" ip ld >/dev/null 2>&1 ||
+        { apt-get update -qq && apt-get install -y -qq --no-install-recommends wine wine64 iproute2 binutils; } >/dev/null ||
+        die "cannot install Debian's packages wine, wine64, iproute2 and binutils"
+}
+
+download_python() {
+    command -v micromamba >/dev/null || die "needs micromamba on PATH, to install Python for Windows"
+    echo "installing Python $version for Windows into .venv-windows (once)" >&2
+    rm -rf -- "$place"
+    micromamba create -q -y -p "$place/python" --platform win-64 --override-channels -c conda-forge "python=$version" ||
+        die "micromamba cannot install Python $version for Windows"
+    # On Linux, micromamba puts pip into `lib`, which Wine would confuse with `Lib`.
+    rm -rf -- "$place/python/lib"
+    # Wine 8 does not implement what these two call. Python's `platform` and `shutil` have fallbacks for them.
+    rm -f -- "$place/python/DLLs/_wmi.pyd"
+    sed -i 's/hasattr(_winapi, "CopyFile2")/False/' "$place/python/Lib/shutil.py"
+}
+
+# Linux's pip does this, since it has the network and is much faster. A test installs the wheels of grpcio-tools itself.
+download_packages() {
+    local options=(-qq --platform win_amd64 --python-version "$version" --only-binary :all:)
+    sed -n '/^dependencies = \[/,/^]/s/^ *"\([^"]*\)".*/\1/p' pyproject.toml >"$place/requirements.txt"
+    # pip evaluates markers for Linux, so the packages that only Windows needs (colorama, tzdata) are named.
+    .venv/bin/python -m pip install "${options[@]}" --no-compile --target "$place/venv/Lib/site-packages" \
+        -r "$place/requirements.txt" "${test_packages[@]}" pip setuptools colorama tzdata
+    .venv/bin/python -m pip download "${options[@]}" -d "$place/wheels" grpcio-tools
+}
+
+# A prefix is Wine's drive C: and its registry.
+create_prefix() (
+    "$wine" winecfg -v win10 2>/dev/null || die "Wine does not start: try $wine winecfg"
+    # Wine 8 predates this library, which wheels built with Rust import. The substitute forwards its only function.
+    library=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
+    [ ! -e "$library" ] || return 0
+    cd -- "$WINEPREFIX"
+    printf 'LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n' >exports.def
+    echo ret | as -o empty.o
+    objcopy -O pe-x86-64 empty.o
+    ld -m i386pep --shared -e 0 -o "$library" empty.o exports.def
+)
+
+# Python under Wine gets pipes, so that it behaves the same whether this script has a terminal or a log file.
+under_wine() {
+    : | (
+        trap '"${wine%/*}/wineserver" -k || true' EXIT # a remaining process of this prefix would keep the pipe open
+        "$wine" "$@"
+    ) 2>&1 | cat
+}
+
+# One data directory is created on Linux, and one on Windows. Each moves to the other system and back.
+move_data() {
+    on_linux() { .venv/bin/python -m tests.windows.moved_data "$WINE_SCRATCH/$1" 127.0.0.1:9051 "$2"; }
+    on_windows() { under_wine "$python" -m tests.windows.moved_data "Z:$WINE_SCRATCH/$1" 127.0.0.1:9051 "$2"; }
+    on_linux first 0 && on_windows first 1 && on_linux first 2 &&
+        on_windows second 0 && on_linux second 1 && on_windows second 2
+}
+
+run_tests() {
+    local status=0
+    ip link set lo up
+    unset DISPLAY WAYLAND_DISPLAY PYTHONDONTWRITEBYTECODE "${!PIP_@}"
+    export LANG=C.UTF-8 WINEDEBUG=-all WINEPREFIX=$WINE_SCRATCH/prefix WINEPATH=Z:$place/python/Library/bin
+    # The last of these prefers Microsoft's C library, which comes with Python, to Wine's.
+    export WINEDLLOVERRIDES="mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;mountmgr.sys=;ucrtbase=n,b"
+    export PIP_NO_INDEX=1 PIP_FIND_LINKS=file:///Z:${place// /%20}/wheels PIP_DISABLE_PIP_VERSION_CHECK=1
+    create_prefix
+    if ! is_installed; then
+        under_wine "$place/python/python.exe" -m venv --without-pip "Z:$place/venv"
+        exclusively under_wine "$python" -m pip install -q --no-build-isolation -e .
+        echo "$stamp" >"$place/installed"
+    fi
+    if [ $# = 0 ]; then
+        move_data || status=1
+        set -- tests/windows tests/storage
+    fi
+    under_wine "$python" -m pytest -p no:cacheprovider --durations=5 -rsfE "$@" && return "$status"
+}
+
+cd -- "$root"
+if [ -n "${WINE_SCRATCH:-}" ]; then # the last line has started this script again, inside the namespaces
+    run_tests "$@"
+    exit
+fi
+isolated=(unshare --net --pid --mount-proc --kill-child)
+"${isolated[@]}" true 2>/dev/null || die "cannot create namespaces: run this as root on Linux"
+mkdir -p .venv-windows
+exclusively install_wine
+ensure_environment run
+if ! is_installed; then
+    exclusively download_python
+    download_packages
+fi
+scratch=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-wine-XXXXXX")
+trap 'rm -rf -- "$scratch"' EXIT
+WINE_SCRATCH=$scratch TMPDIR=$scratch "${isolated[@]}" "$root/scripts/$program" "$version" "$@"
