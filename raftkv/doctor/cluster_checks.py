@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
@@ -351,6 +352,7 @@ def _speed(member: ExaminedMember) -> tuple[float, float]:
     first, second = member.clocks
     seconds = second.responded - first.responded
     unknown = (first.responded - first.asked) + (second.responded - second.asked)
+    unknown += time.get_clock_info("monotonic").resolution  # 15.6 ms on Windows before Python 3.13
     return (second.steady - first.steady) / seconds, unknown / seconds
 
 

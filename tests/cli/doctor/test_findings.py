@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -478,6 +479,15 @@ def test_speed_of_clocks_does_not_matter_without_leases():
         member.reply.examination.settings["LEASES"] = "off"
     assert ("critical", "clock_speed", [3]) in findings(seen)
     seen[2].reply.examination.settings["LEASES"] = "off"
+    assert findings(seen) == []
+
+
+def test_step_of_a_coarse_clock_is_no_difference_in_speed(monkeypatch):
+    seen = cluster()
+    change_clock(speed=1.05)(seen)
+    first, second = seen[2].clocks
+    step_s = 0.05 * (second.responded - first.responded)
+    monkeypatch.setattr("time.get_clock_info", lambda _: SimpleNamespace(resolution=step_s))
     assert findings(seen) == []
 
 
