@@ -255,7 +255,7 @@ class OsDisk:
         self._refill()
 
     def names(self, directory: str) -> list[str]:
-        return os.listdir(directory)
+        return _system.listdir(directory)
 
     def make_directory(self, directory: str) -> None:
         _system.mkdir(directory, 0o700)

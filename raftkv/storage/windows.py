@@ -17,6 +17,7 @@ import sys
 import time
 from collections.abc import Callable, Collection
 from ctypes import c_int64, c_uint32, c_uint64, c_void_p, c_wchar_p, pointer
+from pathlib import Path
 from typing import Final, TypeVar
 
 assert sys.platform == "win32"
@@ -83,8 +84,7 @@ def open(path: str, flags: int, mode: int = 0) -> int:
     """Supports O_RDONLY, O_RDWR, O_CREAT and O_CREAT | O_TRUNC. A new file has the access rights of its directory."""
     if os.path.isdir(path):  # Windows would deny access, as if the file were busy
         raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
-    if os.path.isfile(os.path.dirname(path)):  # Windows would report a missing file, which counts as damage
-        raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
+    _refuse_file_as_directory(os.path.dirname(path), path)
     access = _GENERIC_READ | (_GENERIC_WRITE if flags & os.O_RDWR else 0)
     disposition = _CREATE_ALWAYS if flags & os.O_TRUNC else _OPEN_ALWAYS if flags & os.O_CREAT else _OPEN_EXISTING
     return _retry(lambda: _open(path, access, disposition))
@@ -145,6 +145,11 @@ def remove(path: str) -> None:
     _retry(lambda: _check(_kernel.DeleteFileW(os.fspath(path)), path))
 
 
+def listdir(path: str) -> list[str]:
+    _refuse_file_as_directory(path, path)
+    return os.listdir(path)
+
+
 def mkdir(path: str, mode: int) -> None:
     if os.path.isdir(path):  # for the root of a drive, Windows would deny access
         raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
@@ -175,6 +180,12 @@ def _open(path: str, access: int, disposition: int, flags: int = 0) -> int:
     except OSError:
         _kernel.CloseHandle(c_void_p(handle))
         raise
+
+
+def _refuse_file_as_directory(directory: str, path: str) -> None:
+    """Windows would report an invalid name, or a missing file, which counts as damage."""
+    if not os.path.isdir(directory) and any(map(os.path.isfile, (directory, *Path(directory).parents))):
+        raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
 
 
 def _is_on_file_server(path: str) -> bool:

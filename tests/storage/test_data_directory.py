@@ -11,7 +11,7 @@ from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory, NoStoppedNode, read_identity, stopped_node
 from raftkv.storage.interface import StorageError
 from tests.support.memory_disk import MemoryDisk
-from tests.support.platforms import IS_WINDOWS
+from tests.support.platforms import IS_WINDOWS, needs_posix
 from tests.support.storages import (
     DIRECTORY,
     INCARNATION,
@@ -26,6 +26,12 @@ from tests.support.storages import (
 )
 
 CLUSTER, OTHER = b"c" * 16, b"d" * 16
+ON_DENIED_ACCESS = (
+    "close the program that has it open"
+    if IS_WINDOWS
+    else "let the user who runs the node own the directory and what is in it"
+)
+SYSTEM_LOG = "the Event Viewer" if IS_WINDOWS else "the kernel's log"
 ADVICE = "give this node a directory of its own, or start the node to which it belongs"
 
 
@@ -45,6 +51,7 @@ def disk():
 # ---- a new directory -------------------------------------------------------------------------------------------------
 
 
+@needs_posix
 def test_directory_and_its_parents_are_made_for_the_owner_only(tmp_path):
     open_files(tmp_path / "data" / "node-1").close()
     assert (tmp_path / "data" / "node-1").stat().st_mode & 0o777 == 0o700
@@ -228,7 +235,7 @@ def test_no_file_stays_open_after_close(tmp_path):
 def test_file_instead_of_a_directory_is_refused(tmp_path):
     (tmp_path / "file").touch()
     for path in (tmp_path / "file", tmp_path / "file" / "node"):
-        with pytest.raises(StorageError, match=f"^{path}: Not a directory; name a directory$"):
+        with pytest.raises(StorageError, match=f"^{re.escape(str(path))}: Not a directory; name a directory$"):
             open_files(path)
 
 
@@ -279,10 +286,10 @@ def test_parent_on_a_file_system_without_fsync_is_accepted_if_the_directory_exis
 @pytest.mark.parametrize(
     ("operation", "error", "message"),
     [
-        ("lock", errno.EACCES, "Permission denied; let the user who runs the node own the directory and what is in it"),
+        ("lock", errno.EACCES, f"Permission denied; {ON_DENIED_ACCESS}"),
         ("create", errno.EROFS, "Read-only file system; mount the file system for writing"),
         ("create", errno.EMFILE, "Too many open files; raise the limit of open files (ulimit -n), then start the node"),
-        ("replace", errno.EIO, "Input/output error; check the disk (the kernel's log says more), then start the node"),
+        ("replace", errno.EIO, f"Input/output error; check the disk ({SYSTEM_LOG} says more), then start the node"),
     ],
 )
 def test_error_names_the_file_and_gives_advice(disk, operation, error, message):

@@ -11,7 +11,7 @@ import os
 import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, fields
 from hashlib import sha256
 from pathlib import Path
@@ -41,7 +41,7 @@ from raftkv.node.certificates import (
     load_key,
     new_certificate,
 )
-from raftkv.storage.disk import OS_DISK
+from raftkv.storage.disk import OS_DISK, locked_directory
 
 CLIENT_CA: Final = "ca"
 PEER_CA: Final = "peer-ca"
@@ -365,7 +365,7 @@ def write_file(path: Path, content: bytes, mode: int = 0o644) -> None:
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())
-            os.replace(temporary, path)
+            OS_DISK.replace(str(temporary), str(path))
         except BaseException:
             with suppress(OSError):
                 temporary.unlink()
@@ -376,21 +376,11 @@ def write_file(path: Path, content: bytes, mode: int = 0o644) -> None:
 @contextmanager
 def locked(folder: Path, on_wait: Callable[[], object] = lambda: None) -> Iterator[None]:
     """Create the folder, and wait until no other command has locked it."""
-    import fcntl  # here, because Windows has none
-
-    with file_errors(folder):
-        _make_folder(folder)
-        descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        with suppress(OSError):  # NFS can't lock a directory
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                on_wait()
-                fcntl.flock(descriptor, fcntl.LOCK_EX)
+    with ExitStack() as held:
+        with file_errors(folder):
+            _make_folder(folder)
+            held.enter_context(locked_directory(folder, on_wait))
         yield
-    finally:
-        os.close(descriptor)
 
 
 def _make_folder(folder: Path) -> None:
