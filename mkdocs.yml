@@ -30,8 +30,13 @@ markdown_extensions:
   - toc: { permalink: true }
 
 plugins:
-  - search:
-      separator: '[\s\-.,:()=`"]+'
+  - search: # scripts/site_search.js changes how queries are matched
+      separator: '(?:[\s\-.,:;?!()\[\]{}<>=/*`"''’“”]|&(?:lt|gt|quot|amp|#x27);)+'
+      pipeline: [stemmer] # stop words stay in the index, because `get` and `every` are methods
+      fields:
+        title: { boost: 4 }
+        text: { boost: 1 }
+        page: { boost: 1 } # the title of the section's page
   - mkdocstrings:
       handlers:
         python:

@@ -10,6 +10,7 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.exceptions import PluginError
 from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))  # the page comes from this clone, whatever is installed
 
@@ -26,6 +27,18 @@ CARDS = re.compile(r"<!-- cards on the site:\n(.*?)-->", re.DOTALL)
 """Such links with pictures, side by side. Each line is `title | target | image | text`."""
 OUTSIDE = "repository/"
 """The site's folder for the files outside of docs/ that a page links to."""
+SEARCH_WEIGHTS = {
+    "repository/CHANGELOG.md": 0.4,
+    "repository/CONTRIBUTING.md": 0.7,
+    "operating/upgrading-old-releases.md": 0.5,
+    "operating/metrics.md": 0.7,
+    "programming/reference.md": 0.7,
+    "maintaining/": 0.6,
+    "learning/lab.md": 0.7,
+    "learning/paper.md": 0.7,
+    "learning/playground.md": 0.7,
+}
+"""These pages mention many topics, but are seldom the best answer to a user's question. Other pages weigh 1."""
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -65,6 +78,19 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
         text = LINK.sub(lambda link, source=source: relinked(source, link[0]), page.content_string)
         text = CARDS.sub(_cards, text)
         page.content_string = DIRECTIVE.sub(_directive, ON_SITE.sub(r"**[\1](\2)**", text))
+
+
+def on_page_markdown(_markdown: str, page: Page, **_: object) -> None:
+    """Set the page's weight in the search. Front matter could do that too, but GitHub would display it."""
+    for prefix, weight in SEARCH_WEIGHTS.items():
+        if page.file.src_uri.startswith(prefix):
+            page.meta["search"] = {"boost": weight}
+
+
+def on_env(_env: object, files: Files, **_: object) -> None:
+    """Append site_search.js to the theme's search worker."""
+    [worker] = (file for file in files if re.fullmatch(r"assets/javascripts/workers/search\..*\.js", file.src_uri))
+    worker.content_string += "\n;" + Path(__file__).with_name("site_search.js").read_text(encoding="utf-8")
 
 
 def _cards(comment: re.Match[str]) -> str:

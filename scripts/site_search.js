@@ -1,0 +1,179 @@
+// Lets the site's search answer whole questions. site_hooks.py appends this file to the search worker of Material.
+//
+// Material makes each word of a query a prefix. That bypasses lunr's stemmer and stop words, so the "I" and "a" of a
+// question match nearly every heading. No setting changes this. This file looks up each word in lunr's index by its
+// stem, and ranks the sections with BM25F. Only the last word, which the reader may still be typing, is also a prefix.
+// tests/manual/search.py shows the results.
+(() => {
+  "use strict";
+
+  // Each group has words that readers use for the same thing.
+  const SYNONYMS = `
+    node member server instance; machine host vm server; follower replica slave secondary; leader master primary;
+    memory ram; cpu core processor; disk storage ssd drive; database db store dataset; directory folder dir;
+    delete remove erase purge wipe clear flush; maximum max limit largest biggest; size big large; minimum fewest smallest;
+    fail failure crash die dies dead down; lose loss lost; recover recovery; slow latency slower;
+    fast speed performance throughput faster; setting configuration config option tune; change modify update;
+    expire expiry ttl; authentication auth login; admin administrator root; permission acl privilege restrict;
+    tls ssl encryption https; certificate cert; kubernetes k8s helm; docker container; quorum majority;
+    several multiple many; region datacenter geo wan; migrate import; downgrade rollback; rotate renew;
+    health healthy alive; persistence durability; notify notification subscribe watch watcher; stale outdated;
+    stop shutdown shut; hang stuck block; ui gui dashboard; cli shell; forgot forgotten forget; safe safety;
+    compare comparison versus vs differ; list scan iterate; batch bulk pipeline; job task; licence license;
+    grow increase raise; reduce shrink lower; need require; bootstrap founding; async asyncio;
+    add adding; request call command operation; quick quickly fast; upgrade update; reconnect disconnect;
+    exception error; type structure; previous earlier old older; choose pick; usage footprint consumption;
+    corrupt damaged; shard distribute; often frequent regularly; application app program; benchmark measure`;
+  // Words to ignore in addition to lunr's stop words, and words that say little about a question's topic.
+  const FILLER = `s t m don doesn isn won raftkv happen happens possible way mean want really someone anyone ok much
+    over during via goes everything anything something actually`;
+  const VAGUE = `use take make run need support find give see show work keep go one two many several more without before
+    after out up long always still best good now know handle available allow exist fix turn put same each`;
+  const WEIGHTS = {
+    synonym: 0.6,
+    prefix: 0.5,
+    vague: 0.5,
+    neighbours: 0.2, // for words that are close together both in the query and in the section
+    heading: 0.3, // for a heading that consists of the query's words
+    phrase: 2, // for the whole query, such as an error message
+    triple: 0.2, // for each three consecutive words of the query
+    identifier: 1.6, // for the reference's entry of exactly that name
+    introduction: 0.45, // Material multiplies the score of a page's introduction by 2.5 or more
+    k1: 1.5, // BM25: how slowly repetitions of a word stop counting
+    b: 0.6, // BM25: how much less a word counts in a long section
+  };
+
+  const stem = (word) => lunr.stemmer(new lunr.Token(word)).toString();
+  const split = (text) => text.toLowerCase().split(lunr.tokenizer.separator).filter(Boolean);
+  const wordsOf = (html) => split(html.replace(/<.*?>/g, " "));
+  const synonyms = SYNONYMS.split(";").map((group) => group.trim().split(" ").map(stem));
+  const filler = new Set(FILLER.split(/\s+/));
+  const vague = new Set(VAGUE.split(/\s+/).map(stem));
+  const stopWordFilter = lunr.stopWordFilter;
+  const isStopWord = (word) => filler.has(word) || !stopWordFilter(word);
+  const vocabulary = new Set();
+  const sections = new Map();
+  let builder;
+
+  const add = lunr.Builder.prototype.add;
+  lunr.Builder.prototype.add = function (section, attributes) {
+    builder = this;
+    const identifier = section.location.split("#raftkv.")[1]; // in the reference, such as Client.get
+    section.page = identifier ?? (section.parent ?? section).title;
+    const words = wordsOf(`${section.title} ${section.text}`);
+    for (const word of words) vocabulary.add(word);
+    sections.set(section.location, {
+      text: ` ${words.join(" ")}`,
+      length: words.length,
+      heading: wordsOf(section.title).filter((word) => !isStopWord(word)).map(stem),
+      names: identifier ? [split(identifier).join(" "), split(identifier).at(-1)] : [],
+      boost: section.boost ?? 1,
+      isIntroduction: !section.parent,
+    });
+    add.call(this, section, attributes);
+  };
+
+  /** Return the index terms that a word stands for, each with its weight. */
+  function alternatives(word, isPrefix) {
+    const terms = new Map();
+    const root = stem(word);
+    if (isPrefix) for (const each of vocabulary) if (each.startsWith(word)) terms.set(stem(each), WEIGHTS.prefix);
+    for (const term of synonyms.filter((group) => group.includes(root)).flat()) terms.set(term, WEIGHTS.synonym);
+    return terms.set(root, 1);
+  }
+
+  /** Return the inverse document frequency of a term. */
+  function rarity(term) {
+    const { title, text } = builder.invertedIndex[term] ?? {};
+    return Math.log(1 + sections.size / (2 + Object.keys({ ...title, ...text }).length));
+  }
+
+  /** Return the best match of a word in each section. */
+  function bestMatches(word, isPrefix) {
+    const best = new Map();
+    const importance = vague.has(stem(word)) ? WEIGHTS.vague : 1;
+    const ownRarity = rarity(stem(word));
+    for (const [term, weight] of alternatives(word, isPrefix)) {
+      const posting = builder.invertedIndex[term] ?? {};
+      const maximum = importance * weight * Math.min(ownRarity, rarity(term));
+      for (const ref of Object.keys({ ...posting.title, ...posting.text, ...posting.page })) {
+        const count = (field) => (posting[field][ref]?.position.length ?? 0) * builder._fields[field].boost;
+        const length = 1 - WEIGHTS.b + (WEIGHTS.b * sections.get(ref).length) / builder.averageFieldLength.text;
+        const frequency = count("title") + count("page") + count("text") / length;
+        const score = (maximum * frequency) / (frequency + WEIGHTS.k1);
+        const fields = { title: posting.title[ref], text: posting.text[ref] };
+        if (score > (best.get(ref)?.score ?? 0)) best.set(ref, { term, score, fields });
+      }
+    }
+    return best;
+  }
+
+  /** Tell whether two matches are at most two words apart. */
+  function areNeighbours(first, second) {
+    return ["title", "text"].some((field) =>
+      first.fields[field]?.position.some((a) => second.fields[field]?.position.some((b) => Math.abs(a - b) <= 2)),
+    );
+  }
+
+  /** Return the sections that match any of the typed words, in the form of lunr's results. */
+  function rank(typed) {
+    // The numbers in a pasted message, such as an address, would match every example.
+    if (typed.length > 5) typed = typed.filter((word) => !/^\d+$/.test(word));
+    const words = typed.every(isStopWord) ? typed : typed.filter((word) => !isStopWord(word));
+    const results = new Map();
+    let previous = new Map();
+    for (const word of new Set(words)) {
+      const isPrefix = word === typed.at(-1) && (words.length === 1 || !vocabulary.has(word));
+      const matches = bestMatches(word, isPrefix);
+      for (const [ref, match] of matches) {
+        if (!results.has(ref)) results.set(ref, { ref, score: 0, terms: new Set(), matchData: new lunr.MatchData() });
+        const result = results.get(ref);
+        // Material looks here for the word as it was typed, and cannot highlight a position twice.
+        result.matchData.metadata[word] = result.terms.has(match.term) ? {} : match.fields;
+        if (result.terms.has(match.term)) continue;
+        result.terms.add(match.term);
+        result.score += match.score;
+        const before = previous.get(ref);
+        if (before && areNeighbours(before, match)) result.score += WEIGHTS.neighbours * (before.score + match.score);
+      }
+      previous = matches;
+    }
+    const phrase = typed.join(" ");
+    const triples = typed
+      .map((_, start) => typed.slice(start, start + 3))
+      .filter((triple) => triple.length === 3 && triple.filter(isStopWord).length < 2)
+      .map((triple) => ` ${triple.join(" ")}`);
+    for (const result of results.values()) {
+      const { text, heading, names, boost, isIntroduction } = sections.get(result.ref);
+      const covered = heading.filter((term) => result.terms.has(term)).length / Math.max(heading.length, 2);
+      result.score *= boost * (1 + WEIGHTS.heading * covered);
+      if (isIntroduction) result.score *= WEIGHTS.introduction;
+      if (text.includes(` ${phrase}`)) result.score *= WEIGHTS.phrase;
+      if (names.includes(phrase)) result.score *= WEIGHTS.identifier;
+      result.score *= 1 + WEIGHTS.triple * triples.filter((triple) => text.includes(triple)).length;
+    }
+    return [...results.values()];
+  }
+
+  // Material lowers the score of a section for each missing word that passes this filter.
+  const build = lunr.Builder.prototype.build;
+  lunr.Builder.prototype.build = function () {
+    lunr.stopWordFilter = (word) => !isStopWord(word) && !vague.has(stem(word));
+    return build.call(this);
+  };
+
+  // In this manual, a leading dash begins an option. lunr would exclude -word, and reject --word.
+  const parse = lunr.QueryParser.prototype.parse;
+  lunr.QueryParser.prototype.parse = function () {
+    this.lexer = new lunr.QueryLexer(this.lexer.str.replace(/(^|\s)-+/g, "$1"));
+    return parse.call(this);
+  };
+
+  // Material has appended * to each word, and has turned "quoted words" into +quoted +words.
+  const search = lunr.Index.prototype.search;
+  lunr.Index.prototype.search = function (query) {
+    const hasOperator = /(^|\s)(\+|\*|title:|text:)\w|\w[~^]\d/.test(query);
+    const results = hasOperator ? search.call(this, query) : [];
+    return results.length ? results : rank(split(query.replaceAll("+", " ")));
+  };
+})();

@@ -1,0 +1,1 @@
+"""Tests of the site that MkDocs builds from the manual."""
