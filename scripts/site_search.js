@@ -23,23 +23,24 @@
     grow increase raise; reduce shrink lower; need require; bootstrap founding; async asyncio;
     add adding; request call command operation; quick quickly fast; upgrade update; reconnect disconnect;
     exception error; type structure; previous earlier old older; choose pick; usage footprint consumption;
-    corrupt damaged; shard distribute; often frequent regularly; application app program; benchmark measure`;
+    corrupt damaged; shard distribute; often frequent regularly; application app program; benchmark measure;
+    embed embedded; address endpoint; verify verification; refuse reject deny; mac macos; recommend advice`;
   // Words to ignore in addition to lunr's stop words, and words that say little about a question's topic.
   const FILLER = `s t m don doesn isn won raftkv happen happens possible way mean want really someone anyone ok much
     over during via goes everything anything something actually`;
   const VAGUE = `use take make run need support find give see show work keep go one two many several more without before
-    after out up long always still best good now know handle available allow exist fix turn put same each`;
+    after out up long always still best good now know handle available allow exist fix turn put same each no`;
   const WEIGHTS = {
     synonym: 0.6,
     prefix: 0.5,
     vague: 0.5,
     neighbours: 0.2, // for words that are close together both in the query and in the section
-    heading: 0.3, // for a heading that consists of the query's words
+    heading: 0.6, // for a heading that consists of the query's words
     phrase: 2, // for the whole query, such as an error message
     triple: 0.2, // for each three consecutive words of the query
     identifier: 1.6, // for the reference's entry of exactly that name
     introduction: 0.45, // Material multiplies the score of a page's introduction by 2.5 or more
-    k1: 1.5, // BM25: how slowly repetitions of a word stop counting
+    k1: 1.8, // BM25: how slowly repetitions of a word stop counting
     b: 0.6, // BM25: how much less a word counts in a long section
   };
 
@@ -50,7 +51,7 @@
   const filler = new Set(FILLER.split(/\s+/));
   const vague = new Set(VAGUE.split(/\s+/).map(stem));
   const stopWordFilter = lunr.stopWordFilter;
-  const isStopWord = (word) => filler.has(word) || !stopWordFilter(word);
+  const isStopWord = (word) => filler.has(word) || (!stopWordFilter(word) && word !== "no");
   const vocabulary = new Set();
   const sections = new Map();
   let builder;
