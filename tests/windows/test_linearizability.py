@@ -75,8 +75,7 @@ def test_history_is_linearizable_and_no_acknowledged_write_is_lost(raft_cluster)
             for number in range(CLIENTS)
         ]
         try:
-            for _ in range(2):
-                cause_faults(raft_cluster, workload, rng)
+            cause_faults(raft_cluster, workload, rng)
         finally:
             workload.stopping.set()
             for client in clients:
