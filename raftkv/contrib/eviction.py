@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import time
 from contextlib import suppress
 from typing import Final
@@ -11,7 +12,6 @@ from weakref import WeakKeyDictionary
 from raftkv import Client, Error
 from raftkv.client.internal import is_spared
 from raftkv.contrib.common import warn_once
-from raftkv.protocol import shell
 
 _CHECK_S: Final = 60.0
 """A quota may be set while the program runs."""
@@ -32,7 +32,7 @@ def warn_of_eviction(client: Client, prefix: str, *folders: str) -> None:
             if any(name.startswith(prefix + each) or (prefix + each).startswith(name) for each in folders):
                 warn_once(
                     f"the evicting quota on {name!r} can delete data of the tasks under {prefix!r}: keep such quotas "
-                    f"to the prefixes of caches, and remove this one with `raftkv QUOTA {shell.quote(name)} none`"
+                    f"to the prefixes of caches, and remove this one with `raftkv QUOTA {shlex.quote(name)} none`"
                 )
 
 
