@@ -184,7 +184,7 @@ def _open(path: str, access: int, disposition: int, flags: int = 0) -> int:
 
 def _refuse_file_as_directory(directory: str, path: str) -> None:
     """Windows would report an invalid name, or a missing file, which counts as damage."""
-    if not os.path.isdir(directory) and any(map(os.path.isfile, (directory, *Path(directory).parents))):
+    if not os.path.isdir(directory) and any(map(os.path.isfile, (Path(directory), *Path(directory).parents))):
         raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
 
 
