@@ -56,8 +56,9 @@ def test_abstract_socket_is_reached():
         assert manager.recv(100) == b"READY=1"
 
 
-def test_lost_service_manager_does_not_stop_the_node(tmp_path, caplog):
-    ServiceManager({"NOTIFY_SOCKET": str(tmp_path / "gone")}).tell("READY=1")
+def test_lost_service_manager_does_not_stop_the_node(caplog):
+    with socket_directory() as directory:
+        ServiceManager({"NOTIFY_SOCKET": str(directory / "gone")}).tell("READY=1")
     assert "can't be told READY=1: No such file or directory" in caplog.text
 
 
