@@ -16,6 +16,7 @@ case "${1:-}" in
 *) wrong_usage "the first argument must be a version of Python, such as 3.14" ;;
 esac
 wine=/usr/lib/wine/wine64
+wineserver=/usr/lib/wine/wineserver64
 place=$root/.venv-windows/$version
 # Users have a virtual environment too. Its python.exe only starts the real interpreter, as another process.
 python=$place/venv/Scripts/python.exe
@@ -76,10 +77,7 @@ create_prefix() (
 
 # Python under Wine gets pipes, so that it behaves the same whether this script has a terminal or a log file.
 under_wine() {
-    : | (
-        trap '"${wine%/*}/wineserver" -k || true' EXIT # a remaining process of this prefix would keep the pipe open
-        "$wine" "$@"
-    ) 2>&1 | cat
+    : | "$wine" "$@" > >(cat) 2>&1 # a pipeline would also wait for the processes that a failed test has left
 }
 
 # One data directory is created on Linux, and one on Windows. Each moves to the other system and back.
@@ -90,15 +88,20 @@ move_data() {
         on_windows second 0 && on_linux second 1 && on_windows second 2
 }
 
-run_tests() {
-    local status=0
+start_wine() {
     ip link set lo up
     unset DISPLAY WAYLAND_DISPLAY PYTHONDONTWRITEBYTECODE "${!PIP_@}"
     export LANG=C.UTF-8 WINEDEBUG=-all WINEPREFIX=$WINE_SCRATCH/prefix WINEPATH=Z:$place/python/Library/bin
     # The last of these prefers Microsoft's C library, which comes with Python, to Wine's.
     export WINEDLLOVERRIDES="mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;mountmgr.sys=;ucrtbase=n,b"
     export PIP_NO_INDEX=1 PIP_FIND_LINKS=file:///Z:${place// /%20}/wheels PIP_DISABLE_PIP_VERSION_CHECK=1
+    mkdir -- "$WINEPREFIX"
+    "$wineserver" --persistent
     create_prefix
+}
+
+run_tests() {
+    local status=0
     if ! is_installed; then
         under_wine "$place/python/python.exe" -m venv --without-pip "Z:$place/venv"
         exclusively under_wine "$python" -m pip install -q --no-build-isolation -e .
@@ -113,8 +116,16 @@ run_tests() {
 
 cd -- "$root"
 if [ -n "${WINE_SCRATCH:-}" ]; then # the last line has started this script again, inside the namespaces
-    run_tests "$@"
-    exit
+    trap 'exit 130' INT TERM
+    start_wine
+    # Without its server, Wine's programs hang.
+    { "$wineserver" --wait && die "Wine's server has crashed, so the tests have no result: run them again"; } &
+    watchdog=$!
+    run_tests "$@" &
+    status=0
+    wait -n "$watchdog" $! || status=$?
+    kill "$watchdog" 2>/dev/null && "$wineserver" --kill
+    exit "$status"
 fi
 isolated=(unshare --net --pid --mount-proc --kill-child)
 "${isolated[@]}" true 2>/dev/null || die "cannot create namespaces: run this as root on Linux"
