@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
+from contextlib import suppress
 from typing import Final
 
 from raftkv.local.forks import close_in_forks
@@ -34,7 +35,9 @@ class ReservedPort:
     def hold(self) -> None:
         """Reserve the port again, after the node has ended."""
         if self._socket is None:
-            self._socket = _bind(self.number)
+            # Windows may close a killed process's listener a little later. The port then stays without a reservation.
+            with suppress(PermissionError):
+                self._socket = _bind(self.number)
 
     def close(self) -> None:
         if self._socket is not None:
