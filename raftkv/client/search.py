@@ -19,6 +19,9 @@ leader's machine does not acknowledge the data, and after about twelve if it doe
 leader, the client need not wait that long: a former leader that still runs refuses the call, and if a response is late,
 the client asks all members again.
 
+If a load balancer is the only way to the cluster, the client first reconnects there without a search. The new stream
+carries only a ping until the status in its response has identified the cluster and its leader (`follow_ping`).
+
 A search changes only under the client's lock, and only the worker's thread runs its rounds. Any thread may call
 `why_no_leader` and `failure_of`, without the lock.
 """
@@ -185,11 +188,12 @@ class Search:
         return self.trusted() is leader or monotonic() - self.last_status_at(leader) < trust_s
 
     def last_balanced_route(self) -> KnownMember | None:
-        """Return the route to the last leader if it may pass through a load balancer, and so lead to the next one."""
+        """Return the route to the last leader if it may pass through a load balancer, and so lead to the next one.
+        Returns None if another address works too, since a search may find a faster or shorter route there."""
         route = self._last_leader
         if self.identity is None or route is None or route.route is Route.DIRECT or not route.may_be_shared:
             return None
-        return route
+        return route if all(member.error or member.address == route.address for member in self.members) else None
 
     def follow_ping(self, route: KnownMember, reply: StatusReply, response_s: float) -> KnownMember | None:
         """Use the status from a ping on a new connection in place of a round. Returns the leader, or None unless the

@@ -147,6 +147,16 @@ def test_client_follows_a_new_leader_through_its_balancer_without_a_status_call(
         assert client.incr("moves") == 2
 
 
+def test_client_with_a_tunnel_to_each_member_moves_to_that_of_the_new_leader(cluster):
+    tunnels = {id: cluster.proxy(id).address for id in (1, 2, 3)}
+    with Client([*tunnels.values()], 60) as client:
+        client.incr("tunnels")
+        successor = client.status()[0].leader_id % 3 + 1
+        cluster.lead(successor)
+        assert client.incr("tunnels") == 2
+        wait_until(lambda: client._cluster.search.leader.address == tunnels[successor], "it needs no relay", 20)
+
+
 @slow_test
 @pytest.mark.parametrize("release", [None, LAST_RELEASE])
 def test_client_sends_nothing_to_another_cluster_that_its_balancer_leads_to_now(cluster, release, tmp_path):

@@ -42,7 +42,10 @@ _THREAD_SCOPE: Final[ContextVar[_Owner]] = ContextVar("raftkv_semaphore_scope")
 
 def _scope_of_thread(thread: object) -> object:
     """Identify the thread in its current context. The thread pools of asyncio and AnyIO give each job a context of its
-    own, so a job does not own the permits that earlier jobs have acquired on the same thread."""
+    own, so a job does not own the permits that earlier jobs have acquired on the same thread.
+
+    The first call must come from outside `run_blocking`, which discards changes to the context. `Releasing` ensures
+    that, since it counts the holds before it runs a coroutine."""
     owner = _THREAD_SCOPE.get(None)
     if owner is None or owner.caller != thread:
         _THREAD_SCOPE.set(owner := _Owner(thread, object()))
