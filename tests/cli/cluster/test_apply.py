@@ -22,7 +22,7 @@ from raftkv.cli.cluster.rollout.membership import lockouts
 from raftkv.cli.cluster.rollout.package import read_package
 from raftkv.cli.cluster.rollout.remote import Remote
 from raftkv.cli.cluster.rollout.reports import INSTALLED_FILES
-from raftkv.cli.cluster.ssh.connections import Unreachable
+from raftkv.cli.cluster.ssh.connections import SshFailed
 from raftkv.cli.cluster.ssh.root_shell import RootShell
 from raftkv.doctor.certificates import MemberCertificates, SeenClient, TlsInUse
 from tests.cli.cluster.test_released_folders import SAMPLES, unpack
@@ -209,7 +209,7 @@ def test_only_member_is_found_until_its_replacement_has_taken_over(replacing, mo
 
 def test_removed_machine_is_not_given_up_if_ssh_reaches_none(replacing, monkeypatch):
     replacing.take(Step(Action.REVOKE, *read_description(ADMIN).removed))
-    monkeypatch.setattr(Remote, "run", Mock(side_effect=Unreachable("Permission denied")))
+    monkeypatch.setattr(Remote, "run", Mock(side_effect=SshFailed("Permission denied")))
     monkeypatch.setattr(site, "with_members", lambda now, _: replace(now, leader=2).with_member(2))
     assert run_main(main, DIR, "--yes").status == 1
     assert History(DIR).retired == set()

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.cli.cluster.ssh import connections, root_shell, tunnels
-from raftkv.cli.cluster.ssh.connections import Connections, Unreachable
+from raftkv.cli.cluster.ssh.connections import Connections, SshFailed
 from raftkv.cli.cluster.ssh.root_shell import NotRoot, RootShell, SudoPasswords
 from raftkv.cli.shell.command_line import split_literally, with_tool_first
 from tests.support.processes import wait_until
@@ -88,7 +88,7 @@ def test_root_is_tried_after_a_refusal_by_the_login_or_by_sudo(refusal, ssh):
 @pytest.mark.parametrize("error", ["Host key verification failed", "connect to host a port 22: Permission denied"])
 def test_no_other_user_is_tried_after_another_error(error, ssh):
     Path("error-for-deploy").write_text(f"A banner\n{error}\r\nConnection closed by UNKNOWN port 65535\n")
-    with pytest.raises(Unreachable, match=f"^{error}; try `ssh deploy@a`"):
+    with pytest.raises(SshFailed, match=f"^{error}; try `ssh deploy@a`"):
         echo(RootShell("a", ssh, SudoPasswords()))
     assert logins() == ["deploy@a"]
 
@@ -96,7 +96,7 @@ def test_no_other_user_is_tried_after_another_error(error, ssh):
 def test_first_refusal_is_reported_if_the_second_attempt_is_blocked(ssh):
     Path("error-for-deploy").write_text(DENIED)
     Path("error-for-root").write_text("Connection refused")
-    with pytest.raises(Unreachable, match=r"Permission denied.*Connection refused"):
+    with pytest.raises(SshFailed, match=r"Permission denied.*Connection refused"):
         echo(RootShell("a", ssh, SudoPasswords()))
 
 

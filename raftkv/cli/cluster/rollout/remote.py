@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv.cli.cluster.folder import Machine
 from raftkv.cli.cluster.rendering.templates import script
-from raftkv.cli.cluster.ssh.connections import SSH_FAILED, Connection, Connections, Unreachable, cause_in
+from raftkv.cli.cluster.ssh.connections import SSH_FAILED, Connection, Connections, SshFailed, cause_in
 from raftkv.cli.cluster.ssh.root_shell import RootShell, SudoPasswords
 from raftkv.cli.program import Failed
 from raftkv.protocol.addresses import is_loopback
@@ -65,7 +65,7 @@ class Remote:
             self._trace(f"{name}| {_FILE_CONTENTS.sub(_LEFT_OUT, line)}")
         reason = cause_in(errors, process.returncode)
         if process.returncode == SSH_FAILED:
-            raise Unreachable(f"the ssh connection was lost ({reason})")
+            raise SshFailed(f"the ssh connection was lost ({reason})")
         if process.returncode:
             raise Failed(output.strip() or reason)
         return output

@@ -42,7 +42,7 @@ from raftkv.cli.cluster.rollout.reports import (
     node_service,
     settings_in,
 )
-from raftkv.cli.cluster.ssh.connections import Connections, Unreachable
+from raftkv.cli.cluster.ssh.connections import Connections, SshFailed
 from raftkv.cli.cluster.ssh.root_shell import SudoPasswords
 from raftkv.cli.cluster.ssh.tunnels import Tunnels
 from raftkv.cli.program import Failed
@@ -161,7 +161,7 @@ class SshSite:
                 self._targets[machine] = choose_environment(options.package, facts_in(report))
             facts = facts_in(self._run(machine, verb, self._public_files(machine), *INSTALLED_FILES))
         except Failed as error:
-            if isinstance(error, Unreachable) or is_removed:
+            if isinstance(error, SshFailed) or is_removed:
                 self._unreachable[machine.id] = str(error)
                 return None
             return MachineState(obstacle=str(error))
@@ -296,7 +296,7 @@ class SshSite:
     def _run(self, machine: Machine, verb: str, files: Files, *words: str) -> str:
         remote, options, form = self._remotes[machine], self._options, self._cluster.form
         if self._has_begun and not remote.is_locked:
-            raise Unreachable("the ssh session that held its lock was lost")
+            raise SshFailed("the ssh session that held its lock was lost")
         wanted = self._targets[machine].name if machine in self._targets else ""
         if form == "compose":
             wanted = str(node_service(self._files[machine].get("compose.yaml", b"")).get("image", self._cluster.image))

@@ -40,11 +40,11 @@ _FOLLOW_UP: Final = re.compile("by UNKNOWN|^kex_exchange_id|^Disconnected from|^
 _REFUSED_LOGIN: Final = re.compile(r"Permission denied \(|Too many authentication failures")
 
 
-class Unreachable(Failed):
+class SshFailed(Failed):
     """ssh cannot connect to a machine, or has lost the connection."""
 
 
-class LoginRefused(Unreachable):
+class LoginRefused(SshFailed):
     """The machine's ssh server has refused the user, so another user may succeed."""
 
 
@@ -84,7 +84,7 @@ class Connection:
         self._lock, self._opened_at = threading.Lock(), time.monotonic()
 
     def open(self, trace: Callable[[str], None]) -> None:
-        """Connect and log in. ssh may ask questions at the terminal. Raises Unreachable."""
+        """Connect and log in. ssh may ask questions at the terminal. Raises SshFailed."""
         if self._configured_socket:
             check = ["ssh", "-S", self._configured_socket, "-O", "check", self.host]
             if (
@@ -104,7 +104,7 @@ class Connection:
         if self._jump and "forwarding" in self.log() and not _REFUSED_LOGIN.search(cause):
             why = self._jump.forwarding_failure(earlier) or "it forbids TCP forwarding, or cannot connect"
             cause = f"the jump host {self._jump.host} does not forward the connection ({why})"
-        raise (LoginRefused if _REFUSED_LOGIN.search(cause) else Unreachable)(f"{cause}; try `ssh {self.name}`")
+        raise (LoginRefused if _REFUSED_LOGIN.search(cause) else SshFailed)(f"{cause}; try `ssh {self.name}`")
 
     def reopen_if_lost(self) -> bool:
         """Connect again, without any question, if the connection has ended. Returns whether it is open."""
@@ -146,7 +146,7 @@ class Connections:
     def __init__(self, user: str | None = None, is_verbose: bool = False) -> None:
         """`user` is the value of --ssh-user."""
         self._user, self._is_verbose = user, is_verbose
-        self._by_route: dict[tuple[str, ...], Connection | Unreachable] = {}
+        self._by_route: dict[tuple[str, ...], Connection | SshFailed] = {}
         self._watchdog: subprocess.Popen[bytes] | None = None
         self._directory: Path | None = None
 
@@ -159,11 +159,11 @@ class Connections:
         return [*dict.fromkeys(["root", configured] if configured == _local_user() else [configured, "root"])]
 
     def connect(self, host: str, user: str) -> Connection:
-        """Return the connection to the host, which is opened at the first call. Raises Unreachable."""
+        """Return the connection to the host, which is opened at the first call. Raises SshFailed."""
         return self._connect(["-l", user, host])
 
     def log_in(self, host: str) -> Connection:
-        """Return a connection as the first of the `users` whom the host accepts. Raises Unreachable."""
+        """Return a connection as the first of the `users` whom the host accepts. Raises SshFailed."""
         refusals = []
         for user in self.users(host):
             try:
@@ -188,15 +188,15 @@ class Connections:
         settings = _settings(["-J", earlier_hops, *destination] if earlier_hops else destination)
         route = (settings.get("hostname") or " ".join(destination), *(settings.get(key, "") for key in _ROUTE))
         if route not in self._by_route:
-            self._by_route[route] = Unreachable("the jump hosts in your ssh configuration form a loop")
+            self._by_route[route] = SshFailed("the jump hosts in your ssh configuration form a loop")
             stem = self._private_directory() / str(len(self._by_route))
             try:
                 connection = Connection(destination, settings, stem, self._jump_host(settings.get("proxyjump", "")))
                 connection.open(self.trace)
                 self._by_route[route] = connection
-            except Unreachable as error:
+            except SshFailed as error:
                 self._by_route[route] = error
-        if isinstance(found := self._by_route[route], Unreachable):
+        if isinstance(found := self._by_route[route], SshFailed):
             raise found
         return found
 
@@ -207,8 +207,8 @@ class Connections:
         user, host, port = found[1], found[2].strip("[]"), found[3]
         try:
             return self._connect([*["-l", user] * bool(user), *["-p", port] * bool(port), host], earlier)
-        except Unreachable as error:  # no other user of the machine would get further
-            raise Unreachable(f"the connection to the jump host {host} failed: {error}") from None
+        except SshFailed as error:  # no other user of the machine would get further
+            raise SshFailed(f"the connection to the jump host {host} failed: {error}") from None
 
     def _private_directory(self) -> Path:
         if self._directory is None:

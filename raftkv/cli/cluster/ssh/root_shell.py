@@ -22,7 +22,7 @@ from raftkv.cli.cluster.ssh.connections import (
     Connection,
     Connections,
     LoginRefused,
-    Unreachable,
+    SshFailed,
     cause_in,
     spawn,
 )
@@ -71,7 +71,7 @@ class RootShell:
         self.connection: Connection | None = None
 
     def start(self, code: str, *arguments: str) -> subprocess.Popen[bytes]:
-        """Return the process, with three pipes, once the code runs as root. Raises Unreachable or NotRoot."""
+        """Return the process, with three pipes, once the code runs as root. Raises SshFailed or NotRoot."""
         if self._has_logged_in or self._host is None:
             return self._start(code, *arguments)
         refusals: list[Failed] = []
@@ -81,7 +81,7 @@ class RootShell:
                 return self._start(code, *arguments)
             except (LoginRefused, NotRoot) as error:
                 refusals.append(error)
-            except Unreachable as error:
+            except SshFailed as error:
                 if not refusals:
                     raise
                 refusals.append(error)  # the first refusal may have caused this, as with fail2ban
@@ -113,7 +113,7 @@ class RootShell:
         for line in output.splitlines():
             self._connections.trace(f"{self._host or login}| {line}")
         if process.returncode == SSH_FAILED:
-            raise Unreachable(f"{cause}; try `ssh {login}`")
+            raise SshFailed(f"{cause}; try `ssh {login}`")
         fix = "give an --ssh-user who is root or may use sudo"
         if not has_password:
             fix = f"run this at a terminal to enter a sudo password, or {fix} without a password"

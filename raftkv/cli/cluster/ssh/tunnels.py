@@ -18,7 +18,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final
 
 from raftkv.cli.arguments import WrongUsage, ssh_options
-from raftkv.cli.cluster.ssh.connections import Connection, Connections, Unreachable, spawn
+from raftkv.cli.cluster.ssh.connections import Connection, Connections, SshFailed, spawn
 from raftkv.cli.program import Failed
 from raftkv.client.threads import start
 from raftkv.doctor.remedies import commands_with_route
@@ -125,7 +125,7 @@ def through_ssh(program: str, arguments: argparse.Namespace, addresses: Iterable
                 raise WrongUsage(f"{host!r} is not a host name")
             try:
                 machines[address] = connections.log_in(host)
-            except Unreachable as error:
+            except SshFailed as error:
                 problems.append(f"{host} cannot be reached: {error}")
         if problems and not any(machines.values()):
             raise Failed(problems[0])
