@@ -19,6 +19,7 @@ from raftkv.cli import node
 from raftkv.local.launcher import input_socket
 from raftkv.rpc import stream
 from raftkv.rpc.sockets import connecting
+from raftkv.rpc.sockets.system import shut_down
 
 
 class Links:
@@ -80,8 +81,7 @@ class Links:
 
 def _break(connection: Any) -> None:
     if isinstance(connection, socket.socket):
-        with suppress(OSError):  # it has ended
-            connection.shutdown(socket.SHUT_RDWR)
+        shut_down(connection)
     else:
         connection.break_off()
 
