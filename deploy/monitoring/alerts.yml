@@ -26,18 +26,19 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: all members have vanished from Prometheus"
           description: >-
-            Nothing watches this cluster now. Check that its members still exist, and then the service discovery.
+            Prometheus no longer monitors this cluster. Check that its members still exist, and then check the service
+            discovery.
 
-      # The others may have a leader: then this member is cut off from them. An election takes one or two seconds.
+      # The others may have a leader: then this member is isolated from them. An election takes one or two seconds.
       - alert: RaftkvNoLeader
         expr: etcd_server_has_leader{job=~"raftkv.*"} == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} knows no leader"
+          summary: "{{ $labels.instance }} has no leader"
           description: >-
-            Its clients get errors. If all members say so, no majority can talk to each other. If only this one does,
-            look at its network and its log.
+            Requests to this member fail. If the alert fires for all members, the cluster has lost its quorum. If it
+            fires only for this member, check the member's network and log.
 
       # Five minutes leave room for a planned restart.
       - alert: RaftkvMemberDown
@@ -57,8 +58,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the leader has failed, and a new one was elected"
           description: >-
-            The former leader was killed, stalled or cut off, or all members were stopped. Look at its log, and at the
-            kernel's log for a lack of memory.
+            The former leader was killed, stalled or was isolated by a network partition, or all members were stopped.
+            Check its log, and check the kernel's log for out-of-memory kills.
 
       # A follower that crashes again and again may respond to every scrape. Planned work needs one or two restarts.
       - alert: RaftkvMemberRestarts
@@ -67,7 +68,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times within 30 minutes"
           description: >-
-            Look at the node's log before each start, and at the kernel's log for a lack of memory.
+            Read the node's last log lines before each restart, and check the kernel's log for out-of-memory kills.
 
       # Prometheus may reach a member that the leader can't reach, because of a firewall or a certificate.
       - alert: RaftkvPeerUnreachable
@@ -77,8 +78,8 @@ groups:
         annotations:
           summary: "the leader {{ $labels.instance }} can't reach member {{ $labels.peer }}"
           description: >-
-            This member gets no writes, so it does not count towards a majority. Look at the network between the two,
-            and at both logs.
+            The member receives no writes, so it cannot help to commit them. Check the network between the leader and
+            the member, and the logs of both.
 
       # In normal operation a member lacks the entries of some milliseconds. One that has just started, or gets a
       # snapshot, catches up within minutes.
@@ -89,8 +90,8 @@ groups:
         annotations:
           summary: "member {{ $labels.peer }} is {{ $value }} log entries behind"
           description: >-
-            It does not keep up with the writes, so it can't help to form a majority. Look at its disk, its processor and
-            its network.
+            The member's replication lag is high, so it cannot help to commit new writes. Check its disk, CPU and
+            network.
 
       # Each change interrupts writes for up to a second or two. A rolling restart of three members causes at most three.
       # An operator's transfers do not count. Only members that vote in one know of it, and none of 1.4.0 does.
@@ -104,7 +105,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has seen {{ $value | humanize }} new leaders within 15 minutes"
           description: >-
-            Usually a disk, a machine or the network stalls now and then. The client's command DOCTOR names the slow part.
+            The usual cause is a disk, a machine or a network that stalls intermittently. Run `raftkv doctor` to find
+            it.
 
       # A write waits for a sync of a majority of the disks. This is a fifth of the default ELECTION_TIMEOUT.
       - alert: RaftkvSlowDisk
@@ -116,8 +118,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a disk sync takes {{ $value | humanizeDuration }} (99th percentile)"
           description: >-
-            If raftkv_scheduling_delay_seconds is high too, the process is short of processor time. Otherwise move the
-            data directory to a faster disk, or move other programs away from this one.
+            If raftkv_scheduling_delay_seconds is high too, the process lacks CPU time. Otherwise move the data
+            directory to a faster disk, or stop other programs from using this disk.
 
       # Includes the network and the disks of a majority, so it also notices what no single disk shows. For members in
       # several regions, add their round trip to the limit.
@@ -130,25 +132,25 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a commit takes {{ $value | humanizeDuration }} (99th percentile)"
           description: >-
-            If RaftkvSlowDisk is silent, look at the network between the members and at the load of the leader's
-            processor.
+            If RaftkvSlowDisk is not firing, check the network latency between the members and the leader's CPU usage.
 
-      # After its end, no new connection succeeds. If a program renews your certificates later, lower both limits.
+      # After the expiry, no new connection succeeds. If a program renews your certificates later, lower both limits.
       - alert: RaftkvCertificateEnds
         expr: raftkv_certificate_expiry_timestamp_seconds{job=~"raftkv.*"} - time() < 30 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: {{ $labels.certificate }} ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            Replace the files; see "Certificates" in the manual. The node reads them again by itself.
+            Renew the certificate; see "Certificates" in the manual. The node reloads the files automatically.
 
       - alert: RaftkvClientCertificateEnds
         expr: min by (job) (raftkv_client_certificate_expiry_timestamp_seconds{job=~"raftkv.*"}) - time() < 30 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: a client's certificate ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: a client's certificate expires in {{ $value | humanizeDuration }}"
           description: >-
-            Run raftkv doctor as the administrator, which names the client. Renew its profile, and copy it there.
+            Run `raftkv doctor` as the administrator to identify the client. Renew its profile, and copy the profile to
+            the client's machine.
 
       # At the limit, all writes that need more space are refused. A fifth of it leaves time to delete keys.
       - alert: RaftkvStateNearlyFull
@@ -195,7 +197,7 @@ groups:
           description: >-
             The cache is too small to be of much use. Raise its quota, or cache less.
 
-      # NOSPACE and CORRUPT stop the writes of etcd's clients until an operator ends the alarm.
+      # NOSPACE and CORRUPT stop the writes of etcd's clients until an operator clears the alarm.
       - alert: RaftkvAlarm
         expr: raftkv_alarm{job=~"raftkv.*"} == 1
         labels: { severity: critical }
@@ -211,7 +213,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the state of member {{ $labels.peer }} differs from that of the majority"
           description: >-
-            Read the last line of its log, and look at its data. Then move its data directory away, and start it.
+            Read the last line of the member's log, and inspect its data, which may hold the only copy of a write. Then
+            move its data directory aside, and start the member.
 
       # The response to a read depends on the member. The alarm CORRUPT follows unless a majority decides.
       - alert: RaftkvStateDisputed
@@ -220,7 +223,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the members' states differ, and no majority agrees"
           description: >-
-            Start the members that are down, so that a majority can decide. If all run, DOCTOR says what to do.
+            Start the members that are down, so that a majority can decide which state is correct. If all members are
+            running, follow the advice of `raftkv doctor`.
 
       # Each cluster may acknowledge writes that the other lacks. A member that gives way by itself does so in seconds.
       - alert: RaftkvTwoClusters
@@ -256,7 +260,7 @@ groups:
         expr: increase(raftkv_snapshot_failures_total{job=~"raftkv.*"}[30m]) > 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} can't save its state"
+          summary: "{{ $labels.instance }} cannot save snapshots"
           description: >-
             The disk is full or failing. The node's log has the reason ("could not save its state").
 
@@ -270,8 +274,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} calls a second"
           description: >-
-            It has too many calls, too many waiting bytes, or a full store. The error that clients get names the
-            setting.
+            The node has too many calls in progress or too much pending data, or the store is full. The error that
+            clients receive names the setting for that limit.
 
       # The other limits only slow clients down for a moment.
       - alert: RaftkvLimitNear
@@ -283,7 +287,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit of {{ $labels.limit }}"
           description: >-
-            At 100% it refuses further ones. DOCTOR names the setting.
+            At 100%, the node refuses requests that need more of this resource. `raftkv doctor` names the setting to
+            raise.
 
       # Each connection needs a descriptor, and so do files. Without any, new clients are refused.
       - alert: RaftkvFewDescriptorsLeft
@@ -305,7 +310,7 @@ groups:
           description: >-
             Finish the upgrade.
 
-      # Such an error ends only one call, so nobody else may notice it.
+      # Such an error affects only one call, so nobody else may notice it.
       - alert: RaftkvInternalErrors
         expr: increase(raftkv_internal_errors_total{job=~"raftkv.*"}[1h]) > 0
         labels: { severity: warning }
@@ -358,7 +363,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} jobs have expired within ten minutes"
           description: >-
-            Their queue has no workers, or too few. The command DOCTOR names it.
+            Their queue has no workers, or too few. `raftkv doctor` names the queue.
 
       # Restarts of workers cost a job an attempt or two. Raise the limit for queues whose workers retry for long.
       - alert: RaftkvJobKeepsReturning
@@ -368,7 +373,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a job of {{ $labels.queue }} has had {{ $value }} attempts"
           description: >-
-            It fails each time, or ends its worker. The command DOCTOR names the job and the worker.
+            The job fails on every attempt, or crashes its worker. `raftkv doctor` names the job and the worker.
 
       # A worker that hangs still renews its lease, so its job never returns. Raise the limit for queues with longer
       # tasks.
@@ -399,7 +404,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value | humanize }} operations were denied within ten minutes"
           description: >-
-            A program uses a wrong prefix or password, or has lost a right. The command CLIENTS names it.
+            A program uses a wrong prefix or password, or has lost a permission. `raftkv clients` names the program.
 
       # The time comes from BACKUP --metrics or from kube-state-metrics, since a node can't know whether a backup has
       # reached the disk. The limit is for hourly backups, and lets two of them fail.
@@ -420,6 +425,6 @@ groups:
         for: 6h
         labels: { severity: warning }
         annotations:
-          summary: "no backup is known"
+          summary: "no successful backup has been reported"
           description: >-
             Set up backups, as "Make backups regularly" in the manual says.
