@@ -31,7 +31,7 @@ def unanswered(site, name):
     }
 
 
-def test_at_least_27_of_30_questions_are_answered(site):
+def test_at_least_57_of_60_questions_are_answered(site):
     missed = unanswered(site, "questions.txt")
     assert len(missed) <= 3, missed
 
