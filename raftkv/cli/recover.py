@@ -38,6 +38,7 @@ from raftkv.peers.belonging.lineage import (
 )
 from raftkv.peers.belonging.succession import is_new_cluster
 from raftkv.peers.belonging.types import Peers, Stop
+from raftkv.protocol import shell
 from raftkv.protocol.addresses import canonical, parse_members
 from raftkv.protocol.endpoints import parse_endpoints
 from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, LogPosition
@@ -53,7 +54,7 @@ from raftkv.storage.data_directory import (
     make_directories,
     read_identity,
 )
-from raftkv.storage.disk import OS_DISK, disk_errors, share_access
+from raftkv.storage.disk import OS_DISK, belongs_to_root, disk_errors, share_access
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.interface import Identity, StorageError
 from raftkv.storage.replacement import locked, member_files, replace_files
@@ -219,11 +220,10 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
         problem = "the token is incomplete, for another end of the log, or for other options"
         raise Failed(f"{node.directory}: {problem}; {_AGAIN}")
     kept = replace_files(node.directory, plan.write)
-    owner = kept.stat()
     return [
         *([f"the old files of member {node.id} are in {kept}"] if has_files else []),
-        *([f"`raftkv EXPORT --backup {kept}` prints their keys"] if old.last.index else []),
-        *([] if owner.st_uid or owner.st_gid else [_OWNED_BY_ROOT]),
+        *([f"`raftkv EXPORT --backup {shell.quote(str(kept))}` prints their keys"] if old.last.index else []),
+        *([_OWNED_BY_ROOT] if belongs_to_root(kept.stat()) else []),
         *plan.result,
         *([_RUN_INIT] if config.founding == "init" and not arguments.set_aside else []),
         *warnings,

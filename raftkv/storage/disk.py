@@ -350,6 +350,11 @@ def share_access(model: os.stat_result, path: Path) -> None:
             os.close(descriptor)
 
 
+def belongs_to_root(status: os.stat_result) -> bool:
+    """Whether root is both the owner and the group of a file. Windows reports root's ids for every file."""
+    return sys.platform != "win32" and status.st_uid == status.st_gid == 0
+
+
 READ_BYTES: Final = 1 << 20
 """How much is read at a time when a whole log or snapshot is read."""
 TEMPORARY_SUFFIX: Final = ".tmp"

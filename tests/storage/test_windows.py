@@ -3,12 +3,14 @@
 import os
 from contextlib import closing
 from itertools import islice
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv.raft.types import HardState
 from raftkv.storage import Storage
 from raftkv.storage.damage import is_damage
+from raftkv.storage.disk import belongs_to_root
 from raftkv.storage.interface import StorageError
 from tests.support.mock_windows import ACCESS_DENIED, DISK_FULL, LOCK_VIOLATION, SHARING_VIOLATION, MockFiles
 from tests.support.platforms import needs_posix
@@ -136,3 +138,10 @@ def test_files_of_the_explorer_do_not_prevent_a_first_start(start, tmp_path):
     (tmp_path / "node/desktop.ini").touch()
     with start() as storage:
         assert storage.last_index() == 0
+
+
+@pytest.mark.parametrize(("user", "group", "on_linux"), [(0, 0, True), (0, 7, False), (7, 0, False), (7, 7, False)])
+def test_no_file_belongs_to_root(windows, user, group, on_linux):
+    status = SimpleNamespace(st_uid=user, st_gid=group)
+    assert belongs_to_root(status) == on_linux
+    assert not windows.module.belongs_to_root(status)
