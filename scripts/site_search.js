@@ -11,7 +11,7 @@
   const SYNONYMS = `
     node member server instance; machine host vm server; follower replica slave secondary; leader master primary;
     memory ram; cpu core processor; disk storage ssd drive; database db store dataset; directory folder dir;
-    delete remove erase purge wipe clear flush; maximum max limit largest biggest; size big large; minimum fewest smallest;
+    delete remove erase purge wipe clear flush; maximum max limit largest biggest; size big large bigger larger huge; minimum fewest smallest;
     fail failure crash die dies dead down; lose loss lost; recover recovery; slow latency slower;
     fast speed performance throughput faster; setting configuration config option tune; change modify update;
     expire expiry ttl; authentication auth login; admin administrator root; permission acl privilege restrict;
@@ -20,7 +20,7 @@
     health healthy alive; persistence durability; notify notification subscribe watch watcher; stale outdated;
     stop shutdown shut; hang stuck block; ui gui dashboard; cli shell; forgot forgotten forget; safe safety;
     compare comparison versus vs differ; list scan iterate; batch bulk pipeline; job task; licence license;
-    grow increase raise; reduce shrink lower; need require; bootstrap founding; async asyncio;
+    grow increase raise; reduce shrink lower; need require spec; bootstrap founding; async asyncio;
     add adding; request call command operation; quick quickly fast; upgrade update; reconnect disconnect;
     exception error; type structure; previous earlier old older; choose pick; usage footprint consumption;
     corrupt damaged; shard distribute; often frequent regularly; application app program; benchmark measure;
