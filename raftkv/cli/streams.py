@@ -6,11 +6,14 @@ import errno
 import io
 import os
 import sys
+import time
 
 from raftkv.protocol.platforms import IS_WINDOWS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextlib import ExitStack
     from typing import TextIO
 
 
@@ -59,3 +62,26 @@ def read_typed_line() -> bytes:
     while not IS_WINDOWS and not select.select([sys.stdin], [], [], 0.1)[0]:
         pass
     return sys.stdin.buffer.readline()
+
+
+def open_keyboard(at_end: ExitStack) -> Callable[[float], bytes | None]:
+    """Let each key arrive at once and without an echo, until `at_end` is closed. Returns a function that waits up to
+    some seconds, and returns the pressed keys: None if there are none, and empty bytes if the terminal has gone."""
+    if sys.stdin is None or not is_terminal(sys.stdin):
+        return time.sleep
+    if sys.platform == "win32":
+        from raftkv.cli.windows_console import keys_after
+
+        return lambda seconds: keys_after(seconds) or None
+    else:  # noqa: RET505 (mypy skips only this branch when it checks for Windows)
+        import select
+        import termios
+
+        keyboard = sys.stdin.fileno()
+        at_end.callback(termios.tcsetattr, keyboard, termios.TCSADRAIN, termios.tcgetattr(keyboard))
+        input_, output, control, local, *speeds, characters = termios.tcgetattr(keyboard)
+        local &= ~(termios.ICANON | termios.ECHO)
+        # Ctrl-Z is turned off, since it would return to the shell without restoring the terminal.
+        characters[termios.VSUSP] = os.fpathconf(keyboard, "PC_VDISABLE").to_bytes(1, "little")
+        termios.tcsetattr(keyboard, termios.TCSADRAIN, [input_, output, control, local, *speeds, characters])
+        return lambda seconds: os.read(keyboard, 64) if select.select([keyboard], [], [], seconds)[0] else None

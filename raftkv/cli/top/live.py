@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import os
 import re
-import select
 import signal
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from shutil import get_terminal_size
-from typing import Any, Final, TextIO
+from typing import Final, TextIO
 
 from raftkv.cli.commands.programs import Terminated, caught
 from raftkv.cli.startup import signals
-from raftkv.cli.streams import enable_escape_sequences, is_terminal
+from raftkv.cli.streams import enable_escape_sequences, is_terminal, open_keyboard
 from raftkv.cli.top.picture import Screen, draw, leader_of
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.client import Client
@@ -29,13 +27,6 @@ from raftkv.rpc.errors import RpcError
 from raftkv.view.moment import Moment
 from raftkv.view.observer import INTERVAL_S, TIMEOUT_S, Observer
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
-
-try:
-    import termios
-except ImportError:  # Windows
-    _HAS_TERMIOS = False
-else:
-    _HAS_TERMIOS = True
 
 _QUIT: Final = re.compile(rb"[qQ\x04]|^\x1b*\Z")
 """q, Ctrl-D or Escape alone. Also matches an empty input, which means that the terminal has gone."""
@@ -182,31 +173,11 @@ def _screen(out: TextIO) -> Iterator[Callable[[float], bool]]:
         at_end.callback(lambda: (out.write(_LEAVE), out.flush()))
         enable_escape_sequences(out)
         out.write(_ENTER)
-        if sys.platform == "win32" and sys.stdin is not None and is_terminal(sys.stdin):
-            from raftkv.cli.windows_console import keys_after
-
-            yield lambda seconds: bool(keys := keys_after(seconds)) and is_quit(keys)
-            return
-        if sys.stdin is None or not sys.stdin.isatty() or not _HAS_TERMIOS:
-            yield threading.Event().wait  # only a signal ends the picture
-            return
-        keyboard = sys.stdin.fileno()
-        before = termios.tcgetattr(keyboard)
-        at_end.callback(termios.tcsetattr, keyboard, termios.TCSADRAIN, before)
-        termios.tcsetattr(keyboard, termios.TCSADRAIN, _key_by_key(before))
-        yield lambda seconds: bool(select.select([keyboard], [], [], seconds)[0]) and is_quit(os.read(keyboard, 64))
+        wait_for_keys = open_keyboard(at_end)
+        yield lambda seconds: (keys := wait_for_keys(seconds)) is not None and is_quit(keys)
 
 
 def is_quit(keys: bytes) -> bool:
     """Whether one of the pressed keys ends TOP. On a busy machine, several keys arrive together."""
     others, count = _OTHER_KEYS.subn(b"", keys)
     return bool(_QUIT.search(others)) and not (count and not others)
-
-
-def _key_by_key(attributes: list[Any]) -> list[Any]:
-    """Change a terminal's attributes so that each key arrives at once and is not shown. Ctrl-Z is off: it would leave
-    the shell on the alternate screen."""
-    input_, output, control, local, *speeds, characters = attributes
-    characters = [*characters]
-    characters[termios.VSUSP] = os.fpathconf(sys.stdin.fileno(), "PC_VDISABLE").to_bytes(1, "little")
-    return [input_, output, control, local & ~(termios.ICANON | termios.ECHO), *speeds, characters]
