@@ -157,3 +157,23 @@ def test_pages_for_etcds_tools_have_the_version_of_the_setting(tmp_path):
         assert json.loads(page("/version")) == {"etcdserver": "3.6.6", "etcdcluster": "3.6.0"}
         assert 'etcd_server_version{server_version="3.6.6"} 1' in page("/metrics")
         assert json.loads(page("/debug/vars"))["file_descriptor_limit"] > 0
+
+
+@slow_test
+def test_node_waits_for_its_stop_signal_despite_a_default_timeout_of_sockets(tmp_path):
+    program = """
+import signal, socket, sys, threading
+from raftkv import Client
+from raftkv.cli.node import main
+
+def write_and_stop():
+    with Client(sys.argv[2], timeout=60) as client:
+        client.set("k", "v")
+    signal.raise_signal(signal.SIGTERM)
+
+socket.setdefaulttimeout(0.001)
+threading.Thread(target=write_and_stop, daemon=True).start()
+sys.exit(main())
+"""
+    done = python(tmp_path, program, 1, *free_addresses(1))
+    assert done.status == 0, done.stderr

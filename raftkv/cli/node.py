@@ -333,6 +333,7 @@ class _StopSignals:
         self.is_starting = True
         self.received = threading.Event()
         self._reader, writer = socket.socketpair()
+        self._reader.setblocking(True)  # sitecustomize or a wrapper may have set a default timeout
         writer.setblocking(False)
         signal.set_wakeup_fd(writer.detach(), warn_on_full_buffer=False)
         for number in STOP_SIGNALS:
