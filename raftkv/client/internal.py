@@ -21,6 +21,8 @@ from raftkv.client.keys.signs_of_life import touch_lease as touch_lease
 from raftkv.protocol.celery_jobs import POINTER as POINTER
 from raftkv.protocol.celery_jobs import TAKES_PER_MOVE as TAKES_PER_MOVE
 from raftkv.protocol.celery_jobs import piece_keys as piece_keys
+from raftkv.protocol.shell import can_pass as can_pass
+from raftkv.protocol.shell import quote_bytes as quote_bytes
 from raftkv.protocol.spared_keys import is_spared as is_spared
 from raftkv.wire.raft_pb2 import HoldReport as HoldReport
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import shlex
 import time
 from contextlib import suppress
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from raftkv import Client, Error
-from raftkv.client.internal import is_spared
+from raftkv.client.internal import can_pass, is_spared, quote_bytes
 from raftkv.contrib.common import warn_once
 
 _CHECK_S: Final = 60.0
@@ -28,12 +26,20 @@ def warn_of_eviction(client: Client, prefix: str, *folders: str) -> None:
         return
     times[data] = now + _CHECK_S
     with suppress(Error):  # nodes of 1.1.0 have no quotas
-        for name in [os.fsdecode(quota.prefix) for quota in client.quotas() if quota.evict]:
+        for evicting in [quota.prefix for quota in client.quotas() if quota.evict]:
+            name = evicting.decode(errors="surrogateescape")
             if any(name.startswith(prefix + each) or (prefix + each).startswith(name) for each in folders):
                 warn_once(
                     f"the evicting quota on {name!r} can delete data of the tasks under {prefix!r}: keep such quotas "
-                    f"to the prefixes of caches, and remove this one with `raftkv QUOTA {shlex.quote(name)} none`"
+                    f"to the prefixes of caches, and remove this one with {removal_command(evicting)}"
                 )
+
+
+def removal_command(prefix: bytes) -> str:
+    """Return the command that removes the quota on this prefix, for a message."""
+    if can_pass(prefix):
+        return f"`raftkv QUOTA {quote_bytes(prefix)} none`"
+    return f"`client.set_quota({prefix!r}, None)`"
 
 
 def check_pieces_fit(client: Client, keys: list[bytes], size: int) -> None:
@@ -45,5 +51,5 @@ def check_pieces_fit(client: Client, keys: list[bytes], size: int) -> None:
             if quota.evict and keys[0].startswith(quota.prefix) and size > quota.max_bytes:
                 raise ValueError(
                     f"a message or result of {size:,} bytes is larger than the evicting quota on "
-                    f"{os.fsdecode(quota.prefix)!r}: raise or remove that quota"
+                    f"{quota.prefix.decode(errors='surrogateescape')!r}: raise or remove that quota"
                 )

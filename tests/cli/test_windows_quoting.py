@@ -1,8 +1,11 @@
 """The commands that messages suggest on Windows."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from raftkv.cli.words import split
+from raftkv.contrib.eviction import warn_of_eviction
 from raftkv.doctor.remedies import with_command
 from raftkv.protocol import shell
 
@@ -42,3 +45,16 @@ def test_program_with_a_blank_in_its_path_goes_by_its_name_or_follows_an_ampersa
     assert shell.command(str(python), "-m", "pip") == f'& "{python}" -m pip'
     monkeypatch.setenv("PATH", str(python.parent))
     assert shell.command(str(python), "-m", "pip") == "python.exe -m pip"
+
+
+@pytest.mark.parametrize(
+    ("prefix", "command"),
+    [
+        (b"tasks/a&b", 'raftkv QUOTA "tasks/a&b" none'),
+        (b"tasks/%x%", "client.set_quota(b'tasks/%x%', None)"),
+        (b"tasks/\xff", r"client.set_quota(b'tasks/\xff', None)"),
+    ],
+)
+def test_warning_of_eviction_has_a_command_that_keeps_the_prefix(caplog, prefix, command):
+    warn_of_eviction(Mock(quotas=lambda: [Mock(prefix=prefix, evict=True)]), "tasks/", "")
+    assert f"`{command}`" in caplog.text

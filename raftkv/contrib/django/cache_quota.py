@@ -16,6 +16,7 @@ from django.utils.module_loading import import_string
 
 from raftkv import Client, Error
 from raftkv.contrib.common import LOG
+from raftkv.contrib.eviction import removal_command
 
 _CHECK_S: Final = 60.0
 """The cluster may have been upgraded, or replaced by one without the quota."""
@@ -35,7 +36,7 @@ def _protect_sessions(prefix: str, key_prefix: str, backend: type) -> None:
         raise ImproperlyConfigured(
             f"a cache with MAX_BYTES would evict the sessions, which have the same KEY_PREFIX {key_prefix!r}: keep a "
             "cache with this KEY_PREFIX as SESSION_CACHE_ALIAS, and give the one with MAX_BYTES a new KEY_PREFIX. If "
-            f"MAX_BYTES was in use before, also remove its quota: raftkv QUOTA {prefix} none"
+            f"MAX_BYTES was in use before, also remove its quota with {removal_command(prefix.encode())}"
         )
 
 
