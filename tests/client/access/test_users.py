@@ -138,6 +138,8 @@ def test_password_for_a_user_who_logs_in_only_by_certificate_is_refused(cluster)
     assert done.status == 1
     assert line.startswith("ERROR FAILED_PRECONDITION: this user was added without a password")
     assert line.endswith("; nothing was done")
+    with pytest.raises(NotApplied, match="permission denied"):  # only root may learn how a user logs in
+        cluster.client(user="alice").users.set_password("robot", "secret")
 
 
 def test_asyncio_client_manages_users(cluster):
