@@ -119,7 +119,7 @@ if [ -n "${WINE_SCRATCH:-}" ]; then # the last line has started this script agai
     trap 'exit 130' INT TERM
     start_wine
     # Without its server, Wine's programs hang.
-    { "$wineserver" --wait && die "Wine's server has crashed, so the tests have no result: run them again"; } &
+    { "$wineserver" --wait && die "Wine's server has crashed, so the tests have no result: see docs/maintaining/testing.md"; } &
     watchdog=$!
     run_tests "$@" &
     status=0

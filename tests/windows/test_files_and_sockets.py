@@ -11,7 +11,8 @@ from raftkv.peers.probe import seems_stopped
 from raftkv.raft.types import HardState
 from raftkv.rpc.sockets import system
 from raftkv.rpc.sockets.listening import CannotListen, bind
-from raftkv.rpc.sockets.portable import wait_for
+from raftkv.rpc.sockets.portable import PolledSocket, wait_for
+from raftkv.rpc.sockets.system import shut_down
 from raftkv.storage import Storage
 from raftkv.storage.disk import OS_DISK, locked_directory
 from tests.support.platforms import IS_WINDOWS
@@ -85,3 +86,17 @@ def test_port_has_one_listener_and_refuses_connections_after_it():
         with pytest.raises(CannotListen, match=r"another process uses it.*netstat"):
             bind(address)
     assert seems_stopped(address)
+
+
+@pytest.mark.parametrize("is_polled", [False, True])
+def test_socket_that_is_closed_during_its_shutdown_stays_open_until_that_returns(is_polled):
+    class ClosedByItsReader(socket.socket):
+        def shutdown(self, how):
+            self.close()
+            descriptors.append(self.fileno())
+
+    descriptors, closed = [], ClosedByItsReader()
+    descriptor = closed.fileno()
+    shut_down(PolledSocket(closed, 1) if is_polled else closed)
+    assert descriptors == [descriptor]
+    assert closed.fileno() == -1
