@@ -142,4 +142,4 @@ if __name__ == "__main__":  # the process of a node, started by `_ServedNode`
     from raftkv.cli.node import main as run_node
 
     sys.argv[0] = "raftkv-node"
-    sys.exit(run_node())
+    sys.exit(run_node(port_option="--port"))

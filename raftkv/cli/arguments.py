@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn
 
 from raftkv.compiling import IS_COMPILED
 from raftkv.protocol.paths import parse_path
+from raftkv.protocol.shell import syntax_advice
 from raftkv.protocol.units import parse_seconds
 from raftkv.version import __version__
 
@@ -27,7 +28,7 @@ class Parser(argparse.ArgumentParser):
     """Raises WrongUsage where argparse would print the whole usage and exit."""
 
     def error(self, message: str) -> NoReturn:
-        raise WrongUsage(f"{message} (--help tells more)")
+        raise WrongUsage(f"{message} ({syntax_advice(sys.argv[1:]) or '--help tells more'})")
 
 
 def program_name() -> str:

@@ -18,6 +18,7 @@ from typing import Final
 from raftkv.cli.arguments import Parser, path, whole_number
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.node.certificates import load_ca, new_ca, new_certificate
+from raftkv.protocol import shell
 
 _PROGRAM: Final = "raftkv cert"
 _CA_NAME: Final = "ca"
@@ -91,7 +92,7 @@ def _make(arguments: argparse.Namespace) -> int:
         made = new_certificate(
             arguments.name, arguments.hosts, min(arguments.days or arguments.default_days, issuer.days_left()), issuer
         )
-        use = f"a client's options: --cacert {ca} --cert {cert} --key {key}"
+        use = "a client's options: " + shell.join(["--cacert", str(ca), "--cert", str(cert), "--key", str(key)])
         if arguments.hosts:
             use = f"for {', '.join(arguments.hosts)}\n"
             use += f"the node's settings: TLS_CERT = {cert}, TLS_KEY = {key}, TLS_CA = {ca}"

@@ -51,7 +51,7 @@ from raftkv.client.access.profile import choose_target
 from raftkv.client.client import Client, Error, NodeStatus
 from raftkv.protocol.lab import LAB_VERSION
 from raftkv.protocol.packages import describe_fallbacks, falls_back
-from raftkv.protocol.shell import quote
+from raftkv.protocol.shell import quote, syntax_advice
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
@@ -71,8 +71,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     disable_fork_handlers()
     if sys.stderr is None or not sys.stderr.isatty():  # a script may take any output there for a failure
         logging.getLogger("raftkv.client.certificate").addHandler(logging.NullHandler())
+    argv = sys.argv[1:] if argv is None else argv
     try:
-        arguments = _parse_arguments(program, sys.argv[1:] if argv is None else argv)
+        arguments = _parse_arguments(program, argv)
         if arguments.log_level:
             _log_to_stderr(arguments.log_level)
         access = access_in(arguments, os.environ, _password_of)
@@ -86,7 +87,9 @@ def main(argv: Sequence[str] | None = None) -> int:
             if arguments.commands:
                 lines = (words.to_text(os.fsencode(command)) for command in arguments.commands)
                 _run_lines(shell, lines, arguments.stop_at_error)
-                if shell.status and any(map(_lacks_quotes, arguments.commands, arguments.commands[1:])):
+                if shell.status and (hint := syntax_advice(argv)):
+                    print(f"{program}: {hint}", file=sys.stderr)
+                elif shell.status and any(map(_lacks_quotes, arguments.commands, arguments.commands[1:])):
                     print(
                         f"{program}: after -c, put each whole command in quotes: -c {quote('GET key')}", file=sys.stderr
                     )

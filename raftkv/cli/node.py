@@ -89,9 +89,11 @@ class NodeProgram:
     """As in `Start`."""
     owns_process: bool = False
     """Whether the process's own command line starts this node, so that the node can start itself again."""
+    port_option: str = ""
+    """The option with which the user chooses the node's port, if there is one."""
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def main(argv: Sequence[str] | None = None, *, port_option: str = "") -> int:
     """Run the program, which is also installed as `raftkv-node`. Returns the exit status: 0 stopped by a signal, 1
     cannot run, 2 wrong arguments or settings. With --health or --live: 0 yes, 1 no. With --check: 0, or the status
     with which a start would fail."""
@@ -104,7 +106,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 2
     ignored = ", ".join(etcd_variables(os.environ))
     warnings = [f"ignores {ignored}: only raftkv-etcd takes etcd's variables, also those for TLS"] if ignored else []
-    program = NodeProgram(_program(), warnings, [sys.stderr], owns_process=argv is None)
+    program = NodeProgram(_program(), warnings, [sys.stderr], owns_process=argv is None, port_option=port_option)
     return run(program, arguments, config)
 
 
@@ -161,6 +163,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""
+        if program.port_option and not is_elsewhere and f" {given.get(arguments.id)}: " in str(error):
+            advice = f" with {program.port_option}"
         node_log.refuse(program.name, f"{error}{advice}")
         return _exit_status(1, node_log)
     except NotAMember as error:

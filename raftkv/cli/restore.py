@@ -327,6 +327,8 @@ def check_directory(directory: str) -> None:
         raise Failed(f"{directory}: {error.strerror}; name a new directory") from None
     if UNFINISHED in names:
         raise Failed(f"{directory}: holds the files of an interrupted restore; empty it, and restore again")
+    if IDENTITY in names:
+        raise Failed(f"{directory}: is not empty, it holds the data of a node; name a new directory with --data-dir")
     if names:
         raise Failed(f"{directory}: is not empty, it holds {min(names)!r}; name a new directory")
     if outer := enclosing_data_directory(directory):

@@ -50,9 +50,7 @@ def first_word(text: str) -> tuple[str | None, str]:
                     r"no closing quote at the end of a word: in double quotes \" is a quote and \\ a backslash, but "
                     "not in single quotes"
                 )
-            raise ValueError(
-                "no closing quote at the end of a word: enclose the whole word in quotes, as in 'two words' or \"it's\""
-            )
+            raise ValueError('no closing quote at the end of a word: enclose the whole word in quotes, as in "a b"')
     return plain[0], text[plain.end() :]
 
 

@@ -22,6 +22,7 @@ from raftkv.client.errors import NOT_DONE, NotApplied, OutcomeUnknown, WrongType
 from raftkv.client.failures import REFUSALS, without_advice
 from raftkv.client.search import Backoff
 from raftkv.protocol.checksum import crc32c
+from raftkv.protocol.shell import path_problem
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
@@ -66,6 +67,8 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
     cluster.check(NOT_DONE)
     if not os.fspath(path):  # as from a script's unset variable
         raise WrongValue(f"the path is empty: name a new file or a directory; {NOT_DONE}")
+    if problem := path_problem(os.fspath(path)):
+        raise WrongValue(f"{problem}; {NOT_DONE}")
     directory = os.path.abspath(os.path.dirname(path))
     path = os.path.abspath(path)
     if not os.path.isdir(directory):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from raftkv.protocol.shell import path_problem
+
 
 def parse_path(text: str) -> Path:
     """Parse a path, and expand `~`, because the shell does not expand it in `--data-dir=~/raft`.
@@ -19,4 +21,6 @@ def parse_path(text: str) -> Path:
         raise ValueError(
             f"{text!r} has not been expanded: write the full path, or ./{text} if the name really begins with {text[0]}"
         )
+    if problem := path_problem(text):
+        raise ValueError(problem)
     return Path(expanded)

@@ -1,4 +1,4 @@
-"""Writes the commands that messages suggest, for the shell of this system.
+"""Writes the commands that messages suggest, for the shell of this system, and explains mistakes in its syntax.
 
 A program on Windows cannot tell whether its user has PowerShell or cmd.exe. So a command uses what both understand, and
 PowerShell's syntax where there is no common one. Commands for other machines use `shlex`.
@@ -6,10 +6,11 @@ PowerShell's syntax where there is no common one. Commands for other machines us
 
 from __future__ import annotations
 
+import ntpath
 import os
 import re
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from raftkv.protocol.platforms import IS_WINDOWS
@@ -70,6 +71,29 @@ def command(program: str, *arguments: str) -> str:
     name = os.path.basename(program)
     is_on_path = os.path.normcase(which(name) or "") == os.path.normcase(program)
     return join([name, *arguments]) if is_on_path else f"& {join([program, *arguments])}"
+
+
+def syntax_advice(arguments: Sequence[str]) -> str:
+    """Return what to add to an error if cmd.exe seems to have passed on a POSIX shell's syntax, or an empty text."""
+    if not IS_WINDOWS:
+        return ""
+    if any(word.startswith("'") and word.count("'") == 1 for word in arguments):
+        return "cmd.exe does not understand single quotes, so use double quotes"
+    return "in cmd.exe, # does not begin a comment, so leave the comment out" if "#" in arguments else ""
+
+
+def path_problem(path: str) -> str:
+    """Return why no file on this system can have this path, or an empty text. Windows would accept a colon, but write
+    to a hidden alternate data stream of another file."""
+    if not IS_WINDOWS:
+        return ""
+    if '"' in path:
+        return (
+            f'{path}: a path cannot contain a quote; Windows reads \\" as a quote, so leave out a backslash before the '
+            "closing quote, and put no quotes in an environment variable"
+        )
+    found = re.search(r"[:<>|?*]", ntpath.splitdrive(path)[1])
+    return f"{path}: on Windows, a file name cannot contain {found[0]!r}; choose another name" if found else ""
 
 
 def copy_command(directory: str, copy: str) -> str:

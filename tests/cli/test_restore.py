@@ -328,6 +328,8 @@ def test_directory_that_is_not_empty_is_left_alone(admin: Admin, backup: Path):
     error = admin.refused("restore", "backup", "1", *ADDRESSES, "--data-dir", "mine")
     assert "mine: is not empty, it holds 'letters'" in error
     assert contents(Path("mine")) == {"letters": b"dear"}
+    Path("mine/identity").touch()
+    assert "it holds the data of a node" in admin.refused("restore", "backup", "1", *ADDRESSES, "--data-dir", "mine")
 
 
 def test_restore_fills_the_top_of_a_mounted_volume(admin: Admin, backup: Path, driver: Driver):

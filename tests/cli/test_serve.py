@@ -73,6 +73,7 @@ def test_value_survives_a_restart_without_any_configuration(user):
         second = user.run("serve")
         assert (second.status, second.stderr.count("\n")) == (1, 1)
         assert "another process uses it" in second.stderr
+        assert second.stderr.endswith("choose another address with --port\n")
         server.send_signal(signal.SIGINT)
         assert server.wait(30) == 0
     assert (user.directory / "data/node-1").is_dir()

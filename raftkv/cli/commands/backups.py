@@ -25,6 +25,7 @@ from raftkv.client.errors import NotApplied, OutcomeUnknown
 from raftkv.client.internal import cluster_of
 from raftkv.client.threads import start
 from raftkv.protocol.metric_table import METRICS
+from raftkv.protocol.shell import path_problem
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
@@ -152,6 +153,8 @@ def metrics_file(text: str) -> Path:
     """The suffix also keeps a mistyped command from overwriting a backup."""
     if not text.endswith(".prom"):
         raise ValueError("name a file that ends with .prom, as the node exporter requires")
+    if problem := path_problem(text):
+        raise ValueError(problem)
     return Path(os.path.expanduser(text))
 
 

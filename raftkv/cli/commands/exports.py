@@ -92,6 +92,8 @@ def _field(name: str, data: bytes) -> dict[str, str]:
 def import_keys(client: Client, path: bytes = b"", missing: bool = False) -> str:
     """Check all lines, and then write the keys."""
     name = to_file_name(path)
+    if os.path.isdir(os.path.expanduser(name)):
+        raise UsageError(f"{name} is a directory: name a file with the output of EXPORT")
     try:
         if name:
             with open(os.path.expanduser(name), "rb") as file:

@@ -3,11 +3,15 @@
 import os
 
 from raftkv.cli.words import UsageError, printable
+from raftkv.protocol.shell import path_problem
 
 
 def to_file_name(word: bytes) -> str:
-    """Raises UsageError if the system has no such names: on Windows, they are always Unicode."""
+    """Raises UsageError if the system has no such names: on Windows, they are Unicode, and lack some characters."""
     try:
-        return os.fsdecode(word)
+        name = os.fsdecode(word)
     except UnicodeDecodeError:
         raise UsageError(f"the file name {printable(word)} is not in UTF-8") from None
+    if problem := path_problem(name):
+        raise UsageError(problem)
+    return name

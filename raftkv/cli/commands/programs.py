@@ -129,7 +129,7 @@ def run_program(held: Held, stdin: int | None, stdout: int | None) -> tuple[int,
     """Run the program. Returns its exit status (128 + n if signal n ended it), and those of STOP_SIGNALS that this
     process received. Raises an Error if the program did not start, or the lease was not renewed in time."""
     if not hasattr(os, "fork"):
-        reason = "on Windows it could outlive the lease: use the lock from Python"
+        reason = "on Windows it could outlive the lease; use WSL, or the Python client"
         raise NotApplied(f"cannot start {os.fsdecode(held.program[0])}: {reason}", "UNIMPLEMENTED")
     # If the client's password came from a file, an inherited RAFTKV_PASSWORD would have priority over that file.
     left_out = {*_PASSWORDS} if _PASSWORDS & held.environment.keys() else set()

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftkv.rpc.sockets.connecting import system_host
-from raftkv.rpc.sockets.system import AF_UNIX, FORBIDDEN_PORT, LIST_SOCKETS, allow_rebinding, is_forbidden
+from raftkv.rpc.sockets.system import AF_UNIX, FORBIDDEN_PORT, LIST_SOCKETS, TIME_WAIT, allow_rebinding, is_forbidden
 
 _BACKLOG: Final = 1024
 """The most connections that may wait to be accepted."""
@@ -112,7 +112,7 @@ def _explain(error: OSError) -> str:
         case errno.EADDRINUSE:
             return (
                 f"another process uses it, perhaps a node that runs already (see {LIST_SOCKETS}); stop that "
-                "process, wait a minute if the connection is in the state TIME-WAIT, or choose another address"
+                f"process, wait a minute if the connection is in the state {TIME_WAIT}, or choose another address"
             )
         case errno.EADDRNOTAVAIL:
             return "it is not an address of this machine; choose one that is"

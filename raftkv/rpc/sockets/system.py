@@ -24,6 +24,9 @@ AF_UNIX: Final[int | None] = getattr(socket, "AF_UNIX", None)
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
 WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
 
+TIME_WAIT: Final = "TIME-WAIT" if sys.platform == "linux" else "TIME_WAIT"
+"""How this system's tools spell the state of a recently closed connection."""
+
 _MOST_DESCRIPTORS: Final = 10_240 if sys.platform in ("darwin", "win32") else 1 << 20
 """On macOS, poll() fails with more than OPEN_MAX descriptors, and setrlimit() may refuse a higher limit. Windows has no
 limit, but each select() takes time for every socket."""
