@@ -68,6 +68,9 @@ _OTHER_STREAMS_FOR_EACH: Final = 5
 """The most streams of watches, renewals and the like, for each of MAX_CLIENT_STREAMS."""
 _LAST_RESPONSES_S: Final = 1.0
 """When the node stops, it ends the remaining calls with errors, and waits at most this long until these are sent."""
+_FIRST_RESPONSE_S: Final = 5.0
+"""A stream without a response after this long counts as idle, and does not delay a stop. etcd's Go client keeps a
+stream for renewals open even if it has no leases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +181,8 @@ class Listener:
         others = _OTHER_STREAMS_FOR_EACH * streams
         too_many = f"{others} streams are open already ({_OTHER_STREAMS_FOR_EACH} times MAX_CLIENT_STREAMS)"
         self._other_streams = lasting(others, too_many)
-        self._unanswered: set[AnyCall] = set()
+        self._unanswered: dict[AnyCall, float] = {}
+        """Stream -> when it was opened."""
         self._answered = threading.Condition()
 
     def limit_other_streams(self) -> None:
@@ -193,15 +197,16 @@ class Listener:
                 self.methods.add(path, replace(found, begin=partial(begin, found.begin)))
 
     def await_first_response(self, call: AnyCall) -> Callable[[], None]:
-        """Let `drain` wait for this stream until it ends, or until the returned function is called."""
+        """Let `drain` wait for this stream until it ends or the returned function is called, unless it is idle."""
 
         def release() -> None:
             if call in self._unanswered:
                 with self._answered:
-                    self._unanswered.discard(call)
+                    self._unanswered.pop(call, None)
                     self._answered.notify_all()
 
-        self._unanswered.add(call)
+        with self._answered:
+            self._unanswered[call] = time.monotonic()
         at_end(call, release)
         return release
 
@@ -288,6 +293,8 @@ class Listener:
         for calls in (self.calls, self.logins, self.long_calls, self.streams):
             calls.wait_idle(deadline - time.monotonic())
         with self._answered:
+            idle_before = time.monotonic() - _FIRST_RESPONSE_S
+            self._unanswered = {call: at for call, at in self._unanswered.items() if at > idle_before}
             self._answered.wait_for(lambda: not self._unanswered, max(deadline - time.monotonic(), 0.0))
 
     def _begin_http(self, connection: ServerConnection) -> Receiver:

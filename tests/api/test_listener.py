@@ -5,12 +5,14 @@ from __future__ import annotations
 import resource
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from queue import SimpleQueue
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -611,3 +613,16 @@ def test_usual_addresses_are_accepted(host: str) -> None:
     listening = new_server()
     assert listening.listen(f"{host}:{port}") == port
     close(listening)
+
+
+def test_stop_does_not_wait_for_a_keep_alive_stream_that_has_long_been_idle(monkeypatch):
+    server, a_minute_ago = new_server(), time.monotonic() - 60
+    with monkeypatch.context() as patch:
+        patch.setattr("raftkv.api.listener.time", Mock(monotonic=lambda: a_minute_ago))
+        server.await_first_response(Mock())
+    server.start()
+    draining = threading.Thread(target=server.drain, args=[3600], daemon=True)
+    draining.start()
+    draining.join(30)
+    server.stop()
+    assert not draining.is_alive()
