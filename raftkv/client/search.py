@@ -177,7 +177,7 @@ class Search:
         """Return the leader if it has responded recently, and otherwise None."""
         return self.leader if monotonic() - self._heard_at < _TRUST_S else None
 
-    def _last_status_at(self, leader: KnownMember) -> float:
+    def last_status_at(self, leader: KnownMember) -> float:
         """When a status of the client's cluster last arrived from this route's address, relayed or not."""
         return max(each.responded_at for each in (leader, *self.members) if each.address == leader.address)
 
@@ -196,7 +196,7 @@ class Search:
         """Whether the address of this route has recently led to the client's cluster. A race that has begun gets more
         time, since most of the first period has passed when the client gives up a hung member."""
         trust_s = 2 * _ROUTE_TRUST_S if is_racing else _ROUTE_TRUST_S
-        return self.trusted() is leader or monotonic() - self._last_status_at(leader) < trust_s
+        return self.trusted() is leader or monotonic() - self.last_status_at(leader) < trust_s
 
     def last_balanced_route(self) -> KnownMember | None:
         """Return the route to the last leader if it may pass through a load balancer, and so lead to the next one.

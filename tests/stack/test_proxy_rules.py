@@ -105,7 +105,8 @@ def lifetimes(*causes):
     net, leader = Network(), KnownMember("proxy:1")
     leader.route, session = Route.RELAY, net.session
     leader.may_be_shared = True
-    search = SimpleNamespace(leader=leader, asked_at=0, last_alternative_at=lambda _: leader.responded_at)
+    search = SimpleNamespace(leader=leader, asked_at=0, last_status_at=lambda _: leader.responded_at)
+    search.last_alternative_at = search.last_status_at
     health = HealthCheck(session, search, TIMEOUT)
     net.submit()
     for cause in causes:
@@ -134,6 +135,23 @@ def lifetimes(*causes):
 )
 def test_connection_through_a_proxy_that_may_be_only_slow_gets_more_time_than_the_last(cause, seconds):
     assert [*lifetimes(cause, cause, cause)] == seconds
+
+
+def test_status_of_a_follower_postpones_the_next_status_call_through_a_proxy():
+    net, leader, statuses = Network(), KnownMember("proxy:1"), [0]
+    leader.route, leader.may_be_shared = Route.RELAY, True
+    search = SimpleNamespace(leader=leader, asked_at=net.now, last_status_at=lambda _: statuses[-1])
+    search.last_alternative_at = lambda _: 0
+    health, connection = HealthCheck(net.session, search, TIMEOUT), Connection(leader)
+    connection.stream = SimpleNamespace(is_proxied=True, progress=0, send=len, ping=lambda: False)
+    net.submit()
+    net.reconnect()
+    net.send()
+    assert health.check(connection, net.now + 1) is Health.NEEDS_STATUS
+    search.asked_at = net.now + 1
+    statuses.append(net.now + 1)
+    assert health.check(connection, net.now + 1.1) is Health.GOOD
+    assert health.check(connection, net.now + 4) is Health.NEEDS_STATUS
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -127,13 +127,14 @@ class HealthCheck:
                 self._has_hung = True
                 return Health.DEPOSED
             is_serving = now - (self.served_at or {}).get(leader.address, -NEVER) < _SERVING_S
-            status_at = self._search.last_alternative_at(leader)
-            is_reachable = is_serving or status_at > now - waited + SLOW_S
+            late_since = now - waited + SLOW_S
+            is_reachable = is_serving or self._search.last_alternative_at(leader) > late_since
             if waited > self._backoff * self._timeout or self._is_silent(connection, is_reachable, now):
                 self._backoff *= 2
                 self._has_hung = True
                 return Health.DEAD
-            has_status = connection.is_balanced and is_reachable and now < status_at + _BALANCED_STATUS_INTERVAL_S
+            status_at = self._search.last_status_at(leader)
+            has_status = connection.is_balanced and status_at > max(late_since, now - _BALANCED_STATUS_INTERVAL_S)
             if not (is_serving or has_status or leader.is_backing_off(now)):
                 return Health.NEEDS_STATUS
         return Health.NEEDS_STATUS if session.awaits_etcd_api() or now > self.status_due_at else Health.GOOD
