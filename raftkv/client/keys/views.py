@@ -181,7 +181,11 @@ class View(_Decoded[V], MutableMapping[str, V]):
     def pop(self, key: str, default: T) -> V | T: ...
 
     def pop(self, key: str, default: object = _NO_DEFAULT) -> object:
-        """Delete the key and return its value. This is atomic. A value that cannot be decoded is not deleted."""
+        """Delete the key and return its value. This is atomic. A value that cannot be decoded is not deleted.
+
+        Like `update`, it raises `NotApplied` if other clients overwrite the key before each attempt. For such a key,
+        use the client's `transaction(then=[Get(key), Delete(key)])`, and decode the value yourself.
+        """
         whole = self._prefix.key(key)
         value: object = default
 
