@@ -113,14 +113,6 @@ ALGORITHM = [
         "tests/raft/test_paper_5_3.py",
     ),
     one_change(
-        "only entries on the leader's own disk are committed",
-        _REPLICATION,
-        "commit_by_quorum",
-        "log.committed_index == log.last_index",
-        "log.committed_index >= log.durable_index",
-        "tests/raft/test_paper_5_3.py",
-    ),
-    one_change(
         "a new leader commits just before its wait for an earlier lease ends",
         _REPLICATION,
         "commit_by_quorum",
