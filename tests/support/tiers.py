@@ -12,7 +12,7 @@ QUICK_FOLDERS = tuple(f"tests/{name}/" for name in ("raft", "storage", "state", 
 
 def pytest_addoption(parser):
     parser.addoption("--tier", action="append", choices=TIERS, help="only the tests of this tier; can be repeated")
-    parser.addoption("--shard", type=parse_shard, metavar="K/N", help="only every Nth file, beginning with the Kth")
+    parser.addoption("--shard", type=parse_shard, metavar="K/N", help="only the Kth of N parts of the tests")
 
 
 def pytest_ignore_collect(collection_path: Path, config):
@@ -28,10 +28,20 @@ def pytest_collection_modifyitems(config, items):
     named = tuple(argument for argument in config.args if "::" in argument)
     chosen = [item for item, tier in _with_tiers(items) if tier in wanted or item.nodeid.startswith(named)]
     if shard := config.getoption("shard"):
-        files = {*sorted({item.path for item in chosen})[shard]}
-        chosen = [item for item in chosen if item.path in files]
+        units = {*sorted({_shard_unit(item) for item in chosen})[shard]}
+        chosen = [item for item in chosen if _shard_unit(item) in units]
     config.hook.pytest_deselected(items=[*{*items} - {*chosen}])
     items[:] = chosen
+
+
+def _shard_unit(item):
+    """Return the name of the group of tests that a shard takes as a whole.
+
+    That is usually a file, because its tests may share a cluster. A test that boots its own hosts shares nothing and
+    takes minutes, so a file of such tests would make its shard much longer than the others.
+    """
+    has_own_hosts = item.nodeid.startswith("tests/hosts/") and "network" in item.fixturenames
+    return item.path, item.name if has_own_hosts else ""
 
 
 def _with_tiers(items):
