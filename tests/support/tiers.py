@@ -35,13 +35,13 @@ def pytest_collection_modifyitems(config, items):
 
 
 def _shard_unit(item):
-    """Return the name of the group of tests that a shard takes as a whole.
+    """Return a key for the group of tests that a shard takes as a whole.
 
     That is usually a file, because its tests may share a cluster. A test that boots its own hosts shares nothing and
     takes minutes, so a file of such tests would make its shard much longer than the others.
     """
     has_own_hosts = item.nodeid.startswith("tests/hosts/") and "network" in item.fixturenames
-    return item.path, item.name if has_own_hosts else ""
+    return item.path, (item.name if has_own_hosts else "")
 
 
 def _with_tiers(items):
