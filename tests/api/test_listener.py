@@ -619,7 +619,7 @@ def test_stop_does_not_wait_for_a_keep_alive_stream_that_has_long_been_idle(monk
     server, a_minute_ago = new_server(), time.monotonic() - 60
     with monkeypatch.context() as patch:
         patch.setattr("raftkv.api.listener.time", Mock(monotonic=lambda: a_minute_ago))
-        server.await_first_response(Mock())
+        server.await_first_response(Mock(add_callback=lambda _: True))
     server.start()
     draining = threading.Thread(target=server.drain, args=[3600], daemon=True)
     draining.start()
