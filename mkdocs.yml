@@ -3,7 +3,7 @@
 site_name: raftkv
 site_dir: build/site
 strict: true
-hooks: [scripts/site_hooks.py] # also makes the navigation, from docs/README.md
+hooks: [scripts/website/site_hooks.py] # also makes the navigation, from docs/README.md
 watch: [raftkv, config.ini]
 
 validation:
@@ -30,7 +30,7 @@ markdown_extensions:
   - toc: { permalink: true }
 
 plugins:
-  - search: # scripts/site_search.js changes how queries are matched
+  - search: # scripts/website/site_search.js changes how queries are matched
       separator: '(?:[\s\-.,:;?!()\[\]{}<>=/*`"''’“”]|&(?:lt|gt|quot|amp|#x27);)+'
       pipeline: [stemmer] # stop words stay in the index, because `get` and `every` are methods
       fields:

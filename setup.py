@@ -1,7 +1,7 @@
 """Names the modules that a wheel has in compiled form, mostly those that run for every read or write.
 
-scripts/build_backend.py says when they are compiled. mypyc makes C of the same source that plain Python runs, and the
-wheel has the source as well. With RAFTKV_OPTIMIZE=0, for tests, compiling takes a third of the time.
+scripts/package/build_backend.py says when they are compiled. mypyc makes C of the same source that plain Python runs,
+and the wheel has the source as well. With RAFTKV_OPTIMIZE=0, for tests, compiling takes a third of the time.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def compiled_modules(directory: str) -> list[Extension]:
 
     files = {library: [f"raftkv/{name}.py" for name in modules.split()] for library, modules in GROUPS.items()}
     return mypycify(
-        ["--config-file=scripts/compile.ini", f"--cache-dir={directory}/cache", *chain(*files.values())],
+        ["--config-file=scripts/package/compile.ini", f"--cache-dir={directory}/cache", *chain(*files.values())],
         separate=[(paths, library) for library, paths in files.items()],
         opt_level=os.environ.get("RAFTKV_OPTIMIZE", "2"),  # 3 gains nothing, nor does one library for all modules
         debug_level="0",
@@ -83,7 +83,7 @@ if os.path.exists(BUILD):
 setup(
     cmdclass={"build_py": BuildWithTemplates},
     ext_modules=compiled_modules(BUILD) if os.environ.get("RAFTKV_COMPILE") == "yes" else [],
-    long_description=run_path("scripts/description.py")["describe"](Path()),
+    long_description=run_path("scripts/package/description.py")["describe"](Path()),
     long_description_content_type="text/markdown",
     options={"build": {"build_base": BUILD}, "build_ext": {"parallel": os.cpu_count()}},
 )

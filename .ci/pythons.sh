@@ -1,4 +1,4 @@
-# The versions of Python that .ci/run tests, and where it gets them. Needs scripts/lib.sh.
+# The versions of Python that .ci/run tests, and where it gets them. Needs scripts/internal/lib.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
 oldest_version=$(sed -n 's/^requires-python = ">=\(.*\)"$/\1/p' "$root/pyproject.toml")

@@ -4,8 +4,8 @@
 #   scripts/build_wheel.sh [DIRECTORY]           where the wheel goes (default: dist in the repository)
 #   PYTHON=python3.12 scripts/build_wheel.sh     for another Python
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
 case "$#:${1:-}" in
 1:-h | 1:--help) show_help && exit ;;

@@ -9,8 +9,8 @@
 # their own, .venv-generate, and need Python 3.10, 3.11 or 3.12 (there are no builds for later ones). Where they
 # can't be had, --check compares the checksums that the last generation left in raftkv/wire/SHA256SUMS.
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
 tools=(grpcio-tools==1.62.3 grpcio==1.64.1 protobuf==4.25.3 mypy-protobuf==3.6.0 setuptools==75.8.2)
 names=(etcd/{kv,auth,rpc,lock,election} standard/{health,reflection})

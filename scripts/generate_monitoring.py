@@ -6,7 +6,7 @@ With --check it writes nothing, and exits with 1 if a page is out of date.
 
 from collections.abc import Mapping
 
-from generated_files import ROOT, as_markdown, update, with_generated_end
+from internal.generated_files import ROOT, as_markdown, update, with_generated_end
 
 from raftkv.doctor import finding_table
 from raftkv.protocol import metric_table

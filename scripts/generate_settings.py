@@ -12,7 +12,7 @@ import textwrap
 from collections.abc import Mapping
 from typing import Any
 
-from generated_files import ROOT, as_markdown, update, with_generated_end
+from internal.generated_files import ROOT, as_markdown, update, with_generated_end
 
 from raftkv.config import fields
 from raftkv.config.node_config import FIELDS

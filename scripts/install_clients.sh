@@ -9,8 +9,8 @@
 #   scripts/install_clients.sh               what the tests need
 #   scripts/install_clients.sh benchmarks    what the benchmarks need: etcd 3.5, its Go client, Kubernetes' servers, Redis
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 case "$*" in
 -h | --help) show_help && exit ;;
 "" | benchmarks) purpose=${1:-tests} ;;

@@ -7,8 +7,8 @@
 #   scripts/node.sh resume <id>    SIGCONT: it goes on
 #   scripts/node.sh start <id>     starts it again
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
 case "${1:-}" in
 -h | --help) show_help && exit ;;
@@ -17,4 +17,4 @@ stop | kill | pause | resume | start) [ $# -eq 2 ] || wrong_usage "expected: $1 
 esac
 is_number "$2" || wrong_usage "a node's id must be from 1 to 99, not '$2'"
 ensure_environment run
-exec "$root/.venv/bin/python" "$root/scripts/cluster.py" "$1" "$2"
+exec "$root/.venv/bin/python" "$root/scripts/internal/cluster.py" "$1" "$2"

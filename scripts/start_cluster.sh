@@ -13,8 +13,8 @@
 #   RAFTKV_BASE_PORT=PORT      the first node's port (default: that of the last cluster if it had N nodes too, else 50051)
 #   RAFTKV_START_SECONDS=30    how long to wait for the nodes, and then for a leader
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
 case "${1:-}" in -h | --help) show_help && exit ;; esac
 tls=()
@@ -25,4 +25,4 @@ done
 [ $# -le 1 ] || wrong_usage "expected at most one argument, the number of nodes, and --tls"
 is_number "${1-5}" || wrong_usage "the number of nodes must be from 1 to 99, not '$1'"
 ensure_environment run
-exec "$root/.venv/bin/python" "$root/scripts/cluster.py" up "${1-5}" ${tls[@]+"${tls[@]}"}
+exec "$root/.venv/bin/python" "$root/scripts/internal/cluster.py" up "${1-5}" ${tls[@]+"${tls[@]}"}

@@ -7,8 +7,8 @@
 #
 # The first run makes .venv and installs the dependencies. `.venv/bin/pytest --help` lists pytest's arguments.
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
 case "${1:-}" in -h | --help) show_help && exit ;; esac
 # pip and the tests start many processes: each would compile all that it imports.

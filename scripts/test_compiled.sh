@@ -6,8 +6,8 @@
 #
 # It compiles a copy of the repository, without optimization. That takes a minute or two.
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
 case "${1:-}" in -h | --help) show_help && exit ;; esac
 ensure_environment test

@@ -7,8 +7,8 @@
 # It needs root and micromamba, on Debian for x86-64. The first run installs Wine with apt, and puts that Python and its
 # packages into .venv-windows. Wine runs in namespaces of its own, so it reaches only loopback and leaves no process.
 
-# shellcheck source=scripts/lib.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/internal/lib.sh
+. "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
 case "${1:-}" in
 -h | --help) show_help && exit ;;

@@ -57,7 +57,14 @@ def test_image_gets_every_file_that_the_package_needs():
         *re.findall(r'^license-files = \["(.*?)"', (ROOT / "pyproject.toml").read_text(), re.M),
     ]
     needed += re.findall(r"scripts/\S+", (ROOT / "MANIFEST.in").read_text())
-    assert {*names} == {"raftkv", "pyproject.toml", "setup.py", "scripts/build_wheel.sh", "scripts/lib.sh", *needed}
+    assert {*names} == {
+        "raftkv",
+        "pyproject.toml",
+        "setup.py",
+        "scripts/build_wheel.sh",
+        "scripts/internal/lib.sh",
+        *needed,
+    }
     assert all((ROOT / name).exists() for name in names)
 
 

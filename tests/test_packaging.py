@@ -344,7 +344,7 @@ def test_all_types_that_the_client_returns_can_be_imported_for_annotations(clien
 
 @pytest.mark.parametrize("origin", ["https://user:secret@github.com/owner/kv", "git@github.com:owner/kv.git", ""])
 def test_description_has_no_relative_link(tmp_path: Path, origin: str) -> None:
-    describe = run_path(str(ROOT / "scripts/description.py"))["describe"]
+    describe = run_path(str(ROOT / "scripts/package/description.py"))["describe"]
     shutil.copy(ROOT / "README.md", tmp_path)
     commit = ["-c", "user.name=test", "-c", "user.email=test@localhost", "commit", "--allow-empty", "--message", "all"]
     for words in (["init"], commit, ["remote", "add", "origin", origin]) if origin else ():

@@ -177,9 +177,15 @@ def test_git_for_windows_checks_out_the_same_files(tmp_path: Path) -> None:
     assert [path for path in usual if usual[path] != windows.get(path)] == []
 
 
-def test_each_script_is_executable_unless_others_include_it() -> None:
+def test_each_script_is_executable() -> None:
     scripts = files(r"scripts/[^/]*\.sh|\.ci/[^/.]*")
-    assert [name for name, path in scripts.items() if not os.access(path, os.X_OK)] == ["scripts/lib.sh"]
+    assert [name for name, path in scripts.items() if not os.access(path, os.X_OK)] == []
+
+
+def test_the_index_of_scripts_names_each_script_and_folder() -> None:
+    named = re.findall(r"`(\w+(?:\.py|\.sh|/))`", (ROOT / "scripts/README.md").read_text(encoding="utf-8"))
+    entries = {name.split("/")[1] for name in files(r"scripts/.*")} - {"README.md"}
+    assert {name.rstrip("/") for name in named} == entries
 
 
 @pytest.mark.parametrize("name", ["raft_node.py", "storage.py", "client.py"])

@@ -2,8 +2,8 @@
 
 import json
 
-from scripts.lab_site import lab_files
-from scripts.playground_site import runtime_files
+from scripts.website.lab_site import lab_files
+from scripts.website.playground_site import runtime_files
 from tests.browser.controls import click
 
 EDITOR = "ace.edit('source')"

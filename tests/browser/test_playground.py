@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from raftkv.playground.lessons.course import LESSONS
-from scripts.playground_site import site_files
+from scripts.website.playground_site import site_files
 from tests.browser.controls import click, wait_for_text
 from tests.browser.playground import FAST, STATE_AT_REST, local_command, static_server, take_course
 from tests.browser.test_page import AXE

@@ -25,7 +25,14 @@ BEFORE_MACHINE_SCRIPT = "e4a27862ec15"
 """1.3.0, which has neither raftkv-machine nor `raftkv-node --check`."""
 _HOSTS_PYTHON = "3.13"
 _TOOLS = {"mmdebstrap": "mmdebstrap", "systemd-nspawn": "systemd-container", "ip": "iproute2", "ssh": "openssh-client"}
-_SOURCES = ("raftkv", "deploy", "scripts/build_backend.py", "scripts/description.py", "pyproject.toml", "setup.py")
+_SOURCES = (
+    "raftkv",
+    "deploy",
+    "scripts/package/build_backend.py",
+    "scripts/package/description.py",
+    "pyproject.toml",
+    "setup.py",
+)
 _UNUSED_SECONDS_MAX = 14 * 86400
 
 

@@ -60,7 +60,8 @@ class Machine:
         shutil.copytree(ROOT / ".ci", self.clone / ".ci")
         for name in ("test", "test_compiled", "test_windows", "start_cluster", "stop_cluster", "install_clients"):
             script(self.clone / f"scripts/{name}.sh", RECORD)
-        for name in ("scripts/lib.sh", "pyproject.toml", ".gitignore"):
+        (self.clone / "scripts/internal").mkdir()
+        for name in ("scripts/internal/lib.sh", "pyproject.toml", ".gitignore"):
             shutil.copy(ROOT / name, self.clone / name)
         script(self.clone / "deploy/Dockerfile", "ARG PYTHON=3.13")
         run(["git", "init"], self.clone)

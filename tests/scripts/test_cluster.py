@@ -223,7 +223,12 @@ def test_start_fails_if_a_node_has_data_of_another_cluster(cluster: Clone) -> No
 @long_test
 def test_after_ctrl_c_every_node_that_was_started_can_be_stopped(stopped: Clone) -> None:
     """Above all the one that was being started at that moment."""
-    program = [str(stopped.directory / ".venv/bin/python"), str(stopped.directory / "scripts/cluster.py"), "up", "3"]
+    program = [
+        str(stopped.directory / ".venv/bin/python"),
+        str(stopped.directory / "scripts/internal/cluster.py"),
+        "up",
+        "3",
+    ]
     env = {**os.environ, "RAFTKV_BASE_PORT": str(stopped.base_port)}
 
     def running() -> int:

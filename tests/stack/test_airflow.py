@@ -45,7 +45,7 @@ def programs(tmp_path):
     place = ROOT / ".venv-clients/airflow"
     install = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", place / "bin/python"]
     if not (place / "installed").exists():
-        python = run(["bash", "-c", ". scripts/lib.sh && find_python 310 312"], ROOT).stdout.strip()
+        python = run(["bash", "-c", ". scripts/internal/lib.sh && find_python 310 312"], ROOT).stdout.strip()
         if not python:
             pytest.skip("Airflow 3.0 needs Python 3.10 to 3.12")
         subprocess.run([python, "-m", "venv", "--clear", "--without-pip", place], check=True)

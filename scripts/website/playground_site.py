@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 
 from raftkv.playground.document import page
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 VERSION = "314.0.8"
 SHA512 = "74Wq1kXOC+CCEzAfxuRAO701nAcCMLjf8NrwvWpu8S41dVMXwXmLQ05dYB+F4e46AdnGo0oq7YHSVUpHsoarLQ=="
 """Of Pyodide's package: `npm view pyodide@VERSION dist.integrity`."""
@@ -56,7 +56,7 @@ def npm_package(name: str, version: str, sha512: str) -> Path:
 
 def _code(runtime: dict[str, bytes]) -> bytes:
     """Packing takes ten seconds, and `mkdocs serve` builds after each change of a page. So the result is kept."""
-    sources = sorted([*ROOT.glob("raftkv/**/*.py"), *ROOT.glob("scripts/pyodide/*.*")])
+    sources = sorted([*ROOT.glob("raftkv/**/*.py"), *ROOT.glob("scripts/website/pyodide/*.*")])
     digest = hashlib.sha256(b"".join([VERSION.encode(), *map(Path.read_bytes, sources)])).digest()
     kept = CACHE / "code"
     if not (kept.exists() and kept.read_bytes().startswith(digest)):
@@ -70,7 +70,7 @@ def _pack(runtime: dict[str, bytes]) -> bytes:
     with TemporaryDirectory() as directory:
         for name, data in runtime.items():
             Path(directory, name).write_bytes(data)
-        _run(directory, "node", str(ROOT / "scripts/pyodide/pack.mjs"), directory, str(ROOT), "raftkv.zip")
+        _run(directory, "node", str(ROOT / "scripts/website/pyodide/pack.mjs"), directory, str(ROOT), "raftkv.zip")
         return Path(directory, "raftkv.zip").read_bytes()
 
 

@@ -14,7 +14,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parent.parent
+ROOT: Final = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))  # stopping a cluster needs nothing installed
 
 from raftkv.local.process import STOP_SECONDS, NodeProcess, process_state, wait_until  # noqa: E402

@@ -11,7 +11,7 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 from raftkv.lab.cluster import STAGES
 from raftkv.view.document import document
-from scripts.playground_site import ROOT, VERSION, npm_package
+from scripts.website.playground_site import ROOT, VERSION, npm_package
 
 LAB = ROOT / "raftkv/lab"
 MODULES = ("__init__.py", "version.py", "view/__init__.py", "view/rules.py", "lab/*.py")

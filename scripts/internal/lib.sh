@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 set -euo pipefail
 
-root=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd -P)
+root=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/../.." && pwd -P)
 program=$(basename -- "$0")
 
 # End with one line that says what is wrong and how to fix it.
@@ -50,5 +50,5 @@ ensure_environment() {
     fi
     python=$(find_python 310 399)
     [ -n "$python" ] || die "needs Python 3.10 or newer: install python3, or name one with PYTHON=/path/to/python3"
-    "$python" "$root/scripts/environment.py" "$purpose" "$stamp" || exit 1
+    "$python" "$root/scripts/internal/environment.py" "$purpose" "$stamp" || exit 1
 }

@@ -12,10 +12,10 @@ from mkdocs.exceptions import PluginError
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))  # the page comes from this clone, whatever is installed
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # the page comes from this clone, whatever is installed
 
-from scripts.lab_site import lab_files
-from scripts.playground_site import BuildError, site_files
+from scripts.website.lab_site import lab_files
+from scripts.website.playground_site import BuildError, site_files
 
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
 DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
