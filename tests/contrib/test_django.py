@@ -16,6 +16,7 @@ from uuid import uuid4
 import django
 import pytest
 from django.conf import settings
+from django.contrib.sessions.backends.base import UpdateError
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import CacheKeyWarning, caches
 from django.core.exceptions import ImproperlyConfigured
@@ -186,6 +187,72 @@ def test_session_is_stored_in_the_cache(url):
         assert sessions.SessionStore(session.session_key)["user"] == "ann"
         unknown = sessions.SessionStore("unknown-key")
         assert (unknown.get("user"), unknown.session_key) == (None, None)
+
+
+@pytest.fixture(params=["save", "asave"])
+def save(request):
+    return sessions.SessionStore.save if request.param == "save" else lambda session: asyncio.run(session.asave())
+
+
+@pytest.fixture
+def session(url, prefix, save):
+    backend = {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": url, "KEY_PREFIX": prefix}
+    with override_settings(CACHES={"default": backend}):
+        session = sessions.SessionStore()
+        session["user"] = "ann"
+        save(session)
+        yield session
+
+
+def test_save_does_not_undo_a_simultaneous_logout(session, save):
+    class LogsOutWhenPickled:
+        def __reduce__(self):
+            sessions.SessionStore(session.session_key).flush()
+            return int, ()
+
+    session["seen"] = LogsOutWhenPickled()
+    with pytest.raises(UpdateError):
+        save(session)
+    assert not session.exists(session.session_key)
+
+
+def test_save_stores_the_data_and_the_expiry_of_a_session(session, save, client, prefix):
+    session["user"] = "ben"
+    session.set_expiry(500)
+    save(session)
+    assert SessionStore(session.session_key)["user"] == "ben"
+    [key] = client.keys(f"django/cache/{prefix}")
+    assert 400 < client.ttl(key) <= 500
+    session.set_expiry(-1)
+    save(session)
+    assert not client.exists(key)
+
+
+def test_refused_save_keeps_the_old_session(session, save):
+    session["user"] = bytes(2**21)
+    with pytest.raises(Error):
+        save(session)
+    assert SessionStore(session.session_key)["user"] == "ann"
+
+
+def test_session_engine_works_with_another_cache_backend(save):
+    with override_settings(CACHES={"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}):
+        session = sessions.SessionStore()
+        for user in ("ann", "ben"):
+            session["user"] = user
+            save(session)
+        assert SessionStore(session.session_key)["user"] == "ben"
+
+
+@pytest.mark.parametrize(("ignores", "error"), [(False, Error), (True, UpdateError)])
+def test_save_fails_in_an_outage(save, ignores, error):
+    options = {"timeout": 0.1, "IGNORE_EXCEPTIONS": ignores}
+    cache = {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": free_addresses(1), "OPTIONS": options}
+    with override_settings(CACHES={"default": cache}):
+        session = sessions.SessionStore("key-of-ann")
+        session.clear()  # so that it is not loaded
+        with pytest.raises(error):
+            save(session)
 
 
 def test_outage_logs_nobody_out():

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar, cast
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from raftkv import Client, Error, NotApplied
+from raftkv import Client, Error, Exists, NotApplied, Put
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
@@ -133,6 +133,14 @@ class Cache(BaseCache):
             client.set(self._key(key, version), _pickled(value), ttl)
         except NotApplied as error:
             self._drop_refused(key, version, error)
+
+    @_in_outage()
+    def replace(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Set the key atomically if it exists, and return whether it did. A refused value raises the error."""
+        if (ttl := self.get_backend_timeout(timeout)) == 0:
+            return self.delete(key, version)
+        name = self._key(key, version)
+        return bool(self._client.transaction(Exists(name), Put(name, _pickled(value), ttl=ttl and math.ceil(ttl))))
 
     def _drop_refused(self, key: Any, version: int | None, error: NotApplied) -> None:
         """A value that does not fit is not cached, and the old one is outdated. Raises any other error."""

@@ -1,6 +1,7 @@
 """A SESSION_ENGINE with the keys of Django's engine `cache`.
 
 That engine takes an error of the cache for a missing session, so an outage would log out everybody who loads a page.
+It also saves a session with a read followed by a write, which undoes a logout that is committed between the two.
 """
 
 from __future__ import annotations
@@ -9,8 +10,10 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import cache
+from django.contrib.sessions.backends.base import UpdateError
 
 from raftkv import Error
+from raftkv.contrib.django.cache import Cache
 
 
 class SessionStore(cache.SessionStore):
@@ -27,3 +30,23 @@ class SessionStore(cache.SessionStore):
 
     async def aload(self) -> Any:
         return await sync_to_async(self.load)()
+
+    def save(self, must_create: bool = False) -> None:
+        if must_create or not self._can_replace():
+            super().save(must_create)
+        else:
+            self._replace()
+
+    async def asave(self, must_create: bool = False) -> None:
+        if must_create or not self._can_replace():
+            await super().asave(must_create)
+        else:
+            await sync_to_async(self._replace)()
+
+    def _can_replace(self) -> bool:
+        """Other backends lack `replace`, and a subclass with its own `set` may store values in another format."""
+        return self.session_key is not None and getattr(type(self._cache), "set", None) is Cache.set
+
+    def _replace(self) -> None:
+        if not self._cache.replace(self.cache_key, self._get_session(), self.get_expiry_age()):
+            raise UpdateError
