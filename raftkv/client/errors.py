@@ -49,9 +49,12 @@ class OutcomeUnknown(Error):
 
 
 class WrongValue(NotApplied, ValueError):
-    """An argument has an invalid value; nothing has been done."""
+    """An argument has an invalid value, or a stored value cannot be decoded. Nothing has been done, unless the
+    message of a view's `pop` says otherwise."""
 
     _default_code = "INVALID_ARGUMENT"
+    value: bytes | None = None
+    """The stored bytes that could not be decoded; None if the error has another cause."""
 
 
 class WrongType(NotApplied, TypeError):

@@ -43,4 +43,6 @@ class Codec(Generic[V]):
         try:
             return self._decode(data)
         except Exception as error:  # also KeyError, which a mapping's caller would take for a missing key
-            raise WrongValue(f"the value of {key!r} can't be decoded: {error!r}", "FAILED_PRECONDITION") from error
+            failure = WrongValue(f"the value of {key!r} can't be decoded: {error!r}", "FAILED_PRECONDITION")
+            failure.value = data
+            raise failure from error

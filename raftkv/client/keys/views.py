@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
+from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, overload
 
 from raftkv.client.arguments import Seconds, as_bytes, check_type
-from raftkv.client.errors import WrongValue
+from raftkv.client.errors import Error, NotApplied, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec
-from raftkv.client.keys.transactions import Absent, Delete, Get, Put
+from raftkv.client.keys.entries import Entry
+from raftkv.client.keys.transactions import Absent, Delete, Get, Put, Unchanged
 
 V = TypeVar("V")
 T = TypeVar("T")
@@ -181,20 +183,53 @@ class View(_Decoded[V], MutableMapping[str, V]):
     def pop(self, key: str, default: T) -> V | T: ...
 
     def pop(self, key: str, default: object = _NO_DEFAULT) -> object:
-        """Delete the key and return its value. This is atomic. A value that cannot be decoded is not deleted.
+        """Delete the key and return its value. This is atomic, and takes at most two writes however busy the key is.
 
-        Like `update`, it raises `NotApplied` if other clients overwrite the key before each attempt. For such a key,
-        use the client's `transaction(then=[Get(key), Delete(key)])`, and decode the value yourself.
+        A value that cannot be decoded stays, and raises `WrongValue`. If another client writes such a value during the
+        call, it may be deleted. It is then put back unless the key exists again, and the error says what happened.
         """
         whole = self._prefix.key(key)
-        value: object = default
+        entry = self._source.entry(whole)
+        value = self._value_of(key, entry, default)
+        if entry is None or (outcome := self._source.transaction(Unchanged(entry), Delete(whole), Get(whole))):
+            return value
+        entry = outcome.entry(whole)
+        value = self._value_of(key, entry, default)
+        if entry is None:
+            return value
+        # The key is busy, so another conditional deletion would probably fail too.
+        entry = self._source.transaction(then=[Get(whole), Delete(whole)]).entry(whole)
+        try:
+            return self._value_of(key, entry, default)
+        except WrongValue as error:
+            text = f"{error}; it was written during pop, which deleted it and {self._put_back(entry)}"
+            failure = WrongValue(f"{text}; the error's attribute `value` has its bytes", error.code)
+            failure.value = entry.value
+            raise failure from error.__cause__
 
-        def decode(data: bytes | None) -> None:
-            nonlocal value
-            value = self._prefix.value(key, data, default)
+    def _value_of(self, key: str, entry: Entry | None, default: object) -> V:
+        return self._prefix.value(key, None if entry is None else entry.value, default)
 
-        self._source.update(whole, decode)
-        return value
+    def _put_back(self, entry: Entry) -> str:
+        """Restore a deleted key unless it exists again, and return the end of a sentence that says what happened."""
+        try:
+            if self._source.transaction(Absent(entry.key), Put(entry.key, entry.value, entry.lease or None)):
+                return "put it back"
+            return "did not put it back, because the key has a newer value"
+        except NotApplied as error:
+            if entry.lease and error.code == "NOT_FOUND":  # a time to live ends with its key
+                return f"its time to live, and {self._put_back(entry._replace(lease=0))}"
+            return f"could not put it back ({error._reason})"
+        except Error as error:
+            return f"may not have put it back ({error._reason})"
+
+    def popitem(self) -> tuple[str, V]:
+        """Remove the first key as `pop` does, and return it with its value. Raises KeyError if the view is empty."""
+        while keys := [*iter(self)]:
+            for key in keys:
+                with suppress(KeyError):  # another client has deleted it
+                    return key, self.pop(key)
+        raise KeyError("the view is empty")
 
     def clear(self) -> None:
         """Delete all keys of the view atomically."""

@@ -4,11 +4,12 @@ import asyncio
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from itertools import islice
 from queue import SimpleQueue
 
 import pytest
 
-from raftkv import Absent, AsyncClient, Client, NotApplied, Put, WrongType, WrongValue
+from raftkv import Absent, AsyncClient, Client, Delete, NotApplied, Put, WrongType, WrongValue
 from tests.client.real_nodes import leases
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
@@ -103,6 +104,58 @@ def test_pop_keeps_a_value_that_it_cannot_decode(client):
     with pytest.raises(WrongValue):
         client.view("undecodable/").pop("a")
     assert client.get("undecodable/a") == b"not JSON"
+
+
+def contended_view(client, prefix, values, **options):
+    """Whenever the view decodes a value, its key `a` is overwritten with the next of `values`. None deletes it."""
+    remaining = iter(values)
+
+    def decode(data):
+        for value in islice(remaining, 1):
+            client.transaction(then=Delete(prefix + "a") if value is None else Put(prefix + "a", value, **options))
+        return int(data)
+
+    client.set(prefix + "a", "1")
+    return client.view(prefix, (str, decode))
+
+
+def test_pop_succeeds_although_the_key_changes_after_every_read(client):
+    assert contended_view(client, "busy/", map(str, range(2, 10**6))).pop("a") == 3
+
+
+@pytest.mark.parametrize("values", [[None], ["2", None]])
+def test_pop_returns_the_default_if_the_key_is_deleted_during_the_call(client, values):
+    assert contended_view(client, "deleted/", values).pop("a", "default") == "default"
+
+
+@pytest.mark.parametrize(
+    ("values", "ttl", "message", "left"),
+    [
+        (["bad"], None, "can't be decoded: [^;]*$", b"bad"),
+        (["2", "bad"], None, "deleted it and put it back", b"bad"),
+        (["2", "bad"], 600, "deleted it and its time to live, and put it back", b"bad"),
+        (["2", "bad", "4"], None, "did not put it back, because the key has a newer value", b"4"),
+    ],
+)
+def test_undecodable_value_that_arrives_during_a_pop_is_not_lost(client, values, ttl, message, left):
+    with pytest.raises(WrongValue, match=message) as caught:
+        contended_view(client, "arriving/", values, ttl=ttl).pop("a")
+    assert caught.value.value == b"bad"
+    assert client.get("arriving/a") == left
+
+
+def test_pop_puts_a_value_back_with_its_lease(client):
+    with client.lease(60) as lease:
+        with pytest.raises(WrongValue, match="deleted it and put it back"):
+            contended_view(client, "leased/", ["2", "bad"], lease=lease).pop("a")
+        assert client.entry("leased/a").lease == lease.id
+
+
+def test_popitem_returns_the_value_that_it_deletes(client):
+    view = contended_view(client, "item/", ["2"])
+    assert view.popitem() == ("a", 2)
+    with pytest.raises(KeyError):
+        view.popitem()
 
 
 def test_only_one_of_several_concurrent_pops_gets_the_value(client):
