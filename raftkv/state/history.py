@@ -45,6 +45,10 @@ class Change(NamedTuple):
     """The record before; None if there was none, or if it has been compacted."""
 
 
+Columns = tuple[Sequence[bytes], Sequence[bytes], Sequence[bytes | None]]
+"""The keys, the records and the previous records of consecutive changes."""
+
+
 def size_of_changes(previous: Sequence[bytes | None]) -> int:
     return CHANGE_BYTES * len(previous) + sum(map(len, filter(None, previous)))
 
@@ -155,10 +159,9 @@ class History:
         for number in range(bisect_right(starts, begin) - 1, bisect_left(starts, end)):
             yield self._chunk(number), max(begin - starts[number], 0), end - starts[number]
 
-    def columns(
-        self, begin: int, end: int
-    ) -> Iterator[tuple[Sequence[bytes], Sequence[bytes], Sequence[bytes | None]]]:
-        """The keys, records and previous records of the changes at these positions, some thousands at a time."""
+    def columns(self, begin: int, end: int) -> Iterator[Columns]:
+        """The changes at these positions, some thousands at a time. Whole chunks are shared instead of copied, and
+        later writes and compactions do not affect what has been yielded."""
         for chunk, first, last in self._parts(begin, end):
             yield chunk.keys[first:last], chunk.records[first:last], chunk.previous[first:last]
 

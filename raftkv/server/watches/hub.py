@@ -7,7 +7,7 @@ is also held while the disk syncs. So it does that only if copies may be missing
 A watcher is *live* if it has received all changes up to `EventHub.revision`. It is *behind* if it begins at an old
 revision, or its client reads slowly. Then it gets the changes from the history, some revisions at a time, until it is
 live. If the history was compacted meanwhile, the watch ends with an error. For a slow client, the hub stores only the
-position in the history, no changes.
+position in the history, no changes. The watchers that are behind take turns (`_choose_start`).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from raftkv.server.watches.limit import WatchLimit
 from raftkv.server.watches.responses import Encoder
 from raftkv.server.watches.watchers import KeyWatcher, Sink, WatcherIndex
-from raftkv.state.history import Change
+from raftkv.state.history import Change, Columns
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import mod_revision_of
 
@@ -48,36 +48,46 @@ _PAUSE_S: Final = 0.05
 class Changes(NamedTuple):
     """A piece of the history."""
 
-    changes: list[Change]
-    """The changes. All changes of a revision are included, or none."""
+    pieces: list[Columns]
+    """The changes. All changes of a revision are included, or none. A revision may have a million, so they stay in the
+    history's form, and only those that a watcher wants become objects."""
     revision: int
-    """`changes` is complete up to this revision."""
+    """`pieces` is complete up to this revision."""
     compacted: int
     """The oldest revision whose changes can still be read."""
     current: int
-    """The latest revision. It is higher than `revision` if a limit has cut `changes` short."""
+    """The latest revision. It is higher than `revision` if a limit has cut `pieces` short."""
     is_recorded: bool
     """Whether there is a history. It begins once all members can keep one."""
+
+
+def count_changes(pieces: list[Columns]) -> int:
+    return sum([len(keys) for keys, _, _ in pieces])
 
 
 def read_changes(machine: StateMachine, first: int, limit: int = _MAX_CHANGES) -> Changes:
     """Read changes from revision `first` on, up to the limits."""
     history = machine.history
     begin = history.position_of(first)
-    changes: list[Change] = []
-    size = 0
-    for change in history.changes(begin, begin + limit):
-        size += len(change.key) + len(change.record) + len(change.previous or b"")
-        if size > _MAX_BYTES and changes:  # a single change may be larger
-            break
-        changes.append(change)
-    end, reached = begin + len(changes), machine.revision
+    pieces = list(history.columns(begin, begin + limit))
+    end = begin + _count_fitting(pieces)
+    reached = machine.revision
     if end < len(history):
-        reached = mod_revision_of(changes[-1].record)
-        for keys, records, previous in history.columns(end, history.position_of(reached + 1)):
-            changes += map(Change, keys, records, previous)  # a revision is sent as a whole
-            machine.pause()
-    return Changes(changes, reached, history.compacted, machine.revision, machine.etcd_api_enabled)
+        reached = history.revision_at(end - 1)
+        pieces = list(history.columns(begin, history.position_of(reached + 1)))  # a revision is sent as a whole
+    return Changes(pieces, reached, history.compacted, machine.revision, machine.etcd_api_enabled)
+
+
+def _count_fitting(pieces: list[Columns]) -> int:
+    """How many of the first changes fit into _MAX_BYTES. A single change may be larger."""
+    count = size = 0
+    for keys, records, previous in pieces:
+        for position, key in enumerate(keys):
+            size += len(key) + len(records[position]) + len(previous[position] or b"")
+            if size > _MAX_BYTES and count:
+                return count
+            count += 1
+    return count
 
 
 def _position_in(changes: list[Change], revision: int) -> int:
@@ -106,6 +116,8 @@ class EventHub:
         self._encoder = encoder
         self._live = WatcherIndex()
         self._behind: dict[KeyWatcher, None] = {}
+        """The watcher that has waited longest for a read of the history comes first."""
+        self._turn = 0
         self._tasks: deque[Callable[[], None]] = deque()
         self._taken: deque[tuple[int, Changes]] = deque()
         """The copies that `follow` has made: (revision before the changes, changes)."""
@@ -138,7 +150,7 @@ class EventHub:
     @property
     def pending_events(self) -> int:
         """The number of changes that wait for the hub's thread."""
-        return sum(len(found.changes) for _, found in self._taken.copy())
+        return sum(count_changes(found.pieces) for _, found in self._taken.copy())
 
     @property
     def is_needed(self) -> bool:
@@ -262,7 +274,7 @@ class EventHub:
 
     def _take(self) -> Changes | None:
         """Return what `follow` has copied; None if that is not everything since `revision`."""
-        changes: list[Change] = []
+        pieces: list[Columns] = []
         revision, found = self.revision, None
         while self._taken:
             with suppress(IndexError):  # `follow` may clear it meanwhile
@@ -270,12 +282,12 @@ class EventHub:
                 if since > revision or found.compacted > since + 1:
                     revision = -1
                 elif found.revision > revision:
-                    changes += found.changes
+                    pieces += found.pieces
                     revision = found.revision
         if found is None or revision < 0:
             return None
         # The copies are complete even if the history was compacted since, so the watchers are not behind.
-        return found._replace(changes=changes, revision=revision, compacted=self.revision)
+        return found._replace(pieces=pieces, revision=revision, compacted=self.revision)
 
     def _fall_behind(self, current: int) -> None:
         """The history no longer has all changes since the last round. So treat live watchers as behind. A watcher of a
@@ -292,7 +304,7 @@ class EventHub:
         waiting: set[KeyWatcher] = set()
         sinks: dict[Sink, None] = {}  # in order, so that a simulation can be replayed
         now = time.monotonic()
-        for group, changes in watchers.divide(found.changes):
+        for group, changes in watchers.divide(found.pieces):
             first = mod_revision_of(changes[0].record)
             self._served += len(group) - 1
             shared: dict[tuple[int, int], list[bytes]] = {}
@@ -322,11 +334,11 @@ class EventHub:
         return waiting
 
     def _catch_up(self) -> None:
-        """Read a part of the history once, and send it to all watchers that are behind and whose clients read."""
+        """Read a part of the history once, and send it to all watchers that need it next and whose clients read."""
         ready = [watcher for watcher in self._behind if not watcher.sink.is_full]
         if not ready:
             return
-        first = min(watcher.next_revision for watcher in ready)
+        first = self._choose_start(ready)
         found = self._read(lambda machine: read_changes(machine, first))
         if found is None:
             self._read_soon()
@@ -336,16 +348,27 @@ class EventHub:
             if watcher.next_revision < found.compacted:
                 del self._behind[watcher]
                 watcher.sink.compacted(watcher, found.compacted)
-            elif watcher.next_revision <= found.revision:
+            elif first <= watcher.next_revision <= found.revision:
                 index.add(watcher)
         waiting = self._deliver(found, index)
         for watcher in index:
             if watcher not in waiting:  # `sink.is_full` can't tell, since the client may have read meanwhile
                 watcher.next_revision = max(watcher.next_revision, found.revision + 1)
-            if watcher.next_revision > self.revision:
                 del self._behind[watcher]
-                self._live.add(watcher)
+                self.add(watcher)
         self._read_soon()
+
+    def _choose_start(self, ready: list[KeyWatcher]) -> int:
+        """Return the revision at which the next read of the history begins. Three watchers take turns:
+
+        * the one furthest behind, whose reads all others share as it reaches them, which bounds the total work;
+        * the one least behind, which usually needs only one read, as when a client waits for a lock;
+        * the one that has waited longest, so that a stream of new watchers starves none in between.
+        """
+        starts = [watcher.next_revision for watcher in ready]
+        choices = [min(starts), max(starts), starts[0]]
+        self._turn = (self._turn + 1) % len(choices)
+        return choices[self._turn]
 
     def _send_progress(self) -> None:
         """Send a progress notification to the watchers that want it and have received no event for long."""

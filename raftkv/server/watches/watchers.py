@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from raftkv.state.etcd.ranges import NO_END
-from raftkv.state.history import Change
+from raftkv.state.history import Change, Columns
 from raftkv.state.pauses import let_others_run
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
-_CHANGES_AT_ONCE: Final = 4000
-"""A revision may have a million changes. Other threads run after so many."""
+_MANY_CHANGES: Final = 500
+"""A revision may have a million changes. Other threads run before each piece of at least this size."""
 
 
 class Sink(Protocol):
@@ -119,15 +119,31 @@ class WatcherIndex:
             if not self._lengths[len(prefix)]:
                 del self._lengths[len(prefix)]
 
-    def divide(self, changes: list[Change]) -> list[tuple[list[KeyWatcher], list[Change]]]:
+    def divide(self, pieces: list[Columns]) -> list[tuple[list[KeyWatcher], list[Change]]]:
         """For each watched range that has changed: its watchers and its changes."""
         divided: dict[_Range, list[Change]] = {}
-        for number, change in enumerate(changes, 1):
-            if not number % _CHANGES_AT_ONCE:
+        for keys, records, previous in pieces:
+            if len(keys) >= _MANY_CHANGES:
                 let_others_run()
-            for keys in self._ranges_of(change.key):
-                divided.setdefault(keys, []).append(change)
-        return [(list(self._groups[keys]), own) for keys, own in divided.items()]
+                if not self._may_watch(keys):
+                    continue
+            for position, key in enumerate(keys):
+                if ranges := self._ranges_of(key):
+                    change = Change(key, records[position], previous[position])
+                    for watched in ranges:
+                        divided.setdefault(watched, []).append(change)
+        return [(list(self._groups[watched]), own) for watched, own in divided.items()]
+
+    def _may_watch(self, keys: Sequence[bytes]) -> bool:
+        """False if certainly none of the keys is watched. Bulk work usually changes neighbouring keys, so their bounds
+        tell."""
+        if len(self._groups) > len(keys):  # looking up each key is faster then
+            return True
+        lowest = min(keys)
+        highest = max(keys)
+        return any(
+            start <= highest and (lowest <= start or lowest < end or end == NO_END) for start, end in self._groups
+        )
 
     def _ranges_of(self, key: bytes) -> list[_Range]:
         found = [(key, b"")] if (key, b"") in self._groups else []

@@ -2,6 +2,7 @@
 
 import random
 import threading
+import tracemalloc
 
 import pytest
 
@@ -10,7 +11,7 @@ from raftkv.protocol.operations import Code, Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.rpc.sockets.accounts import Account
 from raftkv.server.watches.deletion import NextChange
-from raftkv.server.watches.hub import EventHub, read_changes
+from raftkv.server.watches.hub import EventHub, count_changes, read_changes
 from raftkv.server.watches.limit import WatchLimit
 from raftkv.server.watches.responses import Encoder
 from raftkv.state.term_settings import TermSettings
@@ -395,4 +396,74 @@ def test_read_of_the_history_counts_the_values_that_deletions_have_removed():
     for number in range(12):
         machine.run(Operation(Code.DELETE, b"%d" % number))
     found = read_changes(machine, first)
-    assert (len(found.changes), found.revision) == (2, first + 1)
+    assert (count_changes(found.pieces), found.revision) == (2, first + 1)
+
+
+def with_many_keys(count):
+    client = Client(max_changes=10**6)
+    client.machine.run(*[Operation(Code.SET, b"m/%05d" % number) for number in range(count)])
+    return client
+
+
+def delete_many_keys(client):
+    """Returns the revision before."""
+    client.machine.run(request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"m/", range_end=b"m0")))
+    return client.machine.revision - 1
+
+
+def revisions_of(client, watch_id):
+    return [event.kv.mod_revision for each in client.responses if each.watch_id == watch_id for event in each.events]
+
+
+def test_large_deletion_is_not_copied_for_an_unrelated_watcher():
+    client = with_many_keys(30_000)
+    client.watch(key=b"k")
+    since = delete_many_keys(client)
+    tracemalloc.start()
+    try:
+        client.hub.follow(client.machine, since)
+        client.work()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 8 * 30_000
+    assert client.hub.revision == client.machine.revision
+
+
+@pytest.mark.parametrize(
+    ("key", "end", "count"),
+    [
+        *((b"m/00000", b"", 1), (b"m/05999", b"", 1), (b"a", b"m/00001", 1), (b"a", b"m/00000", 0)),
+        *((b"m/05999", b"z", 1), (b"a", b"\0", 6000), (b"n", b"\0", 0), (b"m/03", b"m/04", 1000)),
+    ],
+)
+def test_watcher_gets_its_part_of_a_large_deletion(key, end, count):
+    client = with_many_keys(6000)
+    client.watch(key=key, range_end=end)
+    client.hub.follow(client.machine, delete_many_keys(client))
+    client.work()
+    assert len(client.events()) == count
+
+
+def test_watch_from_far_back_holds_up_no_other_even_while_new_ones_arrive():
+    client = with_many_keys(30_000)
+    client.request_watch(key=b"m/29999", start_revision=2)
+    client.request_watch(key=b"m/29999", start_revision=27_000)
+    for _ in range(9):
+        client.request_watch(key=b"m/29999", start_revision=30_001)
+        client.hub.run_round()
+    assert [revisions_of(client, id) for id in range(3)] == [[], [30_001], [30_001]]
+    client.work()
+    assert revisions_of(client, 0) == [30_001]
+
+
+def test_watches_that_resume_at_many_revisions_share_reads_and_miss_nothing():
+    client = Client(max_changes=10**6)
+    client.machine.run(*[Operation(Code.SET, b"other" if number % 500 else b"k") for number in range(20_000)])
+    starts = random.Random(1).sample(range(2, 20_000), 100)
+    for start in starts:
+        client.request_watch(key=b"k", start_revision=start)
+    client.work()
+    for id, start in enumerate(starts):
+        assert revisions_of(client, id) == [each for each in range(2, 20_000, 500) if each >= start]
+    assert client.reads_of_history < 70
