@@ -16,7 +16,7 @@ from raftkv.raft.tracker.quorum import quorum_size
 from raftkv.raft.types import EntryKind, LogPosition, Proposal
 from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Served
 from raftkv.state.deadlines.clock import ClockEntry
-from raftkv.state.deadlines.expiry import needs_sweep
+from raftkv.state.deadlines.expiry import delays_behind_sweep, needs_sweep
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of
 
@@ -53,6 +53,14 @@ class Timekeeper:
         if self._last.term != self._raft.hard_state.term or (needs_entries and self._is_due(leader, now)):
             machine.expects_deadline, self._term_before = False, self._last.term
             self._last, self._last_at = self._propose((), now), now
+            self._end_delays(leader, now)
+
+    def _end_delays(self, leader: Leader, now: float) -> None:
+        """Let the jobs that are due overtake a mass expiry. A read finds an overdue key by itself, but a waiting worker
+        gets its job only once the delay's key is deleted."""
+        if delays := delays_behind_sweep(self._machine, leader.log_time(now), _MOST_IN_ENTRY):
+            # Without bounds, since the entry just before has the same reading of the wall clocks.
+            self._last = self._raft.propose(Proposal(EntryKind.SETTINGS, ClockEntry(None, delays).encode()), now)
 
     def _is_due(self, leader: Leader, now: float) -> bool:
         if self._machine.applied_index < self._last.index:

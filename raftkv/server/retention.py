@@ -21,8 +21,8 @@ _COMPACTIONS: Final = 10
 """The most compactions within the retention time."""
 REVISIONS_INTERVAL_S: Final = 300.0
 """Between two compactions by the number of revisions, as in etcd."""
-_BUSY_REVISIONS: Final = 4000
-"""With more revisions in a tick, no index is built: it could not keep up, and would slow down the writes."""
+_BUSY_CHANGES: Final = 4000
+"""With more changes in a tick, no index is built: it could not keep up, and would slow down the writes."""
 
 
 class _Sample(NamedTuple):
@@ -61,6 +61,7 @@ class Retention:
         self._samples: list[_Sample] = []
         """Only the first may be older than the retention time. Other threads read the list, so it is replaced."""
         self._revision = 0
+        self._history_length = 0
         self._now = 0.0
         self._cut_at = NOTHING_COMPACTED
         self._next_compaction = 0.0
@@ -82,9 +83,12 @@ class Retention:
                 self._compact(revision - self._revisions)
         if is_leader:
             self._limit_long_keys()
-        if revision - self._revision < _BUSY_REVISIONS:
+        # The revision stands still during a large deletion, and the history does not grow once it is at its limit.
+        length = len(history)
+        if max(revision - self._revision, length - self._history_length) < _BUSY_CHANGES:
             history.index_a_chunk()
         self._revision = revision
+        self._history_length = length
         while history.free_a_chunk():
             time.sleep(0)
 

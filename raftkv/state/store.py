@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
 from raftkv.protocol.operations import DONE, MAX_TTL_S, Code, Fields, Operation, Result, Status
-from raftkv.protocol.queue_keys import IN_QUEUES
+from raftkv.protocol.queue_keys import IN_QUEUES, PRIORITY, TAKEN
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.activity import Activity
 from raftkv.state.auth.auth import NO_AUTH
@@ -23,6 +23,7 @@ from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.ticket_index import TicketIndex
 from raftkv.state.copy_on_write_dict import CopyOnWriteDict, ShardedDict
 from raftkv.state.deadlines.clock import NEW_CLOCK
+from raftkv.state.deadlines.index import DeadlineIndex
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import History, size_of_changes
 from raftkv.state.hooks import NO_HOOKS, Hooks
@@ -59,6 +60,9 @@ _NO_LIMIT: Final = 1 << 64
 
 _FIRST_LEASE: Final = 1 << 62
 """The ids of the leases that the state machine grants are above this. All members must use the same number."""
+
+_SCANS_PER_REMOVAL: Final = 10
+"""Removing one deadline by its id takes at least as long as a pass over so many deadlines."""
 
 Alarm = tuple[int, int]
 """(id of the member that has raised the alarm, kind of the alarm: etcd's AlarmType)"""
@@ -132,6 +136,8 @@ class Store:
         """The sorted keys. Not part of the replicated state."""
         self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
         """Derived from the keys, and current after each write."""
+        self.delays = DeadlineIndex()
+        """Those of `leases.deadlines` that delay a job. Only the leader's proposals depend on this index."""
         self.quotas = Quotas()
         self._all_keys: list[bytes] = []
         self._all_keys_at = 0
@@ -232,6 +238,7 @@ class Store:
         self._key_count, self.state_bytes, self.revision = len(records), state_bytes, revision
         self._all_keys, self._all_keys_at = [], -1
         self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
+        self.delays = DeadlineIndex()
         for part in records.parts:
             if leases or count_index_bytes(part.values()) or IN_QUEUES in b"".join(part):
                 # Not `self.pause`: the algorithm takes no input while a snapshot is being installed.
@@ -245,10 +252,18 @@ class Store:
         """Call this after each change of a key, with its records before and after."""
         if key.find(IN_QUEUES) >= 0:  # `in` takes twice as long
             self.jobs.update(key, old, new, self.time_ms)
+            if old is not None and old[FLAGS_AT] >= TIMED_FLAGS and self.delays.count:
+                self.delays.remove(lease_of(old))
+            if new is not None and new[FLAGS_AT] >= TIMED_FLAGS:
+                self._index_if_delay(key, new)
         if old is not None and old[FLAGS_AT] == 0x80:
             self.tickets.remove(key, old, new, self.time_ms)
         if new is not None and new[FLAGS_AT] == 0x80:
             self.tickets.add(key, new, self.time_ms)
+
+    def _index_if_delay(self, key: bytes, record: bytes) -> None:
+        if key.find(TAKEN) >= 0 and key.find(PRIORITY) < 0 and (id := lease_of(record)) not in self.leases:
+            self.delays.add(id, key)
 
     def set_all(self, operations: list[Fields], ttls: Mapping[bytes, int]) -> list[Result]:
         """Apply a batch of SETs that no quota refuses. `ttls` has the time to live for each encoding that they have.
@@ -428,12 +443,19 @@ class Store:
         """Delete keys that exist, and return their records. `is_range`: `index.keys` has just returned them.
         `by_quota`: their quotas no longer count them."""
         deleted: list[bytes] = []
+        leases = self.leases
+        # The order of the keys says little about that of their deadlines, so removing many by their ids is slow.
+        in_one_pass = is_range and 0 < leases.deadlines.count < _SCANS_PER_REMOVAL * len(keys)
+        has_deadlines = False
         for some in in_pieces(keys, self.pause):
             records = self._records.pop_all(some)
             self.state_bytes -= size_of_all(some, records)
             self._key_count -= len(some)
-            if self.leases or self.leases.deadlines.count:
-                self.leases.detach_all([lease_of(record) for record in records], some)
+            if in_one_pass:
+                has_deadlines = has_deadlines or count_index_bytes(records) > 0
+                self._detach_from_leases(some, records)
+            elif leases or leases.deadlines.count:
+                leases.detach_all([lease_of(record) for record in records], some)
             if IN_QUEUES in b"".join(some) or not self.tickets.keys.isdisjoint(some):
                 for key, record in zip(some, records, strict=True):
                     self._update_indexes(key, record, None)
@@ -441,11 +463,21 @@ class Store:
                 self.quotas.update_all(some, records, [None] * len(some), self.leases)
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
             deleted += records
+        if has_deadlines:
+            leases.deadlines.remove_range(keys[0], keys[-1], self.pause)
         if is_range:
             self.index.remove_range(keys)
         else:
             self.index.changed += keys
         return deleted
+
+    def _detach_from_leases(self, keys: list[bytes], records: list[bytes]) -> None:
+        """Detach deleted keys from their leases, but leave their deadlines in the index."""
+        leases = self.leases
+        if leases:
+            for key, record in zip(keys, records, strict=True):
+                if (lease := lease_of(record)) and lease in leases:
+                    leases.detach(lease, key)
 
     # ---- deadlines ---------------------------------------------------------------------------------------------------
 
@@ -493,3 +525,4 @@ class Store:
             leases.grant(id, ttl, max(self.time_ms + self.left_ms(record, self.time_ms) - 1000 * ttl, 0), b"", True)
             leases.attach(id, key)
             leases.deadlines.remove(id)
+            self.delays.remove(id)

@@ -3,7 +3,8 @@
 import pytest
 
 from raftkv.protocol import signatures as ops
-from raftkv.protocol.operations import DONE
+from raftkv.protocol.operations import DONE, Operation, encode_arguments
+from raftkv.state.deadlines.expiry import KEYS_PER_ENTRY
 from tests.simulation.deadlines import ClockedCluster, CorrectionRun, DeadlineRun
 from tests.support.long_tests import LONG, slow_test, slow_variants
 
@@ -114,3 +115,21 @@ def test_cluster_is_idle_once_the_last_key_has_ended():
     entries = len(cluster.committed)
     cluster.run(5)
     assert (len(cluster.committed), len(cluster.serving().machine)) == (entries, 0)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_job_that_is_due_overtakes_a_mass_expiry(restarts):
+    cluster = ClockedCluster(network=lambda _: (0.001,))
+    cluster.set(b"first", 5)
+    writes = [*(ops.SetWithTtl(b"%d" % n, b"", 5) for n in range(6000)), ops.PutJob(b"q", b"", 5, b"id")]
+    cluster.finish(cluster.batch(cluster.serving().id, *(Operation(*encode_arguments(each)) for each in writes)))
+    if restarts:
+        cluster.run(1)
+        for id in cluster.members:
+            cluster.compact(id)
+        cluster.switch_off(10)
+        cluster.switch_on()
+    machine = cluster.run_until_serving().machine
+    assert cluster.run_until(lambda: machine.jobs.free(b"q") == 1)
+    assert len(machine) >= 6000 - 2 * KEYS_PER_ENTRY
+    assert cluster.run_until(lambda: len(machine) == 1)

@@ -8,6 +8,7 @@ from raftkv.config.sources import load_config, parse_config
 from raftkv.protocol.operations import Code, Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.server.retention import Retention
+from raftkv.state.history_chunks import Chunk
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
@@ -133,3 +134,15 @@ def test_all_members_drop_what_the_leader_finds_too_old(tmp_path):
         wait_until(lambda: all(node.state.history.compacted == leader.revision for node in nodes), "all have compacted")
     finally:
         members.close()
+
+
+def test_history_is_not_indexed_while_one_revision_changes_many_keys(monkeypatch):
+    indexed = []
+    monkeypatch.setattr(Chunk, "build_index", lambda chunk: indexed.append(chunk))
+    member = Member()
+    for number in range(5000):
+        member.machine.put(b"%d" % number, b"", 0, 1)
+    member.run(1, writes=False)
+    assert len(indexed) == 0
+    member.run(1, writes=False)
+    assert len(indexed) == 1

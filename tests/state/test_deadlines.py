@@ -232,3 +232,34 @@ def test_lock_replaces_a_key_that_is_named_after_its_own_deadline(machine):
 def test_window_does_not_overwrite_a_counter(machine):
     [result] = run(machine, ops.CountInWindow(b"k", b"1", 5, 60_000))
     assert (result.status, result.response, machine.get(b"k")) == (Status.FAILED, errors.NOT_A_WINDOW.encode(), b"7")
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_large_range_loses_its_deadlines_in_one_pass(has_snapshot, monkeypatch):
+    machine = Workplace(9)
+    keys = [b"%04d" % number for number in range(5000)]
+    random.Random(1).shuffle(keys)
+    run(machine, *[ops.SetWithTtl(key, b"", 5 if key < b"3" else 6) for key in keys])
+    machine.enter(EntryKind.RENEWALS, encode_renewals([record_of(machine, key).lease for key in (b"0500", b"4500")]))
+    if has_snapshot:
+        machine.freeze()
+    removed_by_id = []
+    monkeypatch.setattr(machine.leases.deadlines, "remove", removed_by_id.append)
+    transact(machine, {"request_delete_range": {"key": b"0001", "range_end": b"4000"}})
+    leases = machine.leases
+    assert removed_by_id == []
+    assert (len(leases), leases.deadlines.count) == (1, 1000)
+    assert {key for id in (*leases, *leases.deadlines) for key in leases.keys_of(id)} == {*machine.all_keys()}
+
+
+def test_index_of_delays_has_only_the_deadlines_that_delay_a_job(machine):
+    ids = b"waits", b"leased", b"deleted", b"overwritten"
+    run(machine, *[ops.PutJobWithOptions(b"q", b"", 5, 1, 50, id) for id in ids])
+    machine.enter(EntryKind.RENEWALS, encode_renewals([record_of(machine, b"q/.taken/leased").lease]))
+    transact(machine, {"request_delete_range": {"key": b"q/.taken/d", "range_end": b"q/.taken/e"}})
+    run(machine, *[ops.SetWithTtl(b"q/.taken/overwritten", b"", ttl) for ttl in (6, 7)])
+    expected = [record_of(machine, b"q/.taken/" + id).lease for id in (b"waits", b"overwritten")]
+    assert [*machine.delays] == expected
+    assert [*machine.restored().delays] == expected
+    advance(machine, 7000)
+    assert machine.delays.count == 0

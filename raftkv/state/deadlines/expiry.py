@@ -40,6 +40,19 @@ def needs_sweep(store: Store, log_time_ms: int) -> bool:
     return bool(store.clock.late) and any(_due_before(store, gap, log_time_ms, 1) for gap in store.clock.late)
 
 
+def delays_behind_sweep(store: Store, log_time_ms: int, count: int) -> list[int]:
+    """The ids of up to `count` delays of jobs that have ended, but that the next sweep will not reach."""
+    time_ms = log_time_ms + store.clock.skipped_ms
+    if not store.delays.has_due(time_ms):
+        return []
+    last_due = last_id_at(time_ms)
+    swept = store.leases.deadlines.between(0, last_due, KEYS_PER_ENTRY)
+    if len(swept) < KEYS_PER_ENTRY:
+        return []
+    last_swept, _ = swept[-1]
+    return [id for id, _ in store.delays.between(last_swept, last_due, count)]
+
+
 def _sweep_before(store: Store, gap: LateGap) -> LateGap | None:
     """In the index, the keys from before the gap lie among newer ones. Returns the gap unless none of them is left."""
     for id, key in _due_before(store, gap, store.time_ms, KEYS_PER_ENTRY):

@@ -13,8 +13,9 @@ from __future__ import annotations
 import threading
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from hashlib import blake2b
+from itertools import compress
 from typing import Final
 
 _MARK: Final = 1 << 62
@@ -49,6 +50,10 @@ class DeadlineIndex:
     def __iter__(self) -> Iterator[int]:
         for ids in self._ids:
             yield from ids
+
+    def copy_ids(self) -> list[array[int]]:
+        """Copy all ids, in sorted chunks. This creates no object for an id, so a million take a few milliseconds."""
+        return [ids[:] for ids in self._ids]
 
     def has_due(self, time_ms: int) -> bool:
         """Whether a deadline has passed at this time."""
@@ -139,6 +144,20 @@ class DeadlineIndex:
                 for id in some:
                     self.remove(id)
             begin = end
+
+    def remove_range(self, first: bytes, last: bytes, pause: Callable[[], None]) -> None:
+        """Remove the deadlines of all keys from `first` up to and including `last`, in one pass over the index."""
+        for chunk in reversed(range(len(self._ids))):
+            keys = self._keys[chunk]
+            stays = [not first <= key <= last for key in keys]
+            if not any(stays):
+                self._remove_at(chunk, 0, len(keys))
+            elif not all(stays):
+                with self._lock:
+                    self._ids[chunk] = array("q", compress(self._ids[chunk], stays))
+                    self._keys[chunk] = [*compress(keys, stays)]
+                self.count -= stays.count(False)
+            pause()
 
     def _remove_at(self, chunk: int, begin: int, end: int) -> None:
         ids = self._ids[chunk]
