@@ -23,6 +23,7 @@ from raftkv.server.kv import KV
 from raftkv.server.leader_link import LeaderLink
 from raftkv.server.leases.lessor import LeaseTable, Lessor
 from raftkv.server.leases.limit import LeaseLimit
+from raftkv.server.leases.listing import LeaseListing
 from raftkv.server.leases.renewals import RenewalLog
 from raftkv.server.limits import invalid
 from raftkv.server.methods import Respond
@@ -40,6 +41,8 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 _MAX_REVOKED: Final = 2000
 """The most revocations in an entry. Other requests wait while it is applied, and each entry waits for a commit."""
 _REVOCATION_BYTES: Final = 64
+_MAX_ASKED: Final = 500
+"""The most leases whose remaining times one request may ask for."""
 _EXPIRED: Final = -1
 """The remaining time of a lease that does not exist."""
 NEEDS_LOGIN: Final = -1
@@ -66,6 +69,7 @@ class LeaseService:
         self._leader = leader
         self._read_locally = read_locally
         self._renewals = RenewalLog(backend)
+        self._listing = LeaseListing(backend, kv.ranges.run_in_background)
         self.limit = LeaseLimit(backend.host)
         self.lessor = Lessor(
             self._read_table, self.end_expired, self._renewals.record_time, election_timeout, pending_handshakes
@@ -127,14 +131,9 @@ class LeaseService:
         cluster_id = self._backend.header().cluster_id
         return wire.RenewLeasesResponse(ttls=[ttls.get(id, NOT_RENEWED) for id in request.ids], cluster_id=cluster_id)
 
-    def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller, respond: Respond) -> None:
-        def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:
-            response = rpc.LeaseLeasesResponse()
-            for some in in_pieces([*machine.leases, *machine.leases.deadlines], machine.pause):
-                response.leases.extend([rpc.LeaseStatus(ID=id) for id in some])
-            return response
-
-        self._kv.read(read, caller, respond)
+    @stepwise
+    def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller) -> Steps[object]:
+        return self._listing.read(caller)
 
     @stepwise
     def time_to_live(self, request: rpc.LeaseTimeToLiveRequest, caller: Caller) -> Steps[object]:
@@ -149,12 +148,29 @@ class LeaseService:
                 response.keys.extend(some)
             return response
 
+        if request.IDs:
+            return (yield from self._times_to_live([*request.IDs], caller))
         response = yield partial(self._kv.read, read, caller)
         if response.TTL != _EXPIRED:
             response.TTL = yield from self.remaining(request.ID)
         if response.TTL == _EXPIRED:  # perhaps only since the read
             return rpc.LeaseTimeToLiveResponse(header=response.header, ID=request.ID, TTL=_EXPIRED)
         return response
+
+    def _times_to_live(self, ids: list[int], caller: Caller) -> Steps[rpc.LeaseTimeToLiveResponse]:
+        """Like `remaining` for each id. Raises LEADER_CHANGED unless this member leads."""
+
+        def read(machine: StateMachine) -> tuple[list[int], bool]:
+            ttls = [*map(self.time_left(machine), ids)]
+            return ttls, 0 in ttls or machine.clock.unmeasured is not None
+
+        if len(ids) > _MAX_ASKED:
+            raise invalid(f"a request asks for the times of at most {_MAX_ASKED} leases")
+        ttls, may_be_overdue = yield partial(self._backend.read_as_leader, read)
+        if may_be_overdue:  # naming the deadlines deletes the overdue ones first, but doubles the work
+            ttls, _ = yield partial(self._backend.read_as_leader, read, deadlines=ids)
+        caller.renewed()  # it raises if authentication has been enabled meanwhile
+        return rpc.LeaseTimeToLiveResponse(header=self._backend.header(), TTLs=ttls)
 
     # ---- renewal and expiry ------------------------------------------------------------------------------------------
 
@@ -200,16 +216,18 @@ class LeaseService:
         return _EXPIRED if lease is None else self.time_left(host.state)(id)
 
     def time_left(self, machine: StateMachine) -> Callable[[int], int]:
-        """Return a function from the id of a lease to its remaining seconds. Only for a leader under the replica's
-        lock."""
+        """Return a function from the id of a lease to its remaining seconds, or to -1 if there is no such lease. Only
+        for a leader under the replica's lock."""
         host = self._backend.host
         term, time_ms = host.term, self._log_time(host.status())
 
         def left(id: int) -> int:
             if id in machine.leases:
                 return self.lessor.remaining(machine.leases[id], term, time_ms)
-            record = machine.find_by_deadline(id) or b""
-            return max(min(machine.left_ms(record, time_ms or machine.time_ms) // 1000, ttl_of(record) - 1), 0)
+            if (record := machine.find_by_deadline(id)) is None:
+                return _EXPIRED
+            ttl = ttl_of(record)
+            return max(min(machine.clock.left_ms(id, ttl, time_ms or machine.time_ms) // 1000, ttl - 1), 0)
 
         return left
 

@@ -352,30 +352,34 @@ class LeaseKeepAliveResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., ID: _Optional[int] = ..., TTL: _Optional[int] = ...) -> None: ...
 
 class LeaseTimeToLiveRequest(_message.Message):
-    __slots__ = ("ID", "keys", "process")
+    __slots__ = ("ID", "keys", "process", "IDs")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
+    IDS_FIELD_NUMBER: _ClassVar[int]
     ID: int
     keys: bool
     process: bool
-    def __init__(self, ID: _Optional[int] = ..., keys: bool = ..., process: bool = ...) -> None: ...
+    IDs: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, ID: _Optional[int] = ..., keys: bool = ..., process: bool = ..., IDs: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class LeaseTimeToLiveResponse(_message.Message):
-    __slots__ = ("header", "ID", "TTL", "grantedTTL", "keys", "process")
+    __slots__ = ("header", "ID", "TTL", "grantedTTL", "keys", "process", "TTLs")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TTL_FIELD_NUMBER: _ClassVar[int]
     GRANTEDTTL_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
+    TTLS_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     ID: int
     TTL: int
     grantedTTL: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     process: bytes
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., ID: _Optional[int] = ..., TTL: _Optional[int] = ..., grantedTTL: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., process: _Optional[bytes] = ...) -> None: ...
+    TTLs: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., ID: _Optional[int] = ..., TTL: _Optional[int] = ..., grantedTTL: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., process: _Optional[bytes] = ..., TTLs: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class LeaseLeasesResponse(_message.Message):
     __slots__ = ("header", "leases")

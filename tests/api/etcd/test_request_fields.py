@@ -135,7 +135,7 @@ CASES["Txn"] += [
 
 WITH_TESTS_OF_THEIR_OWN = {
     *("RangeStream serializable", "LeaseGrant process", "LeaseTimeToLive process", "Txn reserve"),
-    "UserChangePassword strict",
+    *("UserChangePassword strict", "LeaseTimeToLive IDs"),
     *("Range serializable", "MemberList linearizable", "Downgrade action", "Downgrade version"),
     *("Watch create_request.fragment", "Watch create_request.progress_notify", "Watch progress_request"),
 }
@@ -349,6 +349,14 @@ def test_password_for_a_user_without_one_is_refused_only_on_request():
         calls.Auth.UserChangePassword(name="robot", password="p")
         with pytest.raises(grpc.RpcError, match="only with a certificate"):
             calls.Auth.UserChangePassword(name="robot", password="p", strict=True)
+
+
+def test_one_request_tells_the_times_of_a_limited_number_of_leases():
+    with new_node() as (_, calls):
+        calls.Lease.LeaseGrant(ID=-1, TTL=9000)
+        assert [*calls.Lease.LeaseTimeToLive(IDs=[2, -1, 0]).TTLs] == [-1, pytest.approx(8700, abs=300), -1]
+        with pytest.raises(grpc.RpcError, match="at most 500"):
+            calls.Lease.LeaseTimeToLive(IDs=range(501))
 
 
 def test_process_of_a_lease_is_told_only_on_request_and_with_its_keys():

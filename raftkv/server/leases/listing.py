@@ -1,0 +1,101 @@
+"""Lists the ids of all leases. Each key with a time to live has one, so there may be millions.
+
+The replica's lock is held only while the ids are copied, and another thread encodes the copy. One long list is made at
+a time, and all callers that wait share the next one, so many callers take no more copies or threads than one.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+from typing import Final
+
+from raftkv.protocol.protobuf import only_header
+from raftkv.server.access.callers import Caller
+from raftkv.server.backend import Backend
+from raftkv.server.host import RunInBackground
+from raftkv.server.methods import Respond
+from raftkv.server.steps import Steps, in_background, run_steps
+from raftkv.state.machine import StateMachine
+from raftkv.state.pauses import join_slowly
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_IDS_AT_ONCE: Final = 1024
+"""Encoding so many ids takes about a millisecond."""
+
+
+class LeaseListing:
+    """Safe from any thread."""
+
+    def __init__(self, backend: Backend, run_in_background: RunInBackground) -> None:
+        self._backend = backend
+        self._in_background = in_background(run_in_background)
+        self._lock = threading.Lock()  # guards the rest
+        self._waiting: list[Respond] = []
+        self._is_listing = False
+
+    def read(self, caller: Caller) -> Steps[object]:
+        """Return a `LeaseLeasesResponse`, which is already encoded if the list is long."""
+        response = yield partial(self._backend.read, self._read_if_short, caller)
+        if response is None:
+            response = yield self._await_next_list
+            caller.renewed()  # it raises if authentication has been enabled meanwhile
+        return response
+
+    def _read_if_short(self, machine: StateMachine) -> rpc.LeaseLeasesResponse | None:
+        leases = machine.leases
+        if len(leases) + leases.deadlines.count > _IDS_AT_ONCE:
+            return None
+        response = _response_with(chain(leases, leases.deadlines))
+        response.header.CopyFrom(self._backend.header(machine.revision))
+        return response
+
+    def _await_next_list(self, respond: Respond) -> None:
+        """The list that is being made would not do, since it may lack writes that preceded this call."""
+        with self._lock:
+            self._waiting.append(respond)
+        self._begin_next()
+
+    def _begin_next(self) -> None:
+        with self._lock:
+            if self._is_listing or not self._waiting:
+                return
+            self._is_listing = True
+            waiting, self._waiting = self._waiting, []
+        run_steps(self._make_list(), partial(self._finish, waiting))
+
+    def _make_list(self) -> Steps[bytes]:
+        # A local read suffices: each caller's linearizable read has brought this member up to date.
+        revision, chunks = yield partial(self._backend.read_after, 0, _copy_ids)
+        yield self._in_background
+        return join_slowly(_encode(self._backend.encoded_header(revision), chunks))
+
+    def _finish(self, waiting: list[Respond], outcome: object) -> None:
+        try:
+            for respond in waiting:
+                respond(outcome)
+        finally:
+            self._is_listing = False
+            self._begin_next()
+
+
+def _copy_ids(machine: StateMachine) -> tuple[int, list[Sequence[int]]]:
+    return machine.revision, [list(machine.leases), *machine.leases.deadlines.copy_ids()]
+
+
+def _encode(header: bytes, chunks: list[Sequence[int]]) -> Iterator[bytes]:
+    """Yield the pieces of the response. Concatenating encoded messages concatenates their repeated fields."""
+    yield only_header(header)
+    for ids in chunks:
+        for begin in range(0, len(ids), _IDS_AT_ONCE):
+            yield _response_with(ids[begin : begin + _IDS_AT_ONCE]).SerializeToString()
+
+
+def _response_with(ids: Iterable[int]) -> rpc.LeaseLeasesResponse:
+    response = rpc.LeaseLeasesResponse()
+    add = response.leases.add
+    for id in ids:
+        add(ID=id)
+    return response

@@ -1,0 +1,78 @@
+"""A long list of leases is encoded without the replica's lock, and once for all callers that wait."""
+
+import tracemalloc
+
+from raftkv.protocol import signatures as ops
+from raftkv.server.access.callers import Callers
+from raftkv.server.backend import Backend
+from raftkv.server.failures import TIMED_OUT
+from raftkv.server.leases.listing import LeaseListing
+from raftkv.server.steps import run_steps
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.server.test_kv import leader_with
+from tests.state.test_deadlines import run
+from tests.support.workers import Workplace
+
+
+class Member:
+    def __init__(self, keys):
+        self.machine = Workplace(9)
+        self.machine.grant(-7, 60)
+        run(self.machine, *[ops.SetWithTtl(b"%d" % number, b"", 60) for number in range(keys)])
+        self.background = []
+        self.responses = []
+        self.backend = Backend(leader_with(self.machine), link=None, timeout=10.0)
+        self._listing = LeaseListing(self.backend, self.background.append)
+
+    def ask(self):
+        run_steps(self._listing.read(Callers(self.machine, str).unchecked), self.responses.append)
+
+    def expected(self):
+        leases = [{"ID": id} for id in (*self.machine.leases, *self.machine.leases.deadlines)]
+        return rpc.LeaseLeasesResponse(header=self.backend.header(self.machine.revision), leases=leases)
+
+
+def test_short_list_needs_no_other_thread():
+    member = Member(3)
+    member.ask()
+    assert member.responses == [member.expected()]
+
+
+def test_only_the_bytes_of_the_ids_are_copied_under_the_lock():
+    member = Member(10_000)
+    tracemalloc.start()
+    try:
+        member.ask()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 16 * 10_000
+    assert member.responses == []
+
+
+def test_callers_share_the_next_list_and_each_list_is_of_one_revision():
+    member = Member(3000)
+    before = member.expected()
+    member.ask()
+    run(member.machine, ops.Delete(b"5"), ops.SetWithTtl(b"new", b"", 1))
+    for _ in range(3):
+        member.ask()
+    for _ in range(2):
+        assert len(member.background) == 1
+        member.background.pop()()
+    assert [*map(rpc.LeaseLeasesResponse.FromString, member.responses)] == [before, *[member.expected()] * 3]
+
+
+def test_list_that_has_failed_does_not_block_the_next(monkeypatch):
+    member = Member(3000)
+    member.ask()
+    member.ask()
+    with monkeypatch.context() as patch:
+        patch.setattr(member.backend.host, "enqueue", lambda _: None)
+        member.background.pop()()
+    member.backend.fail_all(TIMED_OUT)
+    member.ask()
+    member.background.pop()()
+    first, failed, last = member.responses
+    assert failed.kind is TIMED_OUT
+    assert last == first
