@@ -30,7 +30,7 @@ from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
 
 _FEW_CALLERS: Final = 3
-_SERVED_AT: Final[dict[str, float]] = {}
+_SERVED_AT: Final[dict[tuple[str, int], float]] = {}
 """While a leader serves any client of the process, none searches for another. A search starts threads, and those of
 hundreds of clients compete for the GIL until all responses are late, and leases end."""
 _WAITING: Final[set[int]] = set()

@@ -90,8 +90,9 @@ class HealthCheck:
     def __init__(self, session: ClientSession, search: Search, timeout: float) -> None:
         self._session, self._search, self._timeout = session, search, timeout
         self.responded_at = self.status_due_at = 0.0
-        self.served_at: dict[str, float] | None = None
-        """Address -> the time of its last successful response to any client that shares this dict."""
+        self.served_at: dict[tuple[str, int], float] | None = None
+        """Address and id of a leader -> the time of its last successful response to any client that shares this
+        dict. Behind a load balancer, the address alone identifies no member."""
         self._backoff = 1.0
         """Each dead connection in a row doubles the time that the next one gets, in case it was only slow."""
         self._has_hung = False
@@ -113,7 +114,7 @@ class HealthCheck:
     def on_response(self, connection: Connection, is_success: bool, now: float) -> None:
         self._backoff, self.responded_at, connection.silent_since = 1.0, now, NEVER
         if is_success and self.served_at is not None:
-            self.served_at[connection.leader.address] = now
+            self.served_at[connection.leader.address, connection.leader.id] = now
 
     def patience_s(self, connection: Connection) -> float:
         """After this time a response is late."""
@@ -126,7 +127,7 @@ class HealthCheck:
             if self._search.leader not in (None, leader):
                 self._has_hung = True
                 return Health.DEPOSED
-            is_serving = now - (self.served_at or {}).get(leader.address, -NEVER) < _SERVING_S
+            is_serving = now - (self.served_at or {}).get((leader.address, leader.id), -NEVER) < _SERVING_S
             late_since = now - waited + SLOW_S
             is_reachable = is_serving or self._search.last_alternative_at(leader) > late_since
             if waited > self._backoff * self._timeout or self._is_silent(connection, is_reachable, now):

@@ -143,8 +143,10 @@ class RemoteWatchHub:
         self._is_closed = False
         self._confirmed_at = 0.0
         """When the last successful check began (clock.now)."""
-        self._saw_foreign_cluster = False
-        """A member of another cluster has responded since this was last set to False."""
+        self._doubts_cluster = False
+        """A member's response did not fit what the hub knows of the cluster, which may have been replaced."""
+        self._missed_revision = 0
+        """The revision that the last failed check has waited for. A member that still lacks it is left at once."""
         self._has_reported_outage = False
         self.worker = store.cluster.worker
         client_ended = WeakMethod(self._client_ended)  # else `at_end` would keep a client alive that is never closed
@@ -172,6 +174,7 @@ class RemoteWatchHub:
         if self._has_reported_outage:
             self._has_reported_outage = False
             outage.end()
+        self._missed_revision = min(self._missed_revision, response.header.revision)  # a restore lowers the revision
         before, self.cluster_id = self.cluster_id, response.header.cluster_id
         if before not in (0, self.cluster_id):
             self._end_all(_other_cluster())
@@ -258,8 +261,8 @@ class RemoteWatchHub:
                     if self._watchers and self._may_be_relayed():
                         # All clients may be reconnecting. Their renewals go first, and they learn of a new leader.
                         await self._revision_now()
-                elif self._saw_foreign_cluster:
-                    self._saw_foreign_cluster = False
+                elif self._doubts_cluster:
+                    self._doubts_cluster = False
                     await self._revision_now()
                 elif self._watchers and self._store.cluster.access.login is not None:
                     await self._check_login()
@@ -355,8 +358,9 @@ class RemoteWatchHub:
         try:
             while True:
                 for response in await stream.receive():
-                    if response.header.cluster_id != self.cluster_id:
-                        self._saw_foreign_cluster = True
+                    is_lagging = response.created and response.header.revision < self._missed_revision
+                    if is_lagging or response.header.cluster_id != self.cluster_id:
+                        self._doubts_cluster = True
                         return False
                     self._take(response, address)
                     has_served = True
@@ -464,7 +468,7 @@ class RemoteWatchHub:
         """Whether the member has sent all watchers the changes that were acknowledged before `began`. If there is no
         leader to ask for the revision, it is enough that the member responds."""
         asking = spawn(self._revision_now())
-        silent = 0
+        silent = revision = 0
         try:
             while silent < self._steps + self._store.cluster.search.distance_s // _STEP_S and self._watchers:
                 self._is_heard = self._has_moved = False
@@ -480,6 +484,7 @@ class RemoteWatchHub:
                         watcher.confirmed_at = self._confirmed_at = began
                     return True
                 silent = 0 if self._has_moved else silent + 1
+            self._missed_revision = max(self._missed_revision, revision)
             return not self._watchers
         finally:
             asking.cancel()
