@@ -121,7 +121,7 @@ class RemoteStore:
         self.min_ttl = 0
         """The shortest time to live of a lease that the client renews, so that it outlasts an election; 0: unknown."""
         self.last_return: Signal | None = None
-        """Is set when the latest return of a large job has ended (queues.py)."""
+        """Is set when the latest return of a large job has ended (jobs.py)."""
         self._tasks: dict[Task, Scheduler] = {}
         """An event loop keeps no reference to its tasks."""
         self._tokens = itertools.count(1)
@@ -390,6 +390,17 @@ class RemoteStore:
     def finish(self, call: StoreCall) -> Awaitable[Any]:
         self.renew()
         return self._driver.finish(call)
+
+    async def finish_with(self, call: StoreCall, follow_up: Callable[[], Awaitable[None]]) -> Any:
+        """Like `finish`, but the call is sent together with the first call of `follow_up`, which has to make one."""
+        self.renew()
+        try:
+            self._driver.for_caller()._enqueue(call)
+            await follow_up()
+        except BaseException:
+            self.abandon(call)
+            raise
+        return await self.finish(call)
 
     def spawn(self, coroutine: Coroutine[Any, Any, object], task: Task | None = None) -> Task:
         """Run the coroutine beside the caller: in its event loop, or on the background thread. Raises NotApplied."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar, overload
 
 from raftkv.client.arguments import Seconds, checked_name
+from raftkv.client.coordination.jobs import AsyncJob, Job, Jobs
 from raftkv.client.coordination.leases import OnLost
-from raftkv.client.coordination.queues import AsyncJob, Job, Jobs
 from raftkv.client.coordination.tickets import Stop, checked_stop
+from raftkv.client.coordination.work_loop import WorkLoop
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.portal import Blocking
 from raftkv.protocol.queue_keys import MAX_GROUP
@@ -61,6 +62,12 @@ class AsyncQueueGroup(Generic[V]):
         job = self._jobs.new_job(on_lost, through_outages)
         return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
 
+    async def work(
+        self, handler: Callable[[AsyncJob[V]], object], *, stop: Stop | None = None, through_outages: bool = False
+    ) -> None:
+        """As `QueueGroup.work`. The handler's result is awaited if it is awaitable."""
+        await WorkLoop(self._jobs, stop, through_outages).run(handler)
+
 
 class QueueGroup(Blocking[AsyncQueueGroup[V]]):
     """Several queues that one worker serves."""
@@ -91,3 +98,9 @@ class QueueGroup(Blocking[AsyncQueueGroup[V]]):
         """Wait for a job of any of the queues, and hold it. The arguments are those of `Queue.take`."""
         job = Job(self._portal, self._twin._jobs.new_job(on_lost, through_outages))
         return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
+
+    def work(
+        self, handler: Callable[[Job[V]], object], *, stop: Stop | None = None, through_outages: bool = False
+    ) -> None:
+        """Call `handler` with the jobs of all these queues, as `Queue.work` does."""
+        WorkLoop(self._twin._jobs, stop, through_outages).run_blocking(handler, self._portal)

@@ -1,7 +1,7 @@
 """The base class for acquiring, holding and releasing a lock or a job.
 
 A client holds a lock or a job by owning a key that is attached to a lease. A `Ticket` represents one acquisition, from
-the first request to the release. Subclasses supply the operations that create and delete the key (locks.py, queues.py).
+the first request to the release. Subclasses supply the operations that create and delete the key (locks.py, jobs.py).
 This module implements waiting, timeouts, fencing and cleanup.
 
 Only the thread or task that acquires a ticket may use it, and later the one that releases it. Other threads may only
@@ -367,13 +367,10 @@ class Ticket:
 
     async def apply(self, operation: tuple[Any, ...]) -> None:
         """Apply an operation whose lease and revision prove that the ticket is still held. Otherwise raise NotHeld."""
-        if not await self._try_apply(operation):
-            self._lose()
-
-    async def _try_apply(self, operation: tuple[Any, ...]) -> bool:
         call = self._store.new_call(*encode_arguments(operation))
         call.is_void = self.is_void
-        return not self.is_void() and bool(await self._store.finish(call))
+        if self.is_void() or not await self._store.finish(call):
+            self._lose()
 
     async def _watch_for_deletion(self) -> None:
         """Report the loss if any client deletes the key. Most tickets are released before this begins."""
