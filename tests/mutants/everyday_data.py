@@ -37,6 +37,10 @@ EVERYDAY_DATA = [
     _of_queues("a group ignores priorities", "_choose", "jobs.priority(name, id, job)", "0"),
     _of_queues("a group starves its later queues", "_choose", "(turn - 1) % len(highest)", "0"),
     _of_queues("an ordered group ignores its order", "_choose", "if not turn:", "if False:"),
+    _simulated(
+        "a worker loop that ends acknowledges its unfinished job",
+        *("client/coordination/jobs.py", "_JobTicket.mark_started", "self._undo = None", "self.mark_finished()"),
+    ),
     _simulated("a returned job is deleted", _QUEUES, "return_job", "job and op.sets_aside:", "job:"),
     _simulated(
         "a taken job stays free",

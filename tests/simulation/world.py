@@ -25,6 +25,10 @@ _EVENTS_MAX = 500_000
 """Per run. The longest runs have a tenth of it."""
 
 
+class PlannedFailure(Exception):
+    """A program raises it on purpose. Any other exception that raftkv logs is a violation."""
+
+
 class Violation(Exception):
     """Something happened that must never happen. The message says what, in one line."""
 

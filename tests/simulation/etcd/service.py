@@ -40,7 +40,7 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
 from raftkv.state.term_settings import TermSettings, encode_settings, encode_version
 from tests.simulation.etcd.connections import Action, ClientCall, Connections, ServerCall
-from tests.simulation.world import Violation, World, replaced
+from tests.simulation.world import PlannedFailure, Violation, World, replaced
 from tests.support.fake_host import offline_listener
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ def virtual_time(world: World) -> Iterator[None]:
     class Complaint(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             error = record.exc_info[1] if record.exc_info else None
-            if error is not None:
+            if error is not None and not isinstance(error, PlannedFailure):
                 raise Violation(f"{record.getMessage()}: {type(error).__name__}: {error}") from error
 
     complaint, log = Complaint(), logging.getLogger("raftkv")

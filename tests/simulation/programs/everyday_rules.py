@@ -47,7 +47,7 @@ class _Life:
 class EverydayRules:
     def __init__(self, world: World, committed: CommittedChanges, plan: Plan) -> None:
         self.acknowledging: set[tuple[bytes, int]] = set()
-        """The id and the token of each job whose worker has called `ack`."""
+        """The id and the token of each job whose worker has called `ack`, or whose handler has returned."""
         self.cancelling: set[bytes] = set()
         self.expiries: dict[bytes, tuple[int, float]] = {}
         """The id of each job that expires -> after how many seconds, and the time of the call."""

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from random import Random
 
 from raftkv.client.async_client import AsyncClient
-from raftkv.client.coordination.queues import AsyncJob
+from raftkv.client.coordination.queue_groups import AsyncQueueGroup
+from raftkv.client.coordination.queues import AsyncJob, AsyncQueue
 from raftkv.client.errors import Error, NotApplied
 from tests.simulation.programs.everyday_rules import (
     COUNTER,
@@ -21,7 +22,7 @@ from tests.simulation.programs.everyday_rules import (
     EverydayRules,
 )
 from tests.simulation.programs.process import Process
-from tests.simulation.world import Violation, World
+from tests.simulation.world import PlannedFailure, Violation, World
 
 
 class EverydayWork:
@@ -55,7 +56,9 @@ class EverydayWork:
             timeout = None if is_finishing() else self._rng.choice([0, 0.1, 2.0, None])
             source = self._rng.choice([self._fair, self._ordered, *([] if timeout is None else self._queues)])
             try:
-                if job := await source.take(timeout):
+                if not is_finishing() and self._rng.random() < 0.2:
+                    await self._work(source)
+                elif job := await source.take(timeout):
                     self._rules.taken(job, QUEUES if source is self._fair else ())
                     await self._do(job)
                 else:
@@ -63,6 +66,40 @@ class EverydayWork:
             except Error as error:
                 self._fail(error)
                 await self._pause()
+
+    async def _work(self, source: AsyncQueue[bytes] | AsyncQueueGroup[bytes]) -> None:
+        """Run `work` for a while, and then stop or cancel it. No fault may end it earlier."""
+        stop = asyncio.Event()
+
+        async def handle(job: AsyncJob[bytes]) -> None:
+            try:
+                self._rules.taken(job, QUEUES if source is self._fair else ())
+                await self._rng.choice([self._do, self._handle, self._handle, self._handle])(job)
+            except Error as error:
+                self._fail(error)
+                raise PlannedFailure from error
+
+        for _ in range(self._rng.choice([0, 6])):  # a backlog lets acknowledgements share requests with takes
+            await self._put()
+        loop = asyncio.ensure_future(source.work(handle, stop=stop))
+        await asyncio.wait([loop], timeout=4 * self._rng.random())
+        has_ended_early = loop.done()
+        self._rng.choice([stop.set, loop.cancel])()
+        await asyncio.wait([loop])
+        if not loop.cancelled() and (has_ended_early or loop.exception()):
+            raise Violation(f"the worker loop of {self._process.name} has ended with {loop.exception()!r}")
+        self._note("worker loops", b"cancelled" if loop.cancelled() else b"stopped")
+
+    async def _handle(self, job: AsyncJob[bytes]) -> None:
+        """Leave it to the loop to settle the job. It may acknowledge the job only if this function returns."""
+        id, token = job.id.encode(), job.token
+        with self._rules.holding(self._process, job):
+            await self._pause()
+        if self._rng.random() < 0.2:
+            self._note("jobs failed in a loop", id)
+            raise PlannedFailure
+        self._rules.acknowledging.add((id, token))
+        self._note("jobs done in a loop", id)
 
     async def _put(self) -> None:
         id, queue = self._new_value(), self._rng.choice(self._queues)
