@@ -107,6 +107,9 @@ class Caller:
     def keys_of_lease(self, lease: int) -> tuple[bytes, ...]:
         return self.state.leases.keys_of(lease)
 
+    def may_write_lease(self, lease: int) -> bool:
+        return self.state.leases.is_covered_by(lease, self.rights.may_write)
+
     def evicts_others(self, key: bytes) -> bool:
         """Whether a write of this key could evict one that the user may not delete."""
         quota = self.state.quotas.of(key)

@@ -6,7 +6,7 @@ values of keys, and reveals nothing about them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import ClassVar, Final, Protocol
 
@@ -17,6 +17,7 @@ from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.protocol.operations import OPERATIONS, Code, Malformed, Needs, Operation, arguments_of
 from raftkv.protocol.requests import decode_request, lease_of_put
 from raftkv.protocol.signatures import Lock, LockShared, TakeAnyJob
+from raftkv.state.auth.lease_rights import allows_all
 from raftkv.state.auth.rights import Rights
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
@@ -37,6 +38,7 @@ class Principal(Protocol):
     def roles(self) -> frozenset[str]: ...
 
     def keys_of_lease(self, lease: int) -> tuple[bytes, ...]: ...
+    def may_write_lease(self, lease: int) -> bool: ...
     def evicts_others(self, key: bytes) -> bool: ...
 
 
@@ -84,7 +86,7 @@ class ReadLease:
     is_read: ClassVar[bool] = True
 
     def is_allowed_to(self, user: Principal) -> bool:
-        return _covers(user.rights.may_read, user.keys_of_lease(self.lease))
+        return allows_all(user.rights.may_read, user.keys_of_lease(self.lease))
 
     def describe(self) -> str:
         return f"read all keys of the lease {self.lease}"
@@ -99,15 +101,19 @@ class WriteLease:
     is_read: ClassVar[bool] = False
 
     def is_allowed_to(self, user: Principal) -> bool:
-        return _covers(user.rights.may_write, user.keys_of_lease(self.lease))
+        return user.may_write_lease(self.lease)
 
     def describe(self) -> str:
         return f"write all keys of the lease {self.lease}"
 
 
-def _covers(allows: Callable[[bytes, bytes], bool], keys: tuple[bytes, ...]) -> bool:
-    """Whether a user has a right to all these keys."""
-    return not keys or allows(min(keys), max(keys) + b"\0") or all(allows(key, b"") for key in keys)
+@dataclass(slots=True)
+class RevokeLease(WriteLease):
+    """Always checks each key. The revocation's digest (batches.py) may have a key that is just being attached, and of
+    which a remembered check does not know yet."""
+
+    def is_allowed_to(self, user: Principal) -> bool:
+        return allows_all(user.rights.may_write, user.keys_of_lease(self.lease))
 
 
 @dataclass(slots=True)
@@ -151,8 +157,10 @@ def permissions_of(request: Message) -> Iterator[Permission]:
             yield DeleteKeys(request.key, request.range_end)
             if request.prev_kv:
                 yield ReadKeys(request.key, request.range_end)
-        case rpc.LeaseKeepAliveRequest() | rpc.LeaseRevokeRequest():
+        case rpc.LeaseKeepAliveRequest():
             yield WriteLease(request.ID)
+        case rpc.LeaseRevokeRequest():
+            yield RevokeLease(request.ID)
         case rpc.LeaseTimeToLiveRequest():
             if request.keys:
                 yield ReadLease(request.ID)

@@ -9,9 +9,12 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from raftkv.protocol.celery_jobs import is_sign_of_life
+from raftkv.state.auth.lease_rights import Allows, LeaseRights, allows_all
 from raftkv.state.deadlines.index import DeadlineIndex
 
 _ID_BYTES: Final = 8
+_FEW_KEYS: Final = 200
+"""Checking the rights to so many keys is too fast to be worth the memory of a `LeaseRights`."""
 
 
 @dataclass(slots=True)
@@ -58,6 +61,7 @@ class Leases(dict[int, LeaseRecord]):
         """The ids of new leases, if the lessor has put a list here. Not part of the replicated state."""
         self._bounded = {id for id, each in self.items() if each.keys and _is_bounded(each, next(iter(each.keys)))}
         """The leases that exist only for their keys, and have one. No result may depend on this."""
+        self._rights: dict[int, LeaseRights] = {}
 
     @property
     def counted(self) -> int:
@@ -70,6 +74,7 @@ class Leases(dict[int, LeaseRecord]):
     def remove(self, id: int) -> LeaseRecord | None:
         """End a lease without detaching its keys."""
         self._bounded.discard(id)
+        self._rights.pop(id, None)
         return self.pop(id, None)
 
     def grant(self, id: int, ttl: int, time_ms: int, process: bytes, ends_with_keys: bool = False) -> None:
@@ -88,9 +93,18 @@ class Leases(dict[int, LeaseRecord]):
         lease = self.get(id)
         return () if lease is None else tuple(lease.keys)  # this copy is atomic
 
+    def is_covered_by(self, id: int, allows: Allows) -> bool:
+        """Whether a right covers all keys of a lease or a deadline. Safe from any thread."""
+        lease = self.get(id)
+        if lease is None or len(lease.keys) <= _FEW_KEYS:
+            return allows_all(allows, self.keys_of(id))
+        return self._rights.setdefault(id, LeaseRights()).cover(allows, lambda: self.keys_of(id))
+
     def attach(self, lease: int, key: bytes) -> None:
         found = self._own(lease)
         found.keys.add(key)
+        if lease in self._rights:
+            self._rights[lease].note_attached(key)
         if _is_bounded(found, key):
             self._bounded.add(lease)
 
@@ -120,6 +134,7 @@ class Leases(dict[int, LeaseRecord]):
         for id in self.emptied + self.replaced:
             if (lease := self.get(id)) and lease.ends_with_keys and not lease.keys:
                 del self[id]
+                self._rights.pop(id, None)
         self.emptied.clear()
         self.replaced.clear()
 

@@ -1,0 +1,56 @@
+"""Remembers which rights cover all keys of a large lease.
+
+A user may renew a lease, or attach a key to it, only with the right to all its keys. To check 20,000 keys for each such
+request would cost several times as much as the request. So they are checked once, and then each key that is attached.
+This is not part of the replicated state, and only ever confirms a right: a refusal comes from checking all keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+Allows = Callable[[bytes, bytes], bool]
+"""`may_read` or `may_write` of a `Rights`. Its results never change, since new rights are a new object."""
+
+_MAX_CHECKS: Final = 16
+"""The most checks that are kept for a lease. Each costs time when a key is attached."""
+
+
+def allows_all(allows: Allows, keys: tuple[bytes, ...]) -> bool:
+    return not keys or allows(min(keys), max(keys) + b"\0") or all(allows(key, b"") for key in keys)
+
+
+@dataclass(slots=True)
+class _Check:
+    """Each field is written by one thread only, so neither can undo what the other has found."""
+
+    covered_earlier_keys: bool = False
+    covers_later_keys: bool = True
+
+
+class LeaseRights:
+    """The checks of one lease."""
+
+    def __init__(self) -> None:
+        self._checks: dict[Allows, _Check] = {}
+
+    def cover(self, allows: Allows, copy_keys: Callable[[], tuple[bytes, ...]]) -> bool:
+        """Whether the right covers all keys of the lease. Safe from any thread."""
+        check = self._checks.get(allows)
+        if check is not None and check.covered_earlier_keys and check.covers_later_keys:
+            return True
+        if len(self._checks) >= _MAX_CHECKS:
+            self._checks.clear()
+        # The check is registered before the keys are copied. So a key that is being attached is either in the copy, or
+        # `note_attached` finds the check.
+        check = self._checks[allows] = _Check()
+        check.covered_earlier_keys = allows_all(allows, copy_keys())
+        return check.covered_earlier_keys
+
+    def note_attached(self, key: bytes) -> None:
+        """Call this after the key has been added to the lease."""
+        for allows, check in self._checks.copy().items():  # this copy is atomic
+            if not allows(key, b""):
+                check.covers_later_keys = False
