@@ -93,17 +93,18 @@ class RangeChanges:
         self.growth = sum(index.growth(places) for index, places in self._parts)
         """How many more keys the range has now than at that revision."""
 
-    def undo(self, current: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    def undo(self, current: Iterator[tuple[bytes, bytes]], descending: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Turn the range's current keys and records, in order, into those at the old revision. The work is done during
         the iteration, so a page of a long list costs only the changes of its own keys."""
-        return self._undo(current) if self._parts else current
+        return self._undo(current, descending) if self._parts else current
 
-    def _undo(self, current: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    def _undo(self, current: Iterator[tuple[bytes, bytes]], descending: bool) -> Iterator[tuple[bytes, bytes]]:
         count = len(self._parts)
-        sources = [index.ranked(places, rank) for rank, (index, places) in enumerate(self._parts)]
-        sources.append((item[0], count, item[1]) for item in current)
+        step = -1 if descending else 1
+        sources = [index.ranked(places[::step], rank * step) for rank, (index, places) in enumerate(self._parts)]
+        sources.append((item[0], count * step, item[1]) for item in current)
         last: bytes | None = None
-        for key, _, record in merge(*sources):  # of a key's records, the oldest has the lowest rank
+        for key, _, record in merge(*sources, reverse=descending):  # the ranks put a key's oldest record first
             if key != last:
                 last = key
                 if record is not None:

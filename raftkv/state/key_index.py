@@ -82,31 +82,34 @@ class SortedKeys:
         self._first = first
         """The lower bound of each chunk's keys."""
 
-    def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+    def keys(self, start: bytes, end: bytes | None, descending: bool = False) -> Iterator[bytes]:
         """The keys from `start` up to but not including `end` (None: up to the last one), sorted. The index must not
         change during the iteration."""
-        return chain.from_iterable(_with_pauses(self._slices(start, end)))
+        return chain.from_iterable(_with_pauses(self._slices(start, end, descending)))
 
-    def _slices(self, start: bytes, end: bytes | None) -> Iterator[list[bytes]]:
-        number, place = self._place_of(start)
-        while number < len(self._chunks):
+    def _slices(self, start: bytes, end: bytes | None, descending: bool) -> Iterator[list[bytes]]:
+        first, skipped = self._place_of(start)
+        last, included = self._place_of(end)
+        for number in range(last, first - 1, -1) if descending else range(first, last + 1):
             chunk = self._chunks[number]
-            if end is not None and chunk and chunk[-1] >= end:
-                yield chunk[place : bisect_left(chunk, end)]
-                return
-            yield chunk[place:] if place else chunk
-            number, place = number + 1, 0
+            keys = chunk[skipped if number == first else 0 : included if number == last else len(chunk)]
+            if descending:
+                keys.reverse()
+            yield keys
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """The number of keys in a range. It takes hardly longer for many keys than for few."""
         if end is not None and end <= start:
             return 0
         first, skipped = self._place_of(start)
-        last, included = (len(self._chunks) - 1, len(self._chunks[-1])) if end is None else self._place_of(end)
+        last, included = self._place_of(end)
         return sum(map(len, self._chunks[first:last])) + included - skipped
 
-    def _place_of(self, key: bytes) -> tuple[int, int]:
-        """The position of the first key that is not below `key`: the number of its chunk, and its index there."""
+    def _place_of(self, key: bytes | None) -> tuple[int, int]:
+        """The position of the first key that is not below `key`: the number of its chunk, and its index there. None
+        stands for the end of the index."""
+        if key is None:
+            return len(self._chunks) - 1, len(self._chunks[-1])
         number = bisect_right(self._first, key) - 1
         return number, bisect_left(self._chunks[number], key)
 
@@ -126,7 +129,7 @@ def _with_pauses(chunks: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
 class KeyIndex(SortedKeys):
     """Only the thread that holds the replica's lock may use it."""
 
-    __slots__ = ("_find", "_is_copied", "_orders", "_pause", "_shared", "changed", "was_searched")
+    __slots__ = ("_find", "_is_copied", "_orders", "_pause", "_searched", "_shared", "changed", "was_searched")
 
     def __init__(
         self, keys: Iterable[bytes], find: Callable[[bytes], bytes | None], pause: Callable[[], None] = let_others_run
@@ -143,6 +146,9 @@ class KeyIndex(SortedKeys):
         """Range -> order. The least recently used comes first."""
         self.changed = list(keys)
         """Keys that have been created or deleted, and may not be up to date in the index. Unsorted, with duplicates."""
+        self._searched: tuple[bytes, bytes | None, int] | None = None
+        """The range of the latest search, and the length of `changed` at that time. One request looks its range up
+        several times, and has to search only once."""
         self.was_searched = False
         """Set when a lookup of a range had to search more than `_FEW` changed keys. Each further lookup, for a read or
         for a write such as the deletion of a range, searches them again. So the caller of `merge` should call it
@@ -152,6 +158,7 @@ class KeyIndex(SortedKeys):
         """Update the index for at most `limit` of the changed keys."""
         some = self.changed[-limit:]
         del self.changed[-limit:]
+        self._searched = None
         self._update(some)
 
     def frozen(self, start: bytes, end: bytes | None) -> SortedKeys:
@@ -170,6 +177,7 @@ class KeyIndex(SortedKeys):
     def replace(self, chunks: list[list[bytes]], changed: int) -> None:
         """Use the result of `sort_keys`. `changed` is the result of `begin_copy`."""
         del self.changed[:changed]
+        self._searched = None
         self._is_copied = False
         self._chunks = chunks or [[]]
         self._first = [b"", *(chunk[0] for chunk in chunks[1:])]
@@ -227,14 +235,15 @@ class KeyIndex(SortedKeys):
         """Bring the index up to date for a range: insert its new keys, and remove the deleted ones."""
         if len(self.changed) <= _FEW:
             self.merge(_FEW)
-        else:
+        elif self._searched != (start, end, len(self.changed)):
             self.was_searched = True
             for some in in_pieces(self.changed, self._pause):  # they stay there: a second update changes nothing
                 self._update(_within(some, start, end))
+            self._searched = start, end, len(self.changed)
 
-    def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+    def keys(self, start: bytes, end: bytes | None, descending: bool = False) -> Iterator[bytes]:
         self._prepare(start, end)
-        return chain.from_iterable(self._slices(start, end))
+        return chain.from_iterable(self._slices(start, end, descending))
 
     def count(self, start: bytes, end: bytes | None) -> int:
         self._prepare(start, end)

@@ -15,6 +15,7 @@ from typing import Final, Protocol, TypeVar
 from raftkv.raft.types import Entry
 from raftkv.state.key_index import sort_keys
 from raftkv.state.machine import StateMachine
+from raftkv.state.pauses import let_others_run
 
 T = TypeVar("T")
 
@@ -40,7 +41,7 @@ class ReadLocally(Protocol):
 
 
 class Sorter:
-    """Only one thread may call its methods, except `run_when_sorted` and `is_needed_by`."""
+    """Only one thread may call its methods, except `run_when_sorted`, `hurry` and `is_needed_by`."""
 
     def __init__(self, machine: StateMachine, read_locally: ReadLocally) -> None:
         self._machine = machine
@@ -65,11 +66,17 @@ class Sorter:
         """Call `task` once the changed keys are merged. Safe from any thread."""
         self._waiting.append(task)
 
+    def hurry(self) -> None:
+        """Let the next tick merge all changed keys, as if a reader waited. Safe from any thread."""
+        self.run_when_sorted(lambda: None)
+
     def tick(self) -> None:
         """Merge the changed keys if a reader waits, if a read or a write had to search them, or if nothing was written
         since the last tick. Otherwise merge only as many as exceed a limit. Called several times a second."""
         machine = self._machine
         revision, changed = machine.revision, len(machine.index.changed)
+        if machine.index.was_searched and changed > _MANY:
+            self.hurry()  # a write can't wait for the sorter, and each further search would hold up all clients
         tasks = len(self._waiting)
         if tasks or revision == self._revision or machine.index.was_searched:
             machine.index.was_searched = False
@@ -82,6 +89,7 @@ class Sorter:
         until = time.monotonic() + _SHARE_S
         while changed > most and (tasks or time.monotonic() < until):
             changed = self._sort_some(changed)
+            let_others_run()
         for _ in range(tasks):
             self._waiting.popleft()()
 
@@ -119,8 +127,8 @@ def replay(machine: StateMachine, entries: Iterable[Entry]) -> Iterator[int]:
         machine.apply(entry)
         if machine.index.was_searched:
             # At first, no key of the snapshot is merged, and each further entry that reads or deletes a range would
-            # search all of them. While a task waits, `tick` merges all keys, without a time limit.
-            sorter.run_when_sorted(lambda: None)
+            # search all of them.
+            sorter.hurry()
             sorter.tick()
         yield done
 

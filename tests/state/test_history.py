@@ -34,6 +34,10 @@ def keys_at(machine, revision):
     for store in (machine, copy_ranges(machine, page)):
         response = read_range(store, page)
         assert ([*response.kvs], response.count, response.more) == (expected[:1], len(expected), len(expected) > 1)
+    page = RangeRequest(key=b"a", range_end=b"z", revision=revision, limit=3, sort_order="DESCEND")
+    for store in (machine, copy_ranges(machine, page)):
+        response = read_range(store, page)
+        assert ([*response.kvs], response.count, response.more) == (found.kvs[::-1][:3], found.count, found.count > 3)
     return {kv.key: (kv.value, kv.mod_revision, kv.version) for kv in found.kvs}
 
 

@@ -43,6 +43,8 @@ def test_ranges_follow_the_changes(seed):
         end = None if model.random.random() < 0.2 else end
         expected = sorted(key for key in model.keys if key >= start and (end is None or key < end))
         assert list(model.index.keys(start, end)) == expected, f"seed {seed}"
+        assert list(model.index.keys(start, end, descending=True)) == expected[::-1], f"seed {seed}"
+        assert list(model.index.keys(end or start, start)) == [], f"seed {seed}"
         assert model.index.count(start, end) == len(expected), f"seed {seed}"
 
 
@@ -96,3 +98,16 @@ def test_merge_sorts_in_so_many_keys():
         index.merge(1000)
     assert index.changed == []
     assert index.count(b"", None) == 10_000
+
+
+def test_repeated_lookup_of_a_range_searches_again_only_after_a_change():
+    keys, pauses = {b"%06d" % n for n in range(10_000)}, []
+    index = KeyIndex(keys, lambda key: b"record" if key in keys else None, lambda: pauses.append(1))
+    assert [index.count(b"a", b"b") for _ in range(3)] == [0, 0, 0]
+    assert len(pauses) == 10
+    for count, merged in enumerate([0, 1, 0], 1):  # after the merge, as many keys have changed as at the last search
+        if merged:
+            index.merge(merged)
+        keys.add(b"a%d" % count)
+        index.changed.append(b"a%d" % count)
+        assert index.count(b"a", b"b") == count

@@ -123,3 +123,19 @@ def test_busy_node_does_not_remember_more_changes_than_it_has_keys():
     node = Node()
     node.sorter.tick()
     assert node.pieces != []
+
+
+def test_only_the_first_write_after_a_start_searches_all_keys(monkeypatch):
+    monkeypatch.setattr("raftkv.state.sorting._SHARE_S", 0.0)
+    node = Node(110_000)
+    node.machine.run(request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"5", range_end=b"6")))
+    node.sorter.tick()
+    assert node.machine.index.changed == []
+
+
+def test_other_threads_run_after_each_step(monkeypatch):
+    node = Node(3 * PIECE)
+    monkeypatch.setattr("raftkv.state.sorting.let_others_run", lambda: node.pieces.append("pause"))
+    node.sorter.hurry()
+    node.sorter.tick()
+    assert node.pieces == [PIECE, "pause"] * 3

@@ -109,7 +109,7 @@ def select_range(store: Store | RangeCopy, request: RangeRequest) -> tuple[Range
     elif past is not None:
         changes = store.history.changes_in_range(past, start, last)
         count = total = store.index.count(start, last) - changes.growth
-        found = changes.undo(_found_now(store, start, last))
+        found = changes.undo(_found_now(store, request), _reads_backwards(request))
     else:
         count = total = store.index.count(start, last)
         order = store.index.by_creation(start, last) if _reads_waiters(request) else None
@@ -117,7 +117,7 @@ def select_range(store: Store | RangeCopy, request: RangeRequest) -> tuple[Range
             found = _found_in(order, store, request)
             total = len(found)
         else:
-            found = _found_now(store, start, last)
+            found = _found_now(store, request)
     if request.count_only:
         return RangeResponse(count=count), ()
     if _filters(request):
@@ -166,25 +166,34 @@ def bounds_of_all(requests: Iterable[RangeRequest]) -> tuple[bytes, bytes | None
 
 def copy_ranges(store: Store, *requests: RangeRequest, is_one_of_many: bool = False) -> RangeCopy:
     """Copy what the requests need. The caller holds the replica's lock. `is_one_of_many`: save memory, not time."""
-    bounds = bounds_of_all(requests)
-    index = store.index.frozen(*bounds)
+    index = store.index.frozen(*bounds_of_all(requests))
     records: ShardedDict | dict[bytes, bytes | None]
-    count, first = index.count(*bounds), requests[0]
-    if len(requests) == 1 and first.range_end and (first.count_only or _stops_at_limit(first)):
-        # A page ends within these keys: at most one for each change did not exist at its revision.
-        count = min(count, keys_to_read(store, first))
+    counts = [_keys_to_copy(store, request) for request in requests]
+    count = sum(counts)
     if count * (2 if is_one_of_many else _COPY_ALL_FROM) > len(store):
         records = store.copy_records()
     else:
-        keys = [*islice(store.index.keys(*bounds), count)]
+        keys: list[bytes] = []
+        for request, needed in zip(requests, counts, strict=True):
+            keys += islice(_keys_of(store, request), needed) if request.range_end else [request.key]
         records = {key: store.find(key) for some in in_pieces(keys, store.pause) for key in some}
     is_past = any(request.revision for request in requests)
     history = store.history.copy() if is_past else store.history  # only reads of old revisions use it
     return RangeCopy(store.revision, history, index, records.get, count)
 
 
+def _keys_to_copy(store: Store, request: RangeRequest) -> int:
+    if not request.range_end:
+        return 1
+    if request.count_only:
+        return 0
+    count = store.index.count(*bounds_of(request))
+    # A page ends within these keys: at most one for each change did not exist at its revision.
+    return min(count, keys_to_read(store, request)) if _stops_at_limit(request) else count
+
+
 def _stops_at_limit(request: RangeRequest) -> bool:
-    """Whether the response has the first keys of the range, up to a limit."""
+    """Whether the response has the first or the last keys of the range, up to a limit."""
     return request.limit > 0 and not _sorts(request) and not _filters(request)
 
 
@@ -225,10 +234,16 @@ def _find_one(store: Store | RangeCopy, key: bytes, past: int | None) -> list[It
     return [] if record is None else [(key, record)]
 
 
-def _found_now(store: Store | RangeCopy, start: bytes, end: bytes | None) -> Iterator[Item]:
+def _keys_of(store: Store | RangeCopy, request: RangeRequest) -> Iterator[bytes]:
+    """The current keys of the request's range, in the order in which it reads them."""
+    start, end = bounds_of(request)
+    return store.index.keys(start, end, _reads_backwards(request))
+
+
+def _found_now(store: Store | RangeCopy, request: RangeRequest) -> Iterator[Item]:
     """Yield the items one by one: with a list of a million, the garbage collector would stop all threads for 0.1 s."""
     find = store.find
-    for key in store.index.keys(start, end):
+    for key in _keys_of(store, request):
         record = find(key)
         if record is not None:
             yield key, record
@@ -291,7 +306,12 @@ _PROPERTIES: Final[dict[int, Callable[[Item], Any]]] = {
 
 
 def _sorts(request: RangeRequest) -> bool:
-    return request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND
+    """Whether the request needs an order that the index does not have."""
+    return request.sort_target != RangeRequest.KEY
+
+
+def _reads_backwards(request: RangeRequest) -> bool:
+    return request.sort_order == RangeRequest.DESCEND and request.sort_target == RangeRequest.KEY
 
 
 def _sorted(found: Iterable[Item], request: RangeRequest, limit: int) -> Iterable[Item]:

@@ -103,3 +103,24 @@ def test_copy_for_a_page_has_few_records_and_gives_the_same_response(options):
     copy = copy_ranges(machine, request)
     assert copy.key_count < 50
     assert read_range(copy, request) == read_range(machine, request)
+
+
+def test_copy_of_several_pages_has_only_their_records():
+    machine = Machine()
+    for number in range(4000):
+        machine.put(b"%04d" % number, b"old", 0, 1)
+    machine.revision = 1
+    for number in range(20):
+        machine.write(b"3995/%d" % number)
+    everything = {"key": b"\0", "range_end": b"\0"}
+    requests = [
+        rpc.RangeRequest(**everything, limit=2),
+        rpc.RangeRequest(**everything, limit=6, sort_order="DESCEND", revision=2),
+        rpc.RangeRequest(**everything, count_only=True),
+        rpc.RangeRequest(key=b"2000", count_only=True),
+    ]
+    copy = copy_ranges(machine, *requests)
+    responses = [read_range(copy, request) for request in requests]
+    assert [[int(kv.key) for kv in each.kvs] for each in responses] == [[0, 1], [*range(3999, 3993, -1)], [], []]
+    assert [each.count for each in responses] == [4020, 4000, 4020, 1]
+    assert copy.key_count < 50
