@@ -15,6 +15,12 @@ def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
     return prefix or b"\0", head[:-1] + bytes([head[-1] + 1]) if head else b"\0"
 
 
+def prefix_bounds(prefix: bytes) -> tuple[bytes, bytes | None]:
+    """Return the same range as the sorted index takes it, which has None for a range without an end."""
+    _, end = prefix_range(prefix)
+    return prefix, None if end == b"\0" else end
+
+
 def describe_keys(key: bytes, end: bytes) -> str:
     """Name a key or a range in an error."""
     if not end:

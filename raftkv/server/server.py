@@ -89,12 +89,12 @@ class Server:
             host.member_id,
         )
         self.backend: Backend = Backend(host, self.link, timeout, limits.max_batch_bytes)
-        self._sorter = Sorter(machine, self.read_locally)
+        self.sorter = Sorter(machine, self.read_locally)
         largest = min(limits.max_request_bytes, limits.max_batch_bytes - ENCODING_BYTES)
         self.response_budget = budget = ResponseBudget(limits.max_unsent_bytes, limits.share_per_address)
         alarm = self._raise_nospace_alarm if limits.nospace_alarm else None
         self.kv = KV(
-            self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm
+            self.backend, self.sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm
         )
         self.watches = EventHub(
             self.read_locally,
@@ -110,7 +110,7 @@ class Server:
         self.traffic = Traffic(machine, limits.slow_request)
         self.holders = Holders(self.backend, self.traffic.clients)
         self.queues = Queues(self.backend, self.traffic.clients)
-        self.space = Space(self.backend)
+        self.space = Space(self.backend, self.sorter)
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
@@ -134,7 +134,7 @@ class Server:
     def start(self) -> None:
         self.watches.start()
         self._repeat("leases", self.leases.lessor.check, lambda: CHECK_INTERVAL_S)
-        self._repeat("sorter", self.sort, lambda: 0 if self._sorter.has_waiting else TICK_S)
+        self._repeat("sorter", self.sort, lambda: 0 if self.sorter.has_waiting else TICK_S)
         self._repeat("history", lambda: self.retention.tick(time.monotonic(), self.host.status().serving))
 
     def stop(self) -> None:
@@ -224,7 +224,7 @@ class Server:
     def sort(self) -> None:
         """Merge changed keys into the sorted index, and begin the reads that waited for this. It has a thread of its
         own because it waits for the replica's lock: while the disk hangs, `tick` must still let calls time out."""
-        self._sorter.tick()
+        self.sorter.tick()
 
     def _repeat(self, name: str, work: Callable[[], None], pause_s: Callable[[], float] = lambda: TICK_S) -> None:
         """Do the work again and again in a thread with this name, until `stop`."""

@@ -5,17 +5,21 @@ from __future__ import annotations
 import logging
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
+from itertools import chain
 from threading import BoundedSemaphore
-from typing import Final
+from typing import Final, NamedTuple
 
-from raftkv.protocol.key_ranges import prefix_range, quoted
+from raftkv.protocol.key_ranges import prefix_bounds, prefix_range, quoted
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
 from raftkv.server.failures import INTERNAL, SERVER_STOPPED, TOO_MANY_READS
 from raftkv.server.methods import Respond
+from raftkv.state.key_index import SortedKeys
+from raftkv.state.machine import StateMachine
 from raftkv.state.quotas.usage import measure
+from raftkv.state.sorting import Sorter
 from raftkv.wire import raft_pb2 as wire
 
 log = logging.getLogger("raftkv")
@@ -23,12 +27,24 @@ log = logging.getLogger("raftkv")
 _MAX_SCANS: Final = 32
 """So many scans may wait. They take turns, since several busy threads would delay the heartbeats."""
 _TOO_MANY_SCANS: Final = TOO_MANY_READS.new(details=f"{_MAX_SCANS} calls of USAGE wait already: try again later")
+_FEW_KEYS: Final = 200
+"""So many keys are added up under the replica's lock, so that the call does not wait behind long scans."""
 _RELIEVED: Final = 0.8
 """A limit is logged again only after the size has fallen to this part of what it was."""
 
 
+class _Scan(NamedTuple):
+    """The keys that a response still lacks."""
+
+    response: wire.UsageResponse
+    keys: SortedKeys
+    prefix: bytes
+    caller: Caller
+
+
 class Space:
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, sorter: Sorter) -> None:
+        self._sorter = sorter
         self._backend = backend
         self._machine = backend.host.state
         self._scanner = ThreadPoolExecutor(1, "usage")
@@ -43,11 +59,14 @@ class Space:
     def usage(self, request: wire.UsageRequest, caller: Caller, respond: Respond, serializable: bool = False) -> None:
         """A `Method`. Unless it is `serializable`, the response includes all writes that were acknowledged before."""
 
-        def scan(outcome: wire.UsageResponse | RpcError) -> None:
-            if isinstance(outcome, RpcError) or request.only_quotas:
+        def go_on(outcome: wire.UsageResponse | _Scan | RpcError | None) -> None:
+            if outcome is None:
+                # Serializable: by now, this member's state has every write that was acknowledged before the call.
+                self._sorter.run_when_sorted(partial(self.usage, request, caller, respond, serializable=True))
+            elif not isinstance(outcome, _Scan):
                 respond(outcome)
             elif self._free_scans.acquire(blocking=False):
-                self._scanner.submit(self._add_parts, outcome, request.prefix, caller).add_done_callback(finish)
+                self._scanner.submit(self._add_parts, outcome).add_done_callback(finish)
             else:
                 respond(_TOO_MANY_SCANS)
 
@@ -59,9 +78,24 @@ class Space:
                 error = INTERNAL
             respond(error or done.result())
 
-        self._backend.read(partial(self._with_quotas, request.prefix, caller), caller, scan, serializable)
+        self._backend.read(partial(self._read, request, caller), caller, go_on, serializable)
 
-    def _with_quotas(self, prefix: bytes, caller: Caller, _: object) -> wire.UsageResponse:
+    def _read(
+        self, request: wire.UsageRequest, caller: Caller, machine: StateMachine
+    ) -> wire.UsageResponse | _Scan | None:
+        """Return the response, or the work for another thread, or None if the keys have to be sorted first."""
+        prefix, index = request.prefix, machine.index
+        response = self._with_quotas(prefix, caller)
+        if request.only_quotas:
+            return response
+        bounds = prefix_bounds(prefix)
+        if self._sorter.is_needed_by(machine, *bounds):
+            return None
+        if index.count(*bounds) <= _FEW_KEYS:
+            return self._add_parts(_Scan(response, index, prefix, caller))
+        return _Scan(response, index.frozen(*bounds), prefix, caller)
+
+    def _with_quotas(self, prefix: bytes, caller: Caller) -> wire.UsageResponse:
         response, rights = wire.UsageResponse(), caller.renewed().rights
         for each in self._machine.quotas.overlapping(prefix):
             if rights.may_read(*prefix_range(each.prefix)):
@@ -71,12 +105,14 @@ class Space:
                 quota.is_counting = each.uncounted_parts > 0
         return response
 
-    def _add_parts(self, response: wire.UsageResponse, prefix: bytes, caller: Caller) -> wire.UsageResponse:
+    def _add_parts(self, scan: _Scan) -> wire.UsageResponse:
+        response, index, prefix, caller = scan
         user = caller.renewed()
-        may_read = None if user.rights.may_read(*prefix_range(prefix)) else user.rights.may_read
-        total, parts = measure(self._machine.copy_parts(), prefix, may_read)
+        readable = user.rights.readable_within(*prefix_bounds(prefix))
+        keys = chain.from_iterable(index.keys(start, end) for start, end in readable)
+        total, parts = measure(keys, self._machine.find, prefix)
         if caller.renewed().auth.restricted_at != user.auth.restricted_at:
-            return self._add_parts(response, prefix, caller)  # it may have seen keys that were written since
+            return self._add_parts(scan)  # it may have seen values that were written since
         response.keys, response.size = total.keys, total.size
         for part in parts:
             response.parts.add(name=part.name, keys=part.keys, size=part.size)

@@ -14,10 +14,11 @@ _PACKAGES = {"Lock": (locks, "v3lockpb"), "Election": (elections, "v3electionpb"
 class Calls:
     """`calls.KV.Put(key=b"k", value=b"v")`; streams take an iterator of requests."""
 
-    def __init__(self, address, *metadata):
+    def __init__(self, address, *metadata, credentials=None):
         self.metadata = metadata
         own_connection, any_size = ("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1)
-        self.channel = grpc.insecure_channel(address, [own_connection, any_size])
+        connect = partial(grpc.secure_channel, credentials=credentials) if credentials else grpc.insecure_channel
+        self.channel = connect(address, options=[own_connection, any_size])
 
     def __getattr__(self, service):
         module, package = _PACKAGES.get(service, (rpc, "etcdserverpb"))

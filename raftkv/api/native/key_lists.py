@@ -1,20 +1,47 @@
-"""Sorts and encodes the response to KEYS in short steps. In one step, a million keys would hold the interpreter's lock
-for longer than an election timeout."""
+"""Finds the keys for KEYS, and encodes the response in short steps. In one step, a million keys would hold the
+interpreter's lock for longer than an election timeout."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final, NamedTuple
 
+from raftkv.protocol.key_ranges import prefix_bounds
 from raftkv.state.key_index import sorted_in_pieces
+from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import let_others_run
+from raftkv.state.sorting import Sorter
 from raftkv.wire import raft_pb2 as wire
 
 _STEP_KEYS: Final = 2000
+_SHORT_KEYS: Final = 100
+"""A list with at most so many keys is sent at once, and does not wait behind the long lists of other clients."""
+
+
+class KeyList(NamedTuple):
+    read: Callable[[], list[bytes]]
+    """Returns the sorted keys as they were during `find_keys`. It needs no lock."""
+    takes_long: bool
+
+
+def find_keys(sorter: Sorter, prefix: bytes, machine: StateMachine) -> KeyList:
+    """Find the keys with a prefix. The caller holds the replica's lock."""
+    start, end = prefix_bounds(prefix)
+    if sorter.is_needed_by(machine, start, end):
+        # Searching all keys is much faster than sorting them. And a client has only a few reads in flight, so its
+        # calls of `get` would wait for the sorter too.
+        sorter.hurry()
+        return KeyList(partial(keys_with_prefix, machine.all_keys(), prefix), takes_long=True)
+    if machine.index.count(start, end) > _SHORT_KEYS:
+        frozen = machine.index.frozen(start, end)
+        return KeyList(lambda: list(frozen.keys(start, end)), takes_long=True)
+    keys = list(machine.index.keys(start, end))
+    return KeyList(lambda: keys, takes_long=False)
 
 
 def keys_with_prefix(keys: Sequence[bytes], prefix: bytes) -> list[bytes]:
-    """Sorted."""
+    """Search unsorted keys, and sort those that have the prefix."""
     found: list[bytes] = []
     for begin in range(0, len(keys), _STEP_KEYS):
         if begin:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.key_lists import keys_with_prefix
+from raftkv.api.native.key_lists import KeyList, find_keys
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.protocol.operations import (
     OPERATIONS,
@@ -175,17 +175,17 @@ class NativeRequests:
             respond_if_allowed(found)
 
     def list_keys(self, id: int, prefix: bytes, respond: Callable[[Sequence[bytes]], None]) -> None:
-        """Another thread filters and sorts the keys. Otherwise, with many keys and clients, the replica's lock would be
-        held for too long."""
+        """`respond` gets the keys with this prefix, sorted."""
         authorization = Authorization(self.caller, [ReadKeys(*prefix_range(prefix))])
 
-        def respond_if_allowed(keys: Sequence[bytes]) -> None:
+        def respond_if_allowed(keys: KeyList) -> None:
             if not self.caller.is_unchecked:
                 authorization.check()
-            respond(keys_with_prefix(keys, prefix))
+            respond(keys.read())
 
         self.caller.require(authorization.permissions)
-        self.context.host.enqueue(Query(StateMachine.all_keys, _SlowWaiter(self, id, len(prefix), respond_if_allowed)))
+        find = partial(find_keys, self.context.server.sorter, prefix)
+        self.context.host.enqueue(Query(find, _ListWaiter(self, id, len(prefix), respond_if_allowed)))
 
 
 def _without_values(found: Found) -> Found:
@@ -246,10 +246,13 @@ class _TakingWaiter(_Waiter):
         self._requests.context.large_takes.add(-self._taken)
 
 
-class _SlowWaiter(_Waiter):
-    """Responds in a background thread."""
+class _ListWaiter(_Waiter):
+    """For a `KeyList`. A background thread responds with a long one, which would hold the replica's lock too long."""
 
     __slots__ = ()
 
     def respond(self, outcome: Outcome) -> None:
-        self._requests.context.run_long(partial(super().respond, outcome))
+        if isinstance(outcome, Served) and outcome.value.takes_long:
+            self._requests.context.run_long(partial(super().respond, outcome))
+        else:
+            super().respond(outcome)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from typing import Final
 
@@ -46,6 +46,13 @@ class _Ranges:
         limit = self._ends[position - 1]
         return not limit or (key < limit and range_end <= limit and range_end != b"\0")
 
+    def within(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
+        for begin, limit in zip(self._begins, self._ends, strict=True):
+            first = max(start, begin)
+            last = min(end, limit) if end and limit else end or limit or None
+            if last is None or first < last:
+                yield first, last
+
 
 def _interval(key_range: KeyRange) -> tuple[bytes, bytes]:
     """The first key, and the first one after the range (b"": none)."""
@@ -71,6 +78,10 @@ class Rights:
     def may_read(self, key: bytes, end: bytes = b"") -> bool:
         """Whether the user may read all keys of this range. Several grants together may cover it."""
         return self._readable.cover(key, end)
+
+    def readable_within(self, start: bytes, end: bytes | None) -> list[tuple[bytes, bytes | None]]:
+        """The parts of a range that the user may read, in order. An end is exclusive, or None if there is none."""
+        return list(self._readable.within(start, end))
 
     def may_write(self, key: bytes, end: bytes = b"") -> bool:
         """Whether the user may write and delete all keys of this range."""

@@ -1,7 +1,7 @@
 """Adds up the keys with a prefix by the next part of their names, as `du` adds up files.
 
-Counters for every prefix would slow down each write. So a thread reads all keys, without the replica's lock and with
-pauses. Each key counts at most once, but keys that change meanwhile are not all seen at the same moment.
+Counters for every prefix would slow down each write. So a thread reads the keys with the prefix, without the replica's
+lock. Each key counts at most once, but keys that change meanwhile are not all seen at the same moment.
 """
 
 from __future__ import annotations
@@ -9,17 +9,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from heapq import nsmallest
+from itertools import groupby
 from typing import Final, NamedTuple
 
-from raftkv.state.pauses import in_pieces, let_others_run
 from raftkv.state.record import size_of
 
 MAX_PARTS: Final = 100
 _SEPARATOR: Final = re.compile(rb"[/:]")
-_TABLES: Final = 251
-"""One dict with millions of names would stop all threads while it grows, and when it is freed."""
-_SIZE_UNIT: Final = 1 << 32
-"""The size of a part and its number of keys share one integer, which the garbage collector need not visit."""
 
 
 class Share(NamedTuple):
@@ -28,31 +24,28 @@ class Share(NamedTuple):
     size: int
 
 
-def measure(
-    shards: Iterable[dict[bytes, bytes]], prefix: bytes, may_read: Callable[[bytes], bool] | None = None
-) -> tuple[Share, list[Share]]:
-    """Return the total and its largest parts."""
-    tables: list[dict[bytes, int]] = [{} for _ in range(_TABLES)]
-    keys = total = 0
-    for records in shards:
-        for some in in_pieces([key for key in records if key.startswith(prefix)], let_others_run):
-            for key in filter(may_read, some):
-                separator, size = _SEPARATOR.search(key, len(prefix)), size_of(key, records[key])
-                name = key[: separator.end()] if separator else key
-                sums = tables[hash(name) % _TABLES]
-                sums[name] = sums.get(name, 0) + size * _SIZE_UNIT + 1
-                keys, total = keys + 1, total + size
-        if records:
-            let_others_run()
-    largest = nsmallest(MAX_PARTS, _drain(tables))
-    return Share(prefix, keys, total), [Share(name, count, -negated) for negated, name, count in largest]
+def measure(keys: Iterable[bytes], find: Callable[[bytes], bytes | None], prefix: bytes) -> tuple[Share, list[Share]]:
+    """Return the total and its largest parts. `keys` are sorted and have the prefix. `find` returns a key's record, or
+    None if the key has been deleted since."""
+    total_keys = total_size = 0
 
+    def name_of(key: bytes) -> bytes:
+        separator = _SEPARATOR.search(key, len(prefix))
+        return key[: separator.end()] if separator else key
 
-def _drain(tables: list[dict[bytes, int]]) -> Iterator[tuple[int, bytes, int]]:
-    """Yield the negated size, the name and the number of keys of each part, and free the tables one by one."""
-    while tables:
-        sums = tables.pop()
-        for some in in_pieces(list(sums), let_others_run):
-            for name in some:
-                size, count = divmod(sums[name], _SIZE_UNIT)
+    def parts() -> Iterator[tuple[int, bytes, int]]:
+        """Yield the negated size, the name and the number of keys of each part."""
+        nonlocal total_keys, total_size
+        for name, group in groupby(keys, name_of):
+            count = size = 0
+            for key in group:
+                if record := find(key):
+                    count += 1
+                    size += size_of(key, record)
+            if count:
+                total_keys += count
+                total_size += size
                 yield -size, name, count
+
+    largest = nsmallest(MAX_PARTS, parts())
+    return Share(prefix, total_keys, total_size), [Share(name, count, -negated) for negated, name, count in largest]
