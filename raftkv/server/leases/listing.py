@@ -10,9 +10,9 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
+from math import inf
 from typing import Final
 
-from raftkv.protocol.protobuf import only_header
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
 from raftkv.server.host import RunInBackground
@@ -29,7 +29,9 @@ _IDS_AT_ONCE: Final = 1024
 class LeaseListing:
     """Safe from any thread."""
 
-    def __init__(self, backend: Backend, run_in_background: RunInBackground) -> None:
+    def __init__(self, backend: Backend, run_in_background: RunInBackground, max_deadlines: float = inf) -> None:
+        """If more keys than `max_deadlines` have a time to live, a list has only their number in place of their ids."""
+        self._max_deadlines = max_deadlines
         self._backend = backend
         self._in_background = in_background(run_in_background)
         self._lock = threading.Lock()  # guards the rest
@@ -45,12 +47,22 @@ class LeaseListing:
         return response
 
     def _read_if_short(self, machine: StateMachine) -> rpc.LeaseLeasesResponse | None:
-        leases = machine.leases
-        if len(leases) + leases.deadlines.count > _IDS_AT_ONCE:
+        leases, omitted = machine.leases, self._omitted(machine)
+        if len(leases) + leases.deadlines.count - omitted > _IDS_AT_ONCE:
             return None
-        response = _response_with(chain(leases, leases.deadlines))
-        response.header.CopyFrom(self._backend.header(machine.revision))
-        return response
+        head, chunks = self._copy(machine)
+        head.MergeFrom(_response_with(chain.from_iterable(chunks)))
+        return head
+
+    def _omitted(self, machine: StateMachine) -> int:
+        count = machine.leases.deadlines.count
+        return count if count > self._max_deadlines else 0
+
+    def _copy(self, machine: StateMachine) -> tuple[rpc.LeaseLeasesResponse, list[Sequence[int]]]:
+        """Return the response without its ids, and the ids in chunks."""
+        head = rpc.LeaseLeasesResponse(header=self._backend.header(machine.revision), omitted=self._omitted(machine))
+        deadlines = [] if head.omitted else machine.leases.deadlines.copy_ids()
+        return head, [list(machine.leases), *deadlines]
 
     def _await_next_list(self, respond: Respond) -> None:
         """The list that is being made would not do, since it may lack writes that preceded this call."""
@@ -68,9 +80,9 @@ class LeaseListing:
 
     def _make_list(self) -> Steps[bytes]:
         # A local read suffices: each caller's linearizable read has brought this member up to date.
-        revision, chunks = yield partial(self._backend.read_after, 0, _copy_ids)
+        head, chunks = yield partial(self._backend.read_after, 0, self._copy)
         yield self._in_background
-        return join_slowly(_encode(self._backend.encoded_header(revision), chunks))
+        return join_slowly(_encode(head, chunks))
 
     def _finish(self, waiting: list[Respond], outcome: object) -> None:
         try:
@@ -81,13 +93,9 @@ class LeaseListing:
             self._begin_next()
 
 
-def _copy_ids(machine: StateMachine) -> tuple[int, list[Sequence[int]]]:
-    return machine.revision, [list(machine.leases), *machine.leases.deadlines.copy_ids()]
-
-
-def _encode(header: bytes, chunks: list[Sequence[int]]) -> Iterator[bytes]:
+def _encode(head: rpc.LeaseLeasesResponse, chunks: list[Sequence[int]]) -> Iterator[bytes]:
     """Yield the pieces of the response. Concatenating encoded messages concatenates their repeated fields."""
-    yield only_header(header)
+    yield head.SerializeToString()
     for ids in chunks:
         for begin in range(0, len(ids), _IDS_AT_ONCE):
             yield _response_with(ids[begin : begin + _IDS_AT_ONCE]).SerializeToString()

@@ -43,6 +43,8 @@ _MAX_REVOKED: Final = 2000
 _REVOCATION_BYTES: Final = 64
 _MAX_ASKED: Final = 500
 """The most leases whose remaining times one request may ask for."""
+_FEW_DEADLINES: Final = 100
+"""The web page asks for each listed lease in order to find the locks, so further deadlines would hide these."""
 _EXPIRED: Final = -1
 """The remaining time of a lease that does not exist."""
 NEEDS_LOGIN: Final = -1
@@ -70,6 +72,7 @@ class LeaseService:
         self._read_locally = read_locally
         self._renewals = RenewalLog(backend)
         self._listing = LeaseListing(backend, kv.ranges.run_in_background)
+        self._brief_listing = LeaseListing(backend, kv.ranges.run_in_background, _FEW_DEADLINES)
         self.limit = LeaseLimit(backend.host)
         self.lessor = Lessor(
             self._read_table, self.end_expired, self._renewals.record_time, election_timeout, pending_handshakes
@@ -132,8 +135,9 @@ class LeaseService:
         return wire.RenewLeasesResponse(ttls=[ttls.get(id, NOT_RENEWED) for id in request.ids], cluster_id=cluster_id)
 
     @stepwise
-    def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller) -> Steps[object]:
-        return self._listing.read(caller)
+    def leases(self, request: rpc.LeaseLeasesRequest, caller: Caller) -> Steps[object]:
+        listing = self._brief_listing if request.may_omit_deadlines else self._listing
+        return listing.read(caller)
 
     @stepwise
     def time_to_live(self, request: rpc.LeaseTimeToLiveRequest, caller: Caller) -> Steps[object]:

@@ -105,7 +105,8 @@
 
   const update = async (state) => {
     const started = performance.now();
-    const ids = ((await store.call("lease/leases", {})).leases ?? []).map(({ ID }) => ID).sort();
+    const { leases: listed = [], omitted } = await store.call("lease/leases", { may_omit_deadlines: true });
+    const ids = listed.map(({ ID }) => ID).sort();
     leases = new Map(ids.map((id) => [id, leases.get(id) ?? { id, askedAt: -1 }]));
     const examineAll = (some) => eachOf([...new Set(some)].filter((lease) => lease?.askedAt < started), (lease) => examine(lease, state));
     const shown = pageOf(leaseTable, [...leases.values()]);
@@ -119,7 +120,8 @@
 
     const searched = [...leases.values()].filter((lease) => lease.state).length;
     setText(lockTable.note, `${names.length ? names.length.toLocaleString() : "none"}${searched < ids.length ? ` in the ${searched.toLocaleString()} leases searched so far` : ""}`);
-    setText(leaseTable.note, ids.length ? ids.length.toLocaleString() : "none");
+    const others = omitted ? `, apart from ${Number(omitted).toLocaleString()} keys with a time to live` : "";
+    setText(leaseTable.note, `${ids.length ? ids.length.toLocaleString() : "none"}${others}`);
     const processes = [...locks.values()].map(({ clients }) => clients.map(({ lease }) => processOf(lease)));
     redraw(lockTable.body, [...locks.values(), processes], () => [...locks.values()].flatMap(lockRows));
     redraw(leaseTable.body, shown.map(({ id, keys, keyCount, isDenied }) => [id, keys, keyCount, isDenied, processOf(id)]), () => shown.map(leaseRow));

@@ -382,12 +382,14 @@ class LeaseTimeToLiveResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., ID: _Optional[int] = ..., TTL: _Optional[int] = ..., grantedTTL: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., process: _Optional[bytes] = ..., TTLs: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class LeaseLeasesResponse(_message.Message):
-    __slots__ = ("header", "leases")
+    __slots__ = ("header", "leases", "omitted")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     leases: _containers.RepeatedCompositeFieldContainer[LeaseStatus]
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., leases: _Optional[_Iterable[_Union[LeaseStatus, _Mapping]]] = ...) -> None: ...
+    omitted: int
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., leases: _Optional[_Iterable[_Union[LeaseStatus, _Mapping]]] = ..., omitted: _Optional[int] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("ID", "name", "peerURLs", "clientURLs", "isLearner")
@@ -770,8 +772,10 @@ class WatchProgressRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class LeaseLeasesRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("may_omit_deadlines",)
+    MAY_OMIT_DEADLINES_FIELD_NUMBER: _ClassVar[int]
+    may_omit_deadlines: bool
+    def __init__(self, may_omit_deadlines: bool = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ()

@@ -15,14 +15,14 @@ from tests.support.workers import Workplace
 
 
 class Member:
-    def __init__(self, keys):
+    def __init__(self, keys, **options):
         self.machine = Workplace(9)
         self.machine.grant(-7, 60)
         run(self.machine, *[ops.SetWithTtl(b"%d" % number, b"", 60) for number in range(keys)])
         self.background = []
         self.responses = []
         self.backend = Backend(leader_with(self.machine), link=None, timeout=10.0)
-        self._listing = LeaseListing(self.backend, self.background.append)
+        self._listing = LeaseListing(self.backend, self.background.append, **options)
 
     def ask(self):
         run_steps(self._listing.read(Callers(self.machine, str).unchecked), self.responses.append)
@@ -36,6 +36,21 @@ def test_short_list_needs_no_other_thread():
     member = Member(3)
     member.ask()
     assert member.responses == [member.expected()]
+
+
+def test_brief_list_omits_only_deadlines_and_only_if_there_are_many():
+    few, many = Member(3, max_deadlines=3), Member(3000, max_deadlines=3)
+    few.ask()
+    assert few.responses == [few.expected()]
+    many.ask()
+    assert [(len(each.leases), each.omitted) for each in many.responses] == [(len(many.machine.leases), 3000)]
+    for id in range(-2000, -10):
+        many.machine.grant(id, 60)
+    many.ask()
+    many.background.pop()()
+    response = rpc.LeaseLeasesResponse.FromString(many.responses[1])
+    assert [each.ID for each in response.leases] == [*many.machine.leases]
+    assert response.omitted == 3000
 
 
 def test_only_the_bytes_of_the_ids_are_copied_under_the_lock():
