@@ -15,6 +15,7 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from raftkv.api.ports import OF_MEMBERS
+from raftkv.protocol import status_login
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import DISCARD, AnyCall, Receiver, at_end, fail_call
 from raftkv.rpc.connection import RpcMethod
@@ -22,8 +23,9 @@ from raftkv.rpc.counting.tally import Tally
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.rpc.methods import Methods, Run
-from raftkv.server.failures import UNKNOWN_METHOD
+from raftkv.server.failures import DISK_HANGS, UNKNOWN_METHOD
 from raftkv.server.states import Admission, Kind, Rule
+from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _CALLS: Final[Mapping[str, Mapping[Kind, str]]] = {
@@ -125,13 +127,18 @@ class _GatedMethod:
     def begin(self, call: Any) -> Receiver:
         if self._admission.is_serving and self.kind is not None and not _requires_leader(call):
             return self.serve(call)
+        kind = self.kind_of(call)
         # Without its request, a read may be of either kind. If linearizable ones are served, so are local ones.
-        verdict = UNKNOWN_METHOD if self.kind is None else self._admission.verdict(self.kind, _requires_leader(call))
+        verdict = UNKNOWN_METHOD if kind is None else self._admission.verdict(kind, _requires_leader(call))
         if verdict is Rule.SERVE:
             return self.serve(call)
         if isinstance(verdict, RpcError) and self.is_local is None:
-            raise self.refuse(call, verdict)
+            return self.refuse(call, verdict)
         return _UndecidedCall(self, call)
+
+    def kind_of(self, call: AnyCall) -> Kind | None:
+        is_status_login = self.kind is Kind.LOGIN and status_login.HEADER.encode() in call.request.fields
+        return Kind.STATUS if is_status_login and self._admission.serves_status_login else self.kind
 
     def serve(self, call: Any) -> Receiver:
         if self._is_stream and self.kind is not None:
@@ -144,14 +151,20 @@ class _GatedMethod:
                 self.gate.note_limit(self._path, call)
             raise
 
-    def refuse(self, call: AnyCall, failure: RpcError) -> RpcError:
+    def refuse(self, call: AnyCall, failure: RpcError) -> Receiver:
+        """Raise the failure. Only ServeClient gets a response at a hung member, that of any member without a leader:
+        its clients take an error to mean that their write may have been applied."""
         self._tally.count(call)
+        if failure is DISK_HANGS and self._path == "/RaftNode/ServeClient":
+            call.send(wire.ServeClientReply(success=False, leader_id=0).SerializeToString())
+            call.finish()
+            return DISCARD
         is_native = self.kind is Kind.LEADER_ONLY  # etcd's texts are exact
-        return no_effect(failure.code, failure.details) if is_native else failure.new()
+        raise no_effect(failure.code, failure.details) if is_native else failure.new()
 
 
 class _UndecidedCall:
-    """Keeps the requests of a call until its kind is known, and the member has started."""
+    """Keeps the requests of a call until its kind is known, and its verdict is no longer WAIT."""
 
     def __init__(self, method: _GatedMethod, call: Any) -> None:
         self._method = method
@@ -200,9 +213,7 @@ class _UndecidedCall:
             requests, self._requests = self._requests, []
             call.release(sum([len(data) + HEAD_BYTES for data in requests]))
             try:
-                if isinstance(verdict, RpcError):
-                    raise method.refuse(call, verdict)
-                self._receiver = method.serve(call)
+                self._receiver = method.refuse(call, verdict) if isinstance(verdict, RpcError) else method.serve(call)
             except RpcError as refusal:
                 fail_call(call, refusal)
             for data in requests:

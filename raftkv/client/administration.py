@@ -88,6 +88,8 @@ class NodeStatus:
     """Whether it has no data, and waits for its cluster or for `raftkv init`."""
     awaits_users: bool = field(default=False, compare=False)
     """Whether it counts as unreachable because it serves only the administrator until `raftkv init` has completed."""
+    is_hung: bool = False
+    """Whether its disk hangs and the cluster has advanced without it. It then reports no leader."""
 
 
 _COPIED_FIELDS: Final = [
@@ -308,7 +310,7 @@ def _row(member_id: int, address: str, reply: wire.StatusReply | None, failure: 
         awaits_users = failure.kind is Cause.AWAITS_USERS
         return NodeStatus(member_id, address, "unreachable", error=str(failure), awaits_users=awaits_users)
     fields: dict[str, Any] = {name: getattr(reply, name) for name in _COPIED_FIELDS}
-    return NodeStatus(reply.id, address, **fields)
+    return NodeStatus(reply.id, address, **fields, is_hung=reply.disk.is_hung)
 
 
 def _check_id(member: int) -> None:

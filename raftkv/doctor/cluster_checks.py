@@ -161,6 +161,7 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
         return
     voters = view.voters
     working = [member for member in view.responding if member.id in voters and member not in view.wiped]
+    working = [member for member in working if not member.is_stalled]  # `check_stalls` reports the others
     if (waiting := view.newest).reply.lease_wait_ms:
         yield Finding.of(
             "lease_wait",
@@ -233,6 +234,8 @@ def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> str:
 def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that respond to this program, but do not respond to the leader."""
     for member in view.responding:
+        if member.is_stalled or view.newest.is_stalled:  # the disk is the cause
+            continue
         if view.leader is not None and view.leader.metric("raftkv_peer_reachable", 1, peer=member.id) == 0:
             advice = "Check the firewall between the two members, their certificates, and both logs."
             if (member in (old := _refused_as_old(view))) != (view.leader in old):
@@ -251,6 +254,8 @@ def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
+        if member.is_stalled:
+            continue
         if view.leader and (behind := view.leader.reply.commit_index - member.reply.last_log_index) > _BEHIND:
             yield Finding.of(
                 "behind",

@@ -42,6 +42,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     cluster_checks.check_majority,
     cluster_checks.check_refused_versions,
     cluster_checks.check_addresses,
+    member_checks.check_stalls,
     cluster_checks.check_leader,
     member_checks.check_force_flags,
     member_checks.check_states,

@@ -130,6 +130,12 @@ GENERAL: Final[Mapping[str, Row]] = {
         "always a warning if the member refuses `DOCTOR`, or if it is shown on a node's web page",
         other_level="notice if `DOCTOR` still reaches the leader",
     ),
+    "hung_disk": Row(
+        WARNING,
+        Exit.FAILS,
+        "A member has waited 5 s or more for [its disk](disk-faults.md#a-hung-disk)",
+        other_level="critical if no leader can commit writes",
+    ),
     "cut_off": Row(
         WARNING, Exit.FAILS, "A member responds to `DOCTOR`, but not to the leader, as in a network partition"
     ),

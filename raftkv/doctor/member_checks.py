@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Final
 
+from raftkv.doctor.finding_table import CRITICAL, WARNING
 from raftkv.doctor.remedies import with_command
 from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster
@@ -62,6 +63,25 @@ def check_states(view: ExaminedCluster) -> Iterator[Finding]:
             "the data to keep (raftkv dump DIR), and make a new cluster from it (raftkv recover).",
             disputing,
         )
+
+
+def check_stalls(view: ExaminedCluster) -> Iterator[Finding]:
+    """Members whose disks do not finish a sync."""
+    leader = view.leader or view.hidden_leader
+    for member in view.responding:
+        if member.is_stalled:
+            disk = member.reply.disk
+            problem = f"{member.name} has waited {disk.stalled_ms / 1000:.0f} s for its disk to finish a sync"
+            if disk.is_hung:
+                problem += "; the cluster has advanced without it, and it refuses clients"
+            yield Finding.of(
+                "hung_disk",
+                problem,
+                "Check the disk or volume of its data directory, and the kernel's log. The member recovers "
+                "automatically when the disk responds.",
+                [member.id],
+                level=CRITICAL if leader is None or leader.is_stalled else WARNING,
+            )
 
 
 def check_files(view: ExaminedCluster) -> Iterator[Finding]:

@@ -71,6 +71,11 @@ class ExaminedMember:
         """The reason of `failure`, for people."""
         return self.failure.reason
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether it has waited seconds for its disk, and still does."""
+        return bool(self.reply.disk.stalled_ms)
+
     def metric(self, name: str, default: float = 0.0, /, **labels: object) -> float:
         """The value of a metric, or `default` if the member does not report it. Raises LookupError if the metric is not
         declared with these labels: otherwise a misspelled name would look like a healthy member."""
@@ -158,7 +163,10 @@ class ExaminedCluster:
 def look(client: Client) -> ExaminedCluster:
     """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
     members = ask_members(client, partial(examine, names_clients=True))
-    return ExaminedCluster(members, client, cluster_of(client).search.only_removed())
+    view = ExaminedCluster(members, client, cluster_of(client).search.only_removed())
+    if view.leader is not None and view.leader.is_stalled:
+        return replace(view, client=None)  # each check that reads data would wait for its timeout
+    return view
 
 
 def ask_members(client: Client, ask: Callable[[int, str, CallStatus], ExaminedMember]) -> list[ExaminedMember]:

@@ -59,7 +59,7 @@ class Apis:
         self.native = NativeApi(server, guard, listener, reachability)
         FoundingCalls(server, guard, listener)
         self.etcd = EtcdApi(server, guard, listener)
-        register_health(listener.methods, listener.client_loop)
+        self._health = register_health(listener.methods, listener.client_loop)
         register_reflection(listener.methods, listener.client_loop)
         self.relays = Relays(server, listener)
         listener.limit_other_streams()
@@ -110,7 +110,7 @@ class Apis:
         self._warn_of_open_port()
         self.metrics.tick()
         self._capacity.tick()
-        self.gate.tick()
+        self._tick_admission()
         self.native.tick()
         self.relays.tick()
         self.etcd.large_responses.tick()
@@ -119,6 +119,22 @@ class Apis:
         if new := [wire.Member(id=id, address=address) for id, address in known.items() - self._announced.items()]:
             self.announce(new)
         self._announced = known
+
+    def _tick_admission(self) -> None:
+        """Update what the member admits, and keep it able to say so while its disk is stalled.
+
+        On a fast disk, the thread that reads the clients' connections also syncs, so it may be the one that is blocked.
+        Its substitute serves the status and the probes. Other calls wait as if they were unread, until the disk
+        responds or the member is hung: if they were served, they would only time out.
+        """
+        status = self._server.host.status()
+        loop = self._listener.client_loop
+        needs_substitute = status.is_stalled and loop.is_blocked
+        self._server.admission.delays_calls = needs_substitute
+        self._health.update(is_serving=not status.is_hung)
+        self.gate.tick()
+        if needs_substitute:
+            loop.start_substitute()
 
     def _follow_schemes(self) -> None:
         """Let members do without TLS for as long as one of them has an http URL."""

@@ -46,6 +46,7 @@ def of_space(storage: LogStorage) -> Iterator[Metric]:
     free, size = storage.space()
     yield metric("raftkv_disk_free_bytes", free)
     yield metric("raftkv_disk_size_bytes", size)
+    yield metric("raftkv_damaged_folders", storage.damage.count_folders())
 
 
 def of_disk(storage: LogStorage, snapshots: Snapshots) -> Iterator[Metric]:
@@ -54,6 +55,10 @@ def of_disk(storage: LogStorage, snapshots: Snapshots) -> Iterator[Metric]:
     yield metric("raftkv_snapshot_failures_total", snapshots.failed_count)
     yield metric("raftkv_snapshot_size_bytes", storage.snapshot_bytes)
     yield metric("raftkv_log_growth_bytes", snapshots.unsaved_bytes)
+
+
+def of_stall(disk: wire.DiskStatus) -> Metric:
+    return metric("raftkv_disk_stall_seconds", disk.stalled_ms / 1000)
 
 
 def of_rivals(cluster: ClusterIdentity) -> Metric:
@@ -66,7 +71,6 @@ def of_checks(checks: ChecksThread, storage: LogStorage) -> Iterator[Metric]:
     yield metric("raftkv_state_disputed", int(compared.disputed_since is not None))
     yield metric("raftkv_state_agreed_index", compared.agreed_index)
     yield metric("raftkv_damaged_files_total", damage.count)
-    yield metric("raftkv_damaged_folders", damage.count_folders())
     yield histogram("raftkv_scheduling_delay_seconds", checks.scheduling_delays)
 
 
@@ -83,10 +87,10 @@ def of_failover(raft: Raft, now: float) -> Metric:
     return metric("raftkv_failover_timestamp_seconds", round(max(time.time() - (now - raft.failover_at), 0)))
 
 
-def of_followers(raft: Raft, senders: Mapping[int, PeerSender]) -> Iterator[Metric]:
+def of_followers(raft: Raft, senders: Mapping[int, PeerSender], is_hung: bool) -> Iterator[Metric]:
     """Only the leader knows the state of the other members, so only its page has samples of these metrics."""
     role, members, last_index = raft.role, raft.configuration.members, raft.log.last_index
-    known = sorted([*role.progress.items()]) if isinstance(role, Leader) else []
+    known = sorted([*role.progress.items()]) if isinstance(role, Leader) and not is_hung else []
     matched = {peer: progress.match_index for peer, progress in known if peer in members}
     yield metric(
         "raftkv_peer_reachable",

@@ -15,6 +15,7 @@ from raftkv.node import measurements
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.deployment import describe_deployment
+from raftkv.node.disk_monitor import DiskMonitor
 from raftkv.node.founding import Founding
 from raftkv.node.ports import correct_port
 from raftkv.peers.registry import PeerRegistry
@@ -37,6 +38,7 @@ class Monitor:
     config: NodeConfig
     now: Callable[[], float]
     storage: LogStorage
+    disk: DiskMonitor
     replica: Replica
     checks: ChecksThread
     listener: Listener
@@ -61,13 +63,14 @@ class Monitor:
         return [
             *measurements.of_rounds(self.delays, self.commit_times),
             *measurements.of_disk(self.storage, self.replica.snapshots),
+            measurements.of_stall(self.disk.describe()),
             *self._space.collect(),
             *measurements.of_checks(self.checks, self.storage),
             measurements.of_rivals(self.founding.identity),
             measurements.of_backlog(raft),
             measurements.of_transfers(raft),
             measurements.of_failover(raft, self.now()),
-            *measurements.of_followers(raft, senders),
+            *measurements.of_followers(raft, senders, self.disk.is_hung),
             *measurements.of_links(senders, self.snapshots, self.peer_calls, raft.id, id_format),
             *measurements.of_clients(self.listener, self.apis.native.context.refused),
         ]
@@ -87,9 +90,12 @@ class Monitor:
         found.deployment.correct_port = correct_port(self.config, self._first_address, address)
         return found
 
+    def describe_disk(self) -> wire.DiskStatus:
+        return self.disk.describe()
+
     def note_backup(self) -> None:
         self._backup_time = time.time()
 
     def view(self, request: wire.ViewRequest) -> bytes:
         address = self.server.directory.client_address(self.replica.raft.id)
-        return encode_view(self.replica, self.recorder, address, self.now(), request)
+        return encode_view(self.replica, self.recorder, address, self.now(), request, self.disk.status())

@@ -31,6 +31,7 @@ from raftkv.node import start_and_stop
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.clock_steps import log_steps
+from raftkv.node.disk_monitor import DiskMonitor
 from raftkv.node.founding import DEFAULT_START, Founding, StartMode
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.message_log import MessageLog
@@ -157,7 +158,9 @@ class NodeRuntime:
             state_replaced=lambda: self._checks.comparison.state_replaced(),
             wall_clocks=self._wall_clocks,
         )
-        self.deadline, self.status, self.leads = self._replica.deadline, self._replica.status, self._replica.leads
+        self._disk = DiskMonitor(storage, self._replica.status, lambda: self.membership, 2 * self._config.peer_timeout)
+        self.status = self._disk.status
+        self.deadline = self._replica.deadline
         self.lacks_space_for = self._replica.lacks_space_for
         self.read_under_lease = partial(self._replica.read_under_lease, clock=self.now)
         self.read_with_revision = partial(self._replica.read_with_revision, clock=self.now)
@@ -213,6 +216,7 @@ class NodeRuntime:
             config=self._config,
             now=self.now,
             storage=self._storage,
+            disk=self._disk,
             replica=self._replica,
             checks=self._checks,
             listener=self._listener,
@@ -272,6 +276,7 @@ class NodeRuntime:
         self._listener.stop()
         self._snapshot_thread.stop()
         self.founding.close()
+        self._disk.close()
         self._peers.close()
         self._storage.close()
 
@@ -284,6 +289,7 @@ class NodeRuntime:
             due_at = self.now() + TICK_S
 
     def _tick(self) -> None:
+        self._disk.tick(self.now())
         self.propose_settings()
         self.apis.tick()
         self.founding.tick(self.now())
@@ -348,7 +354,10 @@ class NodeRuntime:
     @property
     def is_leader(self) -> bool:
         raft = self._replica.raft
-        return raft.leader_id == raft.id
+        return raft.leader_id == raft.id and not self._disk.is_hung
+
+    def leads(self, term: int) -> bool:
+        return self._replica.leads(term) and not self._disk.is_hung
 
     @property
     def awaits_init(self) -> bool:

@@ -93,7 +93,8 @@ class SettingsProposer:
 
     def _submit(self, payload: bytes, condition: Callable[[], bool]) -> None:
         self._last_proposal = caller = BlockingCaller()
-        self._host.submit(Write(Proposal(EntryKind.SETTINGS, payload), _ConditionalCaller(caller, condition)))
+        # Not `submit`: this thread must not wait for the disk, since it is the one that notices a hung disk.
+        self._host.delegate(Write(Proposal(EntryKind.SETTINGS, payload), _ConditionalCaller(caller, condition)))
 
 
 def core_config(config: NodeConfig, nonce: bytes) -> Config:

@@ -1,6 +1,7 @@
-"""Asks peers for their status, for cluster_identity.py.
+"""Asks peers for their status.
 
-The algorithm's messages do not suffice: learners and members without a vote send no requests.
+The algorithm's messages do not suffice: learners and members without a vote send no requests, and a member that
+waits for its disk processes none.
 """
 
 from __future__ import annotations
@@ -50,12 +51,14 @@ def status_for_peers(membership: Membership, status: ReplicaStatus) -> wire.Stat
 class StatusPoll:
     """One thread at a time may call the methods."""
 
-    def __init__(self, timeout: float, on_status: Callable[[int, wire.StatusReply | None], None]) -> None:
+    def __init__(self, timeout: float, on_status: Callable[[int, wire.StatusReply | None], None] | None = None) -> None:
         """`on_status` gets a peer and its status, or None. Any thread may call it, so it must not block."""
         self._timeout = timeout
         self._on_status = on_status
         self._streams: dict[int, OpenedStream] = {}
         self._waiting: set[int] = set()
+        self.outcomes: dict[int, wire.StatusReply | RpcError] = {}
+        """Peer -> the result of the latest call that has ended. Single operations on a dict are atomic."""
 
     def ask(self, membership: Membership, addresses: Mapping[int, str]) -> None:
         """Call those of the peers whose last call has ended. Never blocks."""
@@ -76,7 +79,9 @@ class StatusPoll:
             if data := messages[0] if status.code is StatusCode.OK and messages else status.attachment:
                 with suppress(DecodeError):
                     reply = wire.StatusReply.FromString(data)
-            self._on_status(peer, reply)
+            self.outcomes[peer] = status if reply is None else reply
+            if self._on_status is not None:
+                self._on_status(peer, reply)
             self._waiting.discard(peer)
 
         self._waiting.add(peer)

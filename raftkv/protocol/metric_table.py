@@ -183,6 +183,9 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
     },
     "Disk and snapshots": {
         "raftkv_disk_free_bytes": Row(GAUGE, "Free space in the file system of the data directory."),
+        "raftkv_disk_stall_seconds": Row(
+            GAUGE, "How long the current sync has taken, once that is 5 s or more; else 0."
+        ),
         "raftkv_disk_size_bytes": Row(GAUGE, "The size of the file system of the data directory."),
         "etcd_disk_wal_fsync_duration_seconds": Row(
             HISTOGRAM, "The latency of syncing log entries to disk. Each sync is measured."

@@ -90,6 +90,10 @@ class ReplicaStatus:
     """The log time (`Entry.time_ms`) of this leader, as of its last input; 0 if it does not lead."""
     has_caught_up: bool = True
     """Whether it has applied all that a leader had committed, at some time since its data directory was new."""
+    is_stalled: bool = False
+    """Whether a write to the disk has run for seconds. node/disk_monitor.py sets this field and the next."""
+    is_hung: bool = False
+    """Whether the cluster has advanced during that stall."""
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""

@@ -2,11 +2,13 @@
 function that can process all requests together.
 
 An idle connection costs no time, and no client can delay the others: neither reading nor sending ever blocks, and the
-time that a round spends on reading is limited.
+time that a round spends on reading is limited. Only the function may block, on a disk that hangs. A substitute thread
+can then read the connections, and counts as the loop's thread until the function returns.
 """
 
 from __future__ import annotations
 
+import math
 import select
 import socket
 import threading
@@ -20,6 +22,8 @@ from raftkv.rpc.sockets import system
 
 _LONGEST_READING_S: Final = 0.005
 """After this time, a round stops reading and processes the data. The next round reads the rest."""
+_BLOCKED_S: Final = 1.0
+"""A loop whose `work` has taken this long may get a substitute."""
 _READABLE: Final = system.READABLE
 _WRITABLE: Final = system.WRITABLE
 _HAS_EPOLL: Final = hasattr(select, "epoll")
@@ -68,6 +72,10 @@ class Loop:
         self._submitted: deque[Callable[[], None]] = deque()
         self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._working_since = math.inf
+        """When the round began whose `work` is running; infinite outside `work`."""
+        self._substitute: threading.Thread | None = None
+        self._substitute_lock = threading.Lock()
 
     def start(self) -> None:
         self._poll = select.epoll() if _HAS_EPOLL else system.new_poll()
@@ -114,6 +122,26 @@ class Loop:
             with suppress(OSError):  # the loop has ended, or will wake up anyway, since the socket's buffer is full
                 self._awaken.send(b"\0")
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the current call of `work` has taken long. Safe from any thread."""
+        return time.monotonic() - self._working_since >= _BLOCKED_S
+
+    def start_substitute(self) -> None:
+        """If the loop is blocked, let another thread read its connections and call the submitted functions until `work`
+        returns. That thread calls neither `work` nor `tick`. Safe from any thread."""
+        with self._substitute_lock:
+            if self._substitute is not None:
+                return
+            # The two threads never read at the same time: this one sets `_substitute` before it reads `_working_since`,
+            # and the loop resets `_working_since` before it reads `_substitute`.
+            self._substitute = threading.Thread(target=self._run_substitute, name="substitute", daemon=True)
+            if self.is_blocked:
+                with suppress(RuntimeError):  # the system can't start another thread
+                    self._substitute.start()
+                    return
+            self._substitute = None
+
     # Only for the loop's thread.
 
     def watch(self, readable: Readable) -> None:
@@ -142,13 +170,39 @@ class Loop:
                 if self._tick is not None and now >= due:
                     due = self._tick(now)
                 self._read(now)
-                self.work()
-                while self.after_work:
-                    self.after_work.pop()()
+                while True:
+                    self._working_since = now
+                    try:
+                        self.work()
+                    finally:
+                        self._working_since = math.inf
+                        if self._substitute is not None:
+                            self._stop_substitute()
                     if not self.after_work:
-                        self.work()  # a sent response may have let a waiting request begin
+                        break
+                    while self.after_work:  # a sent response may let a waiting request begin, so `work` runs again
+                        self.after_work.pop()()
         except BaseException as bug:
             self._fail(bug)
+
+    def _run_substitute(self) -> None:
+        try:
+            while self._substitute is not None:
+                while self.after_work:
+                    self.after_work.pop()()
+                if not self._ready:
+                    self._ready.extend(self._poll.poll(None))
+                self._read(time.monotonic())
+        except BaseException as bug:
+            self._fail(bug)
+
+    def _stop_substitute(self) -> None:
+        with self._substitute_lock:
+            substitute = self._substitute
+            self._substitute = None
+            if substitute is not None:
+                self.wake()
+                substitute.join()
 
     def _read(self, now: float) -> None:
         ready = self._ready

@@ -40,6 +40,7 @@ NOT_FOR_LEARNERS: Final = RpcError(StatusCode.UNAVAILABLE, "etcdserver: rpc not 
 NOT_CAUGHT_UP: Final = RpcError(
     StatusCode.UNAVAILABLE, "this member has not caught up with a leader yet: ask another member"
 )
+DISK_HANGS: Final = RpcError(StatusCode.UNAVAILABLE, "the disk of this member hangs: ask another member")
 NOT_FOUNDED: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_INIT}")
 ONLY_ADMINISTRATOR: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_USERS}", had_no_effect=True)
 """Not PERMISSION_DENIED: a client should try another member, or try again later."""

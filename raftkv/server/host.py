@@ -27,6 +27,8 @@ class HostMonitor(Protocol):
 
     def examine(self) -> wire.Examination: ...
 
+    def describe_disk(self) -> wire.DiskStatus: ...
+
     def note_backup(self) -> None:
         """A client has stored a backup; or one that does not confirm has been sent a whole backup."""
 

@@ -22,7 +22,7 @@ from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
 from raftkv.server.budgets import ResponseBudget
 from raftkv.server.directory import Directory
-from raftkv.server.failures import SERVER_STOPPED
+from raftkv.server.failures import DISK_HANGS, SERVER_STOPPED
 from raftkv.server.host import BlockingCaller, Host, RunInBackground
 from raftkv.server.kv import KV
 from raftkv.server.leader_link import METHOD, LeaderLink
@@ -218,8 +218,11 @@ class Server:
         self.link.tick()
         self._token_exchange.tick()
         self.directory.tick()
-        if self.admission.state is State.REMOVED:
+        state = self.admission.state
+        if state is State.REMOVED:
             self._fail_all(SERVER_STOPPED)
+        elif state is State.HUNG:
+            self.locks.fail_all(DISK_HANGS)  # all other calls have a timeout
 
     def sort(self) -> None:
         """Merge changed keys into the sorted index, and begin the reads that waited for this. It has a thread of its

@@ -15,6 +15,7 @@ from typing import Final
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.errors import RpcError
 from raftkv.server.failures import (
+    DISK_HANGS,
     NO_CONNECTION,
     NO_LEADER,
     NOT_CAUGHT_UP,
@@ -32,6 +33,7 @@ class State(Enum):
     LEARNER = "learner"
     SERVING = "serving"
     LEADERLESS = "without a leader"
+    HUNG = "hung"
     REMOVED = "removed"
     DIVERGED = "diverged"
     STOPPING = "stopping"
@@ -63,6 +65,7 @@ class Rule(Enum):
 
 _CHANGES: Final = (Kind.WRITE, Kind.LOGIN, Kind.ADMINISTRATION)
 """etcd's Go client repeats these calls at another member only after NO_CONNECTION."""
+_WITHOUT_CLIENTS: Final = dict.fromkeys((Kind.PROBE, Kind.PEER), Rule.SERVE)
 _WITHOUT_DATA: Final = dict.fromkeys((Kind.PROBE, Kind.PEER, Kind.LEADER_ONLY), Rule.SERVE)
 
 
@@ -82,8 +85,9 @@ TABLE: Final[Mapping[State, Mapping[Kind, Verdict]]] = {
     State.LEARNER: _row(NOT_FOR_LEARNERS, Kind.STATUS, Kind.LOCAL_READ, Kind.BACKUP),
     State.SERVING: _row(Rule.SERVE),
     State.LEADERLESS: _row(Rule.SERVE_UNLESS_LEADER_REQUIRED),
+    State.HUNG: _row(DISK_HANGS, Kind.STATUS, always=_WITHOUT_CLIENTS),
     State.REMOVED: _row(SERVER_STOPPED),
-    State.DIVERGED: _row(SERVER_STOPPED, always=dict.fromkeys((Kind.PROBE, Kind.PEER), Rule.SERVE)),
+    State.DIVERGED: _row(SERVER_STOPPED, always=_WITHOUT_CLIENTS),
     State.STOPPING: _row(SERVER_STOPPED),
 }
 
@@ -119,6 +123,8 @@ class Admission:
         """Whether this may be the cluster's first start. Launchers make their first calls before its first election."""
         self.is_serving = False
         """Whether the state was SERVING at the last tick. Then all calls are served, without a look at the table."""
+        self.delays_calls = False
+        """Whether new calls wait instead of being served, except those for the status. Set it before a `tick`."""
         self.waiting: dict[object, Callable[[], None]] = {}
         """Call that waits for its verdict -> a function that wakes it, and must not block. Needs no lock, since single
         operations on a dict are atomic."""
@@ -127,11 +133,19 @@ class Admission:
     def state(self) -> State:
         return self._state_of(self._status())
 
+    @property
+    def serves_status_login(self) -> bool:
+        """Whether a login for `Status` counts as Kind.STATUS, so that DOCTOR can learn of a stalled disk."""
+        status = self._status()
+        return status.is_stalled and status.has_caught_up
+
     def _state_of(self, status: ReplicaStatus) -> State:
         if self._last_state is not None:
             return self._last_state
         if status.is_removed:
             return State.REMOVED
+        if status.is_hung:
+            return State.HUNG
         if status.has_caught_up and status.has_vote:
             return State.SERVING if status.leader_id else State.LEADERLESS
         if self._awaits_init():
@@ -149,8 +163,16 @@ class Admission:
     def verdict(self, kind: Kind, requires_leader: bool = False, is_open: bool = False) -> Verdict:
         """Returns SERVE, WAIT or an error. `is_open`: the call is a stream that has been served so far."""
         status = self._status()
-        row = TABLE[self._state_of(status)]
+        state = self._state_of(status)
+        row = TABLE[state]
         verdict = row[kind]
+        if state is State.HUNG:
+            if requires_leader and verdict is not Rule.SERVE and (is_open or verdict is not NO_CONNECTION):
+                return NO_LEADER
+            if is_open and kind is Kind.WATCH:  # as without a leader: its client may not expect it to end
+                return Rule.SERVE
+        if self.delays_calls and isinstance(verdict, Rule) and not is_open and kind is not Kind.STATUS:
+            return Rule.WAIT
         if verdict is Rule.SERVE_UNLESS_LEADER_REQUIRED:
             is_early = is_open and self._leaderless_s < _LEADERLESS_TIMEOUTS * self._election_timeout
             has_leader = status.leader_id or is_early or self._expects_leader(status)
@@ -193,7 +215,7 @@ class Admission:
             self._leaderless_s, self._led_term = 0.0, status.term
         else:
             self._leaderless_s += passed
-        self.is_serving = self._state_of(status) is State.SERVING
+        self.is_serving = self._state_of(status) is State.SERVING and not self.delays_calls
         if self._last_state is not None:  # another thread has just set it
             self.is_serving = False
         self.follow_start()

@@ -23,6 +23,7 @@ class Durations:
         """`counts[i]` is the number of durations above `limits_s[i - 1]` and up to `limits_s[i]`. The last one counts
         those above all limits."""
         self.total_s = 0.0
+        self.latest_s = 0.0
 
     def add(self, seconds: float) -> None:
         bucket = 0  # most durations belong to one of the first buckets, so bisection would take longer
@@ -30,3 +31,4 @@ class Durations:
             bucket += 1
         self.counts[bucket] += 1
         self.total_s += seconds
+        self.latest_s = seconds

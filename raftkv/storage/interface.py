@@ -241,6 +241,11 @@ class LogStorage(LogStore, Protocol):
     def sync_times(self) -> Durations:
         """How long it has taken to make entries durable, since the start."""
 
+    @property
+    def current_write(self) -> int:
+        """A number that identifies the write in progress, with its syncs; 0 if there is none. The writes of a
+        `SnapshotWriter` do not count. Safe from any thread."""
+
     def space(self) -> tuple[int, int]:
         """Return how many bytes of the file system are free, and how many it has. Safe from any thread. Raises
         OSError."""

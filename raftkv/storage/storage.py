@@ -122,6 +122,10 @@ class Storage:
     def sync_times(self) -> Durations:
         return self._log.sync_times
 
+    @property
+    def current_write(self) -> int:
+        return self._writing.current
+
     def space(self) -> tuple[int, int]:
         return self._disk.space(self._directory.path)
 
@@ -361,15 +365,20 @@ class _Writing:
     """A `with` block for writes. If an exception leaves it, the storage becomes unusable. It is a class because a
     generator would be slower, and every write uses it."""
 
-    __slots__ = ("_storage",)
+    __slots__ = ("_count", "_storage", "current")
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
+        self._count = 0
+        self.current = 0
 
     def __enter__(self) -> None:
         if self._storage._unusable:
             self._storage._refuse_if_unusable()
+        self._count += 1
+        self.current = self._count
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.current = 0
         if kind is not None:
             self._storage._unusable = "an earlier write failed"

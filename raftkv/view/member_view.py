@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypedDict
 from raftkv.raft.log import Log
 from raftkv.raft.member import Candidate, Leader, PreCandidate, Role
 from raftkv.raft.tracker.progress import ProgressState
-from raftkv.replica.replica import Replica
+from raftkv.replica.replica import Replica, ReplicaStatus
 from raftkv.view.moment import FollowerProgress, ObservedMember
 from raftkv.view.recorder import RecordedEvent, Recorder
 
@@ -38,14 +38,21 @@ class MemberView(TypedDict):
     """(recipient, kind of message, whether these are refusals, number of messages, number of entries)"""
 
 
-def encode_view(replica: Replica, recorder: Recorder, address: str, now: float, request: ViewRequest) -> bytes:
+def encode_view(
+    replica: Replica,
+    recorder: Recorder,
+    address: str,
+    now: float,
+    request: ViewRequest,
+    status: ReplicaStatus | None = None,
+) -> bytes:
     """Return the member's `MemberView` as JSON. The recorder counts messages for some seconds after each call."""
     recorder.watch(now)
     first = request.after if request.run == recorder.run else 0
     view = MemberView(
         run=recorder.run,
         time=now,
-        member=describe_member(replica, address, now),
+        member=describe_member(replica, address, now, status),
         events=[event for event in [*recorder.events] if event.number > first],
         counted_since=recorder.counted_since,
         sent=[(*flow, *counts) for flow, counts in [*recorder.sent.items()]],
@@ -53,8 +60,10 @@ def encode_view(replica: Replica, recorder: Recorder, address: str, now: float, 
     return json.dumps(view, separators=(",", ":")).encode()
 
 
-def describe_member(replica: Replica, address: str, now: float) -> ObservedMember:
-    raft, status = replica.raft, replica.status()
+def describe_member(replica: Replica, address: str, now: float, status: ReplicaStatus | None = None) -> ObservedMember:
+    """`status` is what the node reports, if that may differ from the replica's own status."""
+    raft = replica.raft
+    status = status or replica.status()
     role, lease, config = raft.role, raft.lease, raft.config
     return ObservedMember(
         id=raft.id,
@@ -82,7 +91,7 @@ def describe_member(replica: Replica, address: str, now: float) -> ObservedMembe
         lease_wait=max(role.serve_from - now, 0.0) if isinstance(role, Leader) else 0.0,
         election=None if isinstance(role, Leader) else max(role.election_deadline - now, 0.0),
         election_timeout=2 * raft.election_timeout,
-        peers=_progress(role) if isinstance(role, Leader) else {},
+        peers=_progress(role) if isinstance(role, Leader) and not status.is_hung else {},
         wiped=sorted(status.wiped),
         cut_from=[],
     )

@@ -41,6 +41,7 @@ ERRORS = {
     "not caught up": failures.NOT_CAUGHT_UP,
     "no data": failures.NOT_FOUNDED,
     "learner": failures.NOT_FOR_LEARNERS,
+    "disk hangs": failures.DISK_HANGS,
     "stopped": failures.SERVER_STOPPED,
     "not sent": failures.NO_CONNECTION,
 }
@@ -71,6 +72,7 @@ STATUSES = {
     State.CATCHING_UP: {"has_caught_up": False},
     State.LEARNER: {"has_vote": False},
     State.LEADERLESS: {"leader_id": 0},
+    State.HUNG: {"leader_id": 0, "is_hung": True},
     State.REMOVED: {"is_removed": True},
 }
 
@@ -184,7 +186,8 @@ def test_calls_are_served_or_refused_as_the_manual_says(members, state):
     row = EXPECTED[state]
     with in_state(members, state):
         for name, kind, ask in ask_all(members, [kind for kind in Kind if row[kind] is not Rule.WAIT]):
-            check(name, ask(), row[kind])
+            only_redirects = state is State.HUNG and name == "/RaftNode/ServeClient"
+            check(name, ask(), Rule.SERVE if only_redirects else row[kind])
         for path in members.leader().apis.http.pages if members.config.transport != "grpcio" else ():
             verdict = failures.NOT_CAUGHT_UP if row[KINDS[path]] is Rule.WAIT else row[KINDS[path]]
             check(path, error_in_http(members.addresses[1], "GET", path), verdict)

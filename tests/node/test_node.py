@@ -552,8 +552,8 @@ def test_node_responds_unless_a_thread_holds_the_replica_lock_for_long(steady: M
 def test_settings_are_not_proposed_again_while_they_wait_for_their_commit(new_members, monkeypatch) -> None:
     members = new_members(1)
     node, proposed = members.open(1), []
-    submit = node.submit
-    monkeypatch.setattr(node, "submit", lambda item: (proposed.append if isinstance(item, Write) else submit)(item))
+    delegate = node.delegate
+    monkeypatch.setattr(node, "delegate", lambda item: (proposed.append if isinstance(item, Write) else delegate)(item))
     node.start()
     wait_until(lambda: len(proposed) >= 2, "the version and the limits are proposed")
     node.propose_settings()

@@ -79,6 +79,6 @@ def test_only_a_new_cluster_assumes_a_version(monkeypatch, saw_founding, recorde
     monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 0)
     writes, state = [], SimpleNamespace(cluster_version=recorded, revision=revision, history_limits=None)
     membership = SimpleNamespace(me=1, addresses=dict.fromkeys([1, 2, 3]), incarnations={3: NO_INCARNATION})
-    host = SimpleNamespace(state=state, membership=membership, submit=writes.append)
+    host = SimpleNamespace(state=state, membership=membership, delegate=writes.append)
     SettingsProposer(host, NodeConfig(), b"").propose(lambda: reported, saw_founding)
     assert [version for write in writes if (version := decode_version(write.proposal.payload))] == proposed

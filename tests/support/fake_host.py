@@ -189,6 +189,9 @@ class FakeHost:
     def monitor(self) -> FakeHost:
         return self
 
+    def describe_disk(self) -> wire.DiskStatus:
+        return wire.DiskStatus()
+
     def note_backup(self) -> None:
         pass
 

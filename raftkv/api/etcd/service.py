@@ -102,7 +102,8 @@ class EtcdApi:
         }
 
     def _log_in(self, ordinary: UnaryMethod, request: Message, call: AnyCall) -> None:
-        is_local = status_login.HEADER.encode() in call.request.fields and not self._server.host.status().leader_id
+        status = self._server.host.status()
+        is_local = status_login.HEADER.encode() in call.request.fields and (status.is_stalled or not status.leader_id)
         (self._status_login if is_local else ordinary).respond(request, call)
 
     def _begin_keep_alive(self, call: Call) -> Receiver:

@@ -72,6 +72,7 @@ class ClusterCalls:
             reachability=None if call.is_member or claims_membership(call.request) else self._reachability(),
             token_uses=self._token_uses(request.tokens_used_within_ms, call),
             awaits_init=self._server.admission.state is State.WAITING,
+            disk=self._host.monitor.describe_disk(),
         )
         reply.MergeFrom(details)
         return reply

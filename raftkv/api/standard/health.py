@@ -1,37 +1,63 @@
-"""gRPC's health checks (grpc.health.v1.Health): a node that can respond to them is SERVING.
+"""gRPC's health checks (grpc.health.v1.Health): a node is SERVING unless it is hung (node/disk_monitor.py).
 
-As in etcd, the only service name is `""`, which means the whole server.
+A member without a leader passes, since a load balancer would otherwise drop all members during an election. As in etcd,
+the only service name is `""`, which means the whole server.
 """
 
 from __future__ import annotations
 
+import threading
+from functools import partial
+
 from raftkv.api.ordered_stream import OrderedStreamHandler
 from raftkv.rpc import StatusCode
-from raftkv.rpc.call import Call, Receiver
+from raftkv.rpc.call import Call, Receiver, at_end
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.methods import Methods
-from raftkv.wire.standard import health_pb2 as wire
+from raftkv.wire.standard.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
 
-def register_health(methods: Methods, loop: Loop) -> None:
-    methods.unary("/grpc.health.v1.Health/Check", wire.HealthCheckRequest, _check, None, None, loop)
-    methods.bidirectional("/grpc.health.v1.Health/Watch", _begin_watch, loop)
+def register_health(methods: Methods, loop: Loop) -> Health:
+    health = Health()
+    methods.unary("/grpc.health.v1.Health/Check", HealthCheckRequest, health.check, None, None, loop)
+    methods.bidirectional("/grpc.health.v1.Health/Watch", health.begin_watch, loop)
+    return health
 
 
-def _check(request: wire.HealthCheckRequest, _: Call) -> wire.HealthCheckResponse:
-    if request.service:
-        raise RpcError(StatusCode.NOT_FOUND, "unknown service")
-    return wire.HealthCheckResponse(status=wire.HealthCheckResponse.SERVING)
+class Health:
+    """Safe from any thread."""
 
+    def __init__(self) -> None:
+        self._response = HealthCheckResponse(status=HealthCheckResponse.SERVING)
+        self._watches: set[Call] = set()
+        self._lock = threading.RLock()  # keeps a watch's first response and the changes in order
 
-def _begin_watch(call: Call) -> Receiver:
-    """Report the state once, since it does not change. The request stays pending until the client ends the call or the
-    node stops. So further requests get no response: responses that the client does not read could fill the memory."""
+    def update(self, is_serving: bool) -> None:
+        """Set the status, and tell the watches if it has changed."""
+        status = HealthCheckResponse.SERVING if is_serving else HealthCheckResponse.NOT_SERVING
+        with self._lock:
+            if status != self._response.status:
+                self._response = HealthCheckResponse(status=status)
+                for call in [*self._watches]:
+                    call.send(self._response.SerializeToString())
 
-    def report(request: wire.HealthCheckRequest, _: object) -> None:
-        response = wire.HealthCheckResponse
-        status = response.SERVICE_UNKNOWN if request.service else response.SERVING
-        call.send(response(status=status).SerializeToString())
+    def check(self, request: HealthCheckRequest, _: Call) -> HealthCheckResponse:
+        if request.service:
+            raise RpcError(StatusCode.NOT_FOUND, "unknown service")
+        return self._response
 
-    return OrderedStreamHandler(call, wire.HealthCheckRequest, report)
+    def begin_watch(self, call: Call) -> Receiver:
+        """Report the status and its changes. The request stays pending until the client ends the call or the node
+        stops. So further requests get no response: responses that the client does not read could fill the memory."""
+
+        def report(request: HealthCheckRequest, _: object) -> None:
+            if request.service:
+                call.send(HealthCheckResponse(status=HealthCheckResponse.SERVICE_UNKNOWN).SerializeToString())
+                return
+            with self._lock:
+                self._watches.add(call)
+                call.send(self._response.SerializeToString())
+            at_end(call, partial(self._watches.discard, call))
+
+        return OrderedStreamHandler(call, HealthCheckRequest, report)

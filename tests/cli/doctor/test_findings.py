@@ -86,6 +86,24 @@ def test_members_that_are_too_old_are_named_before_the_symptoms(version):
     assert findings(seen) == [("critical", "versions", [1, 3]), ("critical", "no_leader", [])]
 
 
+def test_hung_disk_is_named_in_place_of_its_symptoms():
+    leader, hung, _ = seen = cluster()
+    leader.reply.examination.metrics['raftkv_peer_reachable{peer="2"}'] = 0
+    hung.reply.last_log_index = 10
+    hung.reply.disk.stalled_ms = 7000
+    assert findings(seen) == [("warning", "hung_disk", [2])]
+    assert "has waited 7 s for its disk" in report_on(ExaminedCluster(seen)).text()
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_hung_disks_of_a_majority_are_critical(role):
+    one, two, _ = seen = cluster()
+    one.reply.role = role
+    one.reply.serving = role == "leader"
+    one.reply.disk.stalled_ms = two.reply.disk.stalled_ms = 7000
+    assert findings(seen) == [("critical", "hung_disk", [1]), ("critical", "hung_disk", [2])]
+
+
 def test_no_member_responds():
     seen = [ExaminedMember(0, "10.0.0.1:50051", failure=CONNECTION_REFUSED)]
     assert findings(seen) == [("critical", "no_majority", [])]
