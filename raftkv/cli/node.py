@@ -18,6 +18,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -64,6 +65,8 @@ REDIRECT_S: Final = 0.5
 it stops."""
 _RESTART_PAUSE_S: Final = 0.5
 """The peer that has named another place for an empty node may be out of date, and do so again."""
+_QUIET_SEARCH_S: Final = 3.0
+"""A node that takes longer to find its cluster says so."""
 _CATCH_UP_S: Final = 1.0
 """The time for which a node that has started leaves the interpreter to its catch-up, before it imports the rest."""
 _SPARE_DESCRIPTORS: Final = 8
@@ -158,7 +161,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             state=program.state,
             ignored_force=program.ignored_force,
         )
-        place = locate(start)
+        with _explaining_search(start, node_log):
+            place = locate(start)
         node, server, notes = build_node(start, place, fail, _ReplayProgress(node_log))
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
@@ -351,6 +355,20 @@ class _StopSignals:
         if self.is_starting:
             os._exit(0)
         self.received.set()
+
+
+@contextmanager
+def _explaining_search(start: Start, node_log: TextLog) -> Iterator[None]:
+    """Say whom the node asks if the block takes long. Only on a terminal: programs expect that a failed start writes
+    a single line."""
+    text = f"waits for the members at {', '.join(start.addresses)} to respond and name their leader"
+    timer = threading.Timer(_QUIET_SEARCH_S, node_log.note, [text])
+    if sys.stderr.isatty():
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 class _ReplayProgress:

@@ -11,13 +11,14 @@ from typing import Final
 
 from raftkv.config import NodeConfig
 from raftkv.node import start_and_stop
+from raftkv.node.wait_log import WaitLog, describe_wait
 from raftkv.peers import status_poll
-from raftkv.peers.belonging.types import State
+from raftkv.peers.belonging.types import Action, State
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.control_stream import PING_INTERVAL_S
 from raftkv.peers.registry import PeerRegistry
 from raftkv.replica.inputs import Input, Wake
-from raftkv.replica.replica import Replica
+from raftkv.replica.replica import Replica, ReplicaStatus
 from raftkv.server.server import Server
 from raftkv.storage.interface import LogStorage
 from raftkv.wire import raft_pb2 as wire
@@ -79,6 +80,7 @@ class Founding:
         )
         self._poll = status_poll.StatusPoll(2 * config.peer_timeout, self._on_status)
         self._poll_at = 0.0
+        self._wait_log = WaitLog()
 
     def start(self) -> None:
         self._ask(self.identity.awaited_peers())
@@ -101,6 +103,17 @@ class Founding:
             self._ask(self.identity.awaited_peers())
         if self.identity.needs_update:
             self._delegate(Wake())
+
+    def log_wait(self, status: ReplicaStatus, now: float) -> None:
+        identity = self.identity
+        wait = describe_wait(
+            status,
+            self._peers.membership,
+            self._poll.outcomes,
+            awaits_init=identity.awaits_init,
+            expects_cluster=identity.action is Action.WAIT,
+        )
+        self._wait_log.update(wait, now)
 
     def close(self) -> None:
         self._poll.close()

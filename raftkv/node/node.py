@@ -293,6 +293,7 @@ class NodeRuntime:
         self.propose_settings()
         self.apis.tick()
         self.founding.tick(self.now())
+        self.founding.log_wait(self.status(), self.now())
         if self.now() >= self._grace_period_end:
             self.server.tick()
 
