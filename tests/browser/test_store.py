@@ -425,3 +425,11 @@ def test_million_keys_are_read_a_page_at_a_time(single, new_page):
         wait_for_text(page, ".value pre", "changed")
         reads = "performance.getEntriesByType('resource').filter((each) => each.name.includes('v3/'))"
         assert page.run(f"{reads}.reduce((sum, each) => sum + each.encodedBodySize, 0)") < 1_000_000
+
+
+def test_few_keys_leave_the_logs_on_a_laptops_screen(client, visit):
+    client.set("colour", "blue")
+    page = visit()
+    wait_for_text(page, ".tree", "colour")
+    page.wait_for("document.querySelectorAll('#logs tbody tr').length === 3")
+    assert page.run("document.querySelector('#logs tbody').getBoundingClientRect().bottom") < 650
