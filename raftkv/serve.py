@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import Parser, default_directory, path, program_name
+from raftkv.cli.daemon.arguments import LOG_LEVELS
 from raftkv.cli.program import Failed, exit_status
 from raftkv.cli.startup import flush_or_discard_output, handle_stop_signals
 from raftkv.client import arguments as client_arguments
@@ -76,6 +77,11 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         default=os.environ.get("RAFTKV_CONFIG"),
         help="file with settings (default: config.ini, if there is one)",
     )
+    parser.add_argument(
+        "--log-level",
+        choices=LOG_LEVELS,
+        help="the lowest level that is logged; debug shows the RPCs between the nodes (default: info)",
+    )
     arguments = parser.parse_args(argv)
     size = arguments.nodes
     if not 1 <= size <= _MAX_NODES:
@@ -97,6 +103,8 @@ class _ServedNode(NodeProcess):
         self._output_file, self.log_file = launcher.directory / f"{id}.out", Path(os.devnull)
         self._launcher = launcher
         self._words = [__name__, *self._arguments(arguments.addresses, arguments.config)]
+        if arguments.log_level:
+            self._words += ["--log-level", arguments.log_level]
 
     def _spawn(self, stdout: int, stderr: int) -> Process:
         with open(os.devnull) as nothing:

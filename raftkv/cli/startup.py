@@ -65,7 +65,8 @@ def explain(kind: type[BaseException], error: BaseException, traceback: Tracebac
 def missing_package(error: BaseException) -> str:
     """If the error means that a dependency is not installed, a line with the fix; otherwise an empty text."""
     missing = error.name if isinstance(error, ModuleNotFoundError) and error.name else ""
-    if missing.partition(".")[0] not in PACKAGES:
+    package = PACKAGES.get(missing.partition(".")[0])
+    if package is None:
         return ""
     from raftkv.protocol.shell import command, python_of
 
@@ -74,7 +75,7 @@ def missing_package(error: BaseException) -> str:
     environment = os.path.join(ROOT, ".venv")
     if os.path.exists(python_of(environment)) and os.path.realpath(sys.prefix) != os.path.realpath(environment):
         advice += f"; or use {command(python_of(environment))}"
-    return f"the package {missing} is not installed for {sys.executable}: {advice}"
+    return f"the package {package} is not installed for {sys.executable}: {advice}"
 
 
 def require_packages_of_node(has_tls: bool = False) -> None:

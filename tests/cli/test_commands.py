@@ -162,8 +162,9 @@ def test_pasted_value_goes_on_to_its_closing_bracket(text, commands):
     assert list(pasted(text)) == commands
 
 
-def test_help_starts_with_the_commands_of_a_beginner():
-    _, *first = help_on().split("\n\n")[0].splitlines()
+def test_last_screen_of_help_has_the_commands_of_a_beginner():
+    screen = "\n".join(help_on().splitlines()[-15:])
+    first = screen.partition("To begin:\n")[2].partition("\n\n")[0].splitlines()
     assert [line.split()[0] for line in first] == ["SET", "GET", "DEL", "KEYS", "STATUS", "HELP", "EXIT"]
 
 

@@ -60,6 +60,11 @@ def user(tmp_path):
     return User(tmp_path)
 
 
+def test_debug_level_shows_the_rpcs(user):
+    with user.serving("--nodes", "2", "--log-level", "debug"):
+        wait_until(lambda: "RequestVote" in user.printed and "AppendEntries" in user.printed, "RPCs are logged")
+
+
 def test_default_address_is_that_of_the_manual():
     assert DEFAULT_ADDRESS == "127.0.0.1:50051"
 

@@ -9,6 +9,7 @@ from http.client import HTTPConnection
 import pytest
 
 from raftkv import Client, NotApplied
+from raftkv.cli.startup import missing_package
 from raftkv.local.certificates import make_certificate, tls_settings
 from tests.scripts.conftest import assert_one_line
 from tests.support.long_tests import merge_test, slow_test
@@ -113,6 +114,14 @@ def test_rights_hold_without_bcrypt(bare, tmp_path):
             root = Client(cluster.addresses, user="root", password=password)
             with root, pytest.raises(NotApplied, match="without the package bcrypt"):
                 root.get("k")
+
+
+@pytest.mark.parametrize(
+    ("module", "package"),
+    [("google", "protobuf"), ("google.protobuf", "protobuf"), ("grpc", "grpcio"), ("yaml", "PyYAML")],
+)
+def test_missing_package_has_the_name_that_pip_knows(module, package):
+    assert missing_package(ModuleNotFoundError(name=module)).startswith(f"the package {package} is not installed")
 
 
 @slow_test

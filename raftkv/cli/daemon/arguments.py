@@ -15,7 +15,7 @@ from raftkv.protocol.addresses import AddressError, parse_members
 
 AUTO: Final = -1
 """The id of a node that has to find out which member it is."""
-_LEVELS: Final = ("debug", "info", "warning", "error")
+LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _EPILOG: Final = """\
 Without these arguments, the node takes RAFTKV_ID, RAFTKV_MEMBERS or RAFTKV_JOIN (addresses separated by spaces or
 commas), RAFTKV_CONFIG, RAFTKV_DATA_DIR and RAFTKV_LOG_LEVEL from the environment.
@@ -107,7 +107,11 @@ def add_node_arguments(parser: Parser) -> None:
     )
     parser.add_argument("--config", type=path, help="file with settings (default: config.ini, if there is one)")
     parser.add_argument("--data-dir", type=path, help="where this node keeps its data (default: data/node-<id>)")
-    parser.add_argument("--log-level", choices=_LEVELS, help="the lowest level that is logged (default: info)")
+    parser.add_argument(
+        "--log-level",
+        choices=LOG_LEVELS,
+        help="the lowest level that is logged; debug shows the RPCs between the nodes (default: info)",
+    )
 
 
 def _id(text: str) -> int:
@@ -115,8 +119,8 @@ def _id(text: str) -> int:
 
 
 def _level(text: str) -> str:
-    if text not in _LEVELS:
-        raise argparse.ArgumentTypeError(f"{text!r} is not one of {', '.join(_LEVELS)}")
+    if text not in LOG_LEVELS:
+        raise argparse.ArgumentTypeError(f"{text!r} is not one of {', '.join(LOG_LEVELS)}")
     return text
 
 
