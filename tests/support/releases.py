@@ -1,12 +1,15 @@
 """The programs of earlier versions, from the repository's history."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "5747ba972712"
+LAST_RELEASE = "cbb31d4f18e9"
+BEFORE_WINDOWS = "5747ba972712"
+"""1.5.0, whose nodes do not run on Windows."""
 BEFORE_APPLY = "136a45262885"
 """1.4.0, which lacks `raftkv apply` and pings, and does not observe its clients."""
 BEFORE_BACKLOGS = "e4a27862ec15"
@@ -17,7 +20,7 @@ BEFORE_DEADLINES = "bc5b2ae89efc"
 """1.1.0, which lacks deadlines, quotas and priorities."""
 BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
-PEER_RELEASES = [LAST_RELEASE, BEFORE_APPLY, BEFORE_BACKLOGS, BEFORE_SETUP]
+PEER_RELEASES = [LAST_RELEASE, BEFORE_WINDOWS, BEFORE_APPLY, BEFORE_BACKLOGS, BEFORE_SETUP]
 """The releases whose nodes work with those of this version."""
 FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""
@@ -25,11 +28,17 @@ OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42", "9add7d6282dd", BEFORE_QUEUES,
 """The releases whose nodes are refused. Their clients and their data still work."""
 
 
+def has_commit(commit):
+    """False in a shallow clone, or in a copy without git."""
+    command = ["git", "-C", ROOT, "cat-file", "-e", commit]
+    return bool(shutil.which("git")) and subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+
 def program_of(commit, directory):
     """Unpack that version into the directory. Returns its raft_node.py."""
-    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=False)
-    if archive.returncode:
+    if not has_commit(commit):
         pytest.skip("this checkout lacks the release's commit")
+    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=True)
     directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
     return directory / "raft_node.py"
