@@ -19,7 +19,7 @@ from tests.support.long_tests import LONG
 from tests.support.platforms import IS_WINDOWS, needs_linux
 from tests.support.ports import free_addresses
 
-pytest_plugins = ["tests.support.tiers"]
+pytest_plugins = ["tests.support.tiers", "tests.releases.replay.plugin"]
 
 # A client without an address must not reach a cluster that the developer runs at the default address.
 [os.environ["RAFTKV_ADDRESSES"]] = free_addresses(1)

@@ -1,0 +1,88 @@
+"""Applies a log to a new state machine, and describes what each entry has done. It also runs with the last release.
+
+As a program, it writes its version of the state machine, and then responds to each pickled log on standard input.
+"""
+
+import pickle
+import sys
+from types import SimpleNamespace
+from zlib import crc32
+
+from google.protobuf.message import Message
+
+from raftkv.protocol.versions import STATE_VERSION
+from raftkv.raft.types import Entry, EntryKind
+from raftkv.state.deadlines.clock import clock_to_json
+from raftkv.state.machine import StateMachine
+from raftkv.state.snapshot_format import decode
+from raftkv.state.state_hash import hash_state
+
+
+def outcomes(snapshot, entries):
+    """Return a dict for each entry, which is given as (term, kind, payload, time_ms)."""
+    machine = StateMachine()
+    if snapshot:
+        source = SimpleNamespace(name="snapshot", size=len(snapshot), read=lambda at, size: snapshot[at : at + size])
+        machine.restore(decode(source)[1])
+    found = []
+    for count, (term, kind, payload, time_ms) in enumerate(entries, 1):
+        outcome = _apply(machine, Entry(machine.applied_index + 1, term, EntryKind(kind), payload, time_ms))
+        if count % 256 == 0 or count == len(entries):  # this visits every key
+            outcome |= _whole_state(machine)
+        found.append(outcome)
+    return found
+
+
+def _apply(machine, entry):
+    first_revision = machine.revision + 1
+    results = machine.apply(entry)
+    history = machine.history
+    changes = history.changes(history.position_of(first_revision)) if machine.revision >= first_revision else ()
+    return {
+        "results": [(result.status.name, result.value, _checksum_of(result.response)) for result in results],
+        "revision": machine.revision,
+        "changed keys": [(key, crc32(record)) for key, record, _ in changes],
+        "state bytes": machine.state_bytes,
+        "compacted revision": history.compacted,
+        "number of leases": len(machine.leases),
+    }
+
+
+def _checksum_of(response):
+    if isinstance(response, Message):
+        response = response.SerializeToString()
+    return crc32(response) if isinstance(response, bytes) else None
+
+
+def _whole_state(machine):
+    """The hash that members compare, and the replicated state that it leaves out."""
+    state = machine.freeze()
+    described = {
+        "hash": _finish(hash_state(state)).hex(),
+        "sessions": [(id, each.lowest_pending, sorted(each.all_results())) for id, each in state.sessions],
+        "leases": sorted((id, each.renewed_ms, each.ends_with_keys) for id, each in state.leases.items()),
+        "clock": clock_to_json(state.clock),
+    }
+    machine.thaw()
+    while not machine.can_freeze:
+        machine.merge(1 << 20)
+    return described
+
+
+def _finish(steps):
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return end.value
+
+
+def send(message, stream):
+    pickle.dump(message, stream)
+    stream.flush()
+
+
+if __name__ == "__main__":
+    send(STATE_VERSION, sys.stdout.buffer)
+    while sys.stdin.buffer.peek():
+        send(outcomes(*pickle.load(sys.stdin.buffer)), sys.stdout.buffer)

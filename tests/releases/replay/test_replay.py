@@ -1,0 +1,81 @@
+"""A contribution that changes a released effect fails its own test, unless a new version guards the change."""
+
+import os
+import sys
+
+import pytest
+
+from raftkv.protocol.operations import Code, Operation, encode_operations
+from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
+from raftkv.raft.types import Entry, EntryKind
+from tests.releases.replay.comparison import in_mixed_cluster
+from tests.support.copies import ROOT, copy_project
+from tests.support.long_tests import slow_test
+from tests.support.processes import run
+from tests.support.releases import LAST_RELEASE, has_commit
+from tests.support.workers import operation
+
+STATE_TEST = """
+from raftkv.protocol.versions import STATE_VERSION
+from tests.support.workers import Workplace
+
+def test_paused_queue_hands_out_no_job():
+    machine = Workplace(STATE_VERSION)
+    machine.put_jobs(b"1")
+    machine.write(b"q/.paused")
+    assert machine.restored().take(lease=1) is None
+"""
+CLIENT_TEST = """
+def test_paused_queue_hands_out_no_job(client):
+    client.queue("q").put("job")
+    client.set("q/.paused", "")
+    assert client.queue("q").take(timeout=0) is None
+"""
+TESTS = {"tests/state/test_pause.py": STATE_TEST, "tests/client/coordination/test_pause.py": CLIENT_TEST}
+
+
+def edit(path, old, new):
+    text = path.read_text()
+    assert text.count(old) == 1, f"{path.name} has changed: adapt this test"
+    path.write_text(text.replace(old, new))
+
+
+def run_contribution(directory, version):
+    """Run TESTS in a copy of the project, in which a key pauses a queue from this version of the state machine on."""
+    if not has_commit(LAST_RELEASE):
+        pytest.skip("this checkout lacks the last release, so no test's entries are replayed")
+    project = copy_project(directory / "project", compiled=True)
+    (project / ".git").symlink_to(ROOT / ".git")
+    edit(project / "raftkv/protocol/versions.py", "STATE_VERSION: Final = max(", f"STATE_VERSION = max({version}, ")
+    choose = "def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:\n"
+    pause = f"    names = [n for n in names if store.cluster_version < {version} or not store.find(n + b'/.paused')]\n"
+    edit(project / "raftkv/state/coordination/queues.py", choose, choose + pause)
+    for name, source in TESTS.items():
+        (project / name).write_text(source)
+    environment = {**os.environ, "PYTHONPATH": str(project)}
+    return run([sys.executable, "-m", "pytest", "-q", "-rN", *TESTS], project, 240, env=environment)
+
+
+def test_changed_effect_is_reported_with_its_test_and_its_entry(tmp_path):
+    done = run_contribution(tmp_path, QUEUES_VERSION)
+    assert "2 passed, 2 errors" in done.stdout, done.stdout
+    assert "would diverge in tests/state/test_pause.py::test_paused_queue_hands_out_no_job" in done.stdout
+    assert "would diverge in the cluster that ended with tests/client/coordination/test_pause.py" in done.stdout
+    assert done.stdout.count(": TAKE") == 2
+
+
+@slow_test
+def test_effect_may_change_behind_a_new_version(tmp_path):
+    done = run_contribution(tmp_path, STATE_VERSION + 1)
+    assert done.status == 0, done.stdout
+
+
+def test_only_operations_of_a_later_version_are_left_out():
+    def entry_of(operation):
+        return Entry(1, 1, EntryKind.BATCH, encode_operations([operation], 0, 0))
+
+    old = entry_of(Operation(Code.SET, b"key", b"value"))
+    new = entry_of(operation(Code.TAKE_JOB))
+    assert in_mixed_cluster(old, QUEUES_VERSION - 1) == old
+    assert in_mixed_cluster(new, QUEUES_VERSION - 1).payload == b""
+    assert in_mixed_cluster(new, QUEUES_VERSION) == new
