@@ -31,7 +31,7 @@ def test_one_machine_moves_then_all_do_and_then_the_cas_are_replaced_at_once(clu
     admin = cluster.admin
     cluster.set_up()
     with Writer(cluster.network) as writer:
-        move, stop, _, install, *_, repeat = steps_in(admin.run("raftkv setup cluster --move 10.0.0.3 10.0.0.13"))
+        move, stop, install, *_, repeat = steps_in(admin.run("raftkv setup cluster --move 10.0.0.3 10.0.0.13"))
         admin.run(f"{move}\n{stop}")
         renumber(cluster[3], "10.0.0.13")
         admin.run(install)

@@ -13,6 +13,7 @@ from raftkv.cli.arguments import WrongUsage
 from raftkv.peers.belonging.member_ids import MemberArguments, NotAdded, identify_new
 from raftkv.peers.belonging.types import CannotJoin, Peers, State
 from raftkv.protocol.addresses import AddressError, canonical, check_address, is_numeric, is_wildcard
+from raftkv.protocol.shell import join
 
 DEFAULT_NAME: Final = "default"
 DEFAULT_PEER_URL: Final = "http://localhost:2380"
@@ -102,5 +103,5 @@ def arguments_at_first_start(cluster: InitialCluster, state: State, token: bytes
     try:
         return identify_new(cluster.own.address, cluster.addresses, state, token, peers)
     except NotAdded as error:
-        command = f"etcdctl member add {cluster.own.name} --peer-urls={cluster.own.url}"
+        command = join(["etcdctl", "member", "add", cluster.own.name, f"--peer-urls={cluster.own.url}"])
         raise CannotJoin(f"{error}; first run `{command}`") from None

@@ -163,7 +163,7 @@ class Report:
         for each in moving:
             yield f"  raftkv {self._profile} MEMBER MOVE {quote(f'{each.id}={each.peer_address}')}"
             yield self._on(each, each.hosts[-1], "stop")
-            yield f"  # give the machine its new address, {_host(each.client_address)}"
+            yield f"Give the machine its new address, {_host(each.client_address)}, and continue:"
             yield from self._by_hand([Step(Action.START, each)])
         yield "Or, if a majority changes its addresses at once, run this when they have the new ones:"
         addresses = [f"{each.id}={each.peer_address}" for each in members]
