@@ -4,9 +4,13 @@ ARG PYTHON=3.14
 # The full image has a C compiler.
 FROM python:${PYTHON} AS build
 COPY . /src
-RUN /src/scripts/build_wheel.sh /wheels
+# The pinned versions are those that were tested. A platform or an index may lack one of them.
+ARG NOTICE="this has failed with the versions of constraints.txt; trying the ranges of pyproject.toml"
+RUN PIP_BUILD_CONSTRAINT=/src/constraints.txt /src/scripts/build_wheel.sh /wheels \
+    || { echo "$NOTICE" && /src/scripts/build_wheel.sh /wheels; }
 RUN python3 -m venv /opt/raftkv \
-    && /opt/raftkv/bin/pip install --no-cache-dir /wheels/*.whl \
+    && { /opt/raftkv/bin/pip install --no-cache-dir --constraint /src/constraints.txt /wheels/*.whl \
+        || { echo "$NOTICE" && /opt/raftkv/bin/pip install --no-cache-dir /wheels/*.whl; }; } \
     && /opt/raftkv/bin/pip uninstall --yes pip setuptools
 
 FROM python:${PYTHON}-slim

@@ -37,11 +37,15 @@ system_packages() {
 
 # python_client NAME PACKAGE...: each has an environment of its own, since their dependencies exclude each other.
 python_client() {
-    local name=$1
+    local name=$1 pins=$root/constraints.txt
     shift
     [ -f "$place/$name/installed" ] && return
+    if [[ $* = *protobuf* ]]; then # the client names its own version
+        pins=$place/constraints.txt
+        grep -v '^protobuf==' "$root/constraints.txt" >"$pins"
+    fi
     { "$(find_python 310 399)" -m venv --clear "$place/$name" &&
-        "$place/$name/bin/python" -m pip install -q --disable-pip-version-check "$@" &&
+        with_pins "$pins" "$place/$name/bin/python" -m pip install -q --disable-pip-version-check "$@" &&
         touch "$place/$name/installed"; } >/dev/null 2>&1 || missing+=("$name")
 }
 
@@ -132,7 +136,7 @@ if [ "${RAFTKV_LONG_TESTS:-0}" = 1 ]; then
     packaged_program haproxy haproxy sbin
 fi
 conda_program compose docker-compose docker-compose
-python_client etcd3 'etcd3==0.12.0' 'protobuf<3.21' # its generated code is from before protobuf 4
+python_client etcd3 'etcd3==0.12.0' 'protobuf==3.20.3' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'
 python_client etcd3gw 'etcd3gw>=2.7'
 python_client reflection grpcio-reflection grpcio-health-checking
@@ -140,7 +144,8 @@ python_client reflection grpcio-reflection grpcio-health-checking
 node_packages=(etcd3 @grpc/grpc-js axe-core)
 if [ "$(cd "$place/node_modules" 2>/dev/null && ls -d "${node_packages[@]}" 2>/dev/null | wc -l)" != 3 ]; then
     npm install --silent --no-audit --no-fund --fetch-retries 1 --fetch-timeout 30000 --prefix "$place" \
-        etcd3@1 @grpc/grpc-js@1 axe-core@4 >/dev/null 2>&1 || missing+=("npm's etcd3, grpc-js and axe-core")
+        etcd3@1.1.2 @grpc/grpc-js@1.14.7 axe-core@4.14.1 >/dev/null 2>&1 ||
+        missing+=("npm's etcd3, grpc-js and axe-core")
 fi
 
 go_client go_client tests/etcd/programs/go_client.go

@@ -5,7 +5,8 @@
 #   scripts/test.sh tests/raft -k lease          some, also slow ones; paths are relative to the repository's directory
 #   RAFTKV_LONG_TESTS=1 scripts/test.sh          all, in their long form
 #
-# The first run makes .venv and installs the dependencies. `.venv/bin/pytest --help` lists pytest's arguments.
+# The first run makes .venv and installs the versions of constraints.txt; with UNPINNED=1, the newest versions.
+# `.venv/bin/pytest --help` lists pytest's arguments.
 
 # shellcheck source=scripts/internal/lib.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
@@ -14,6 +15,9 @@ case "${1:-}" in -h | --help) show_help && exit ;; esac
 # pip and the tests start many processes: each would compile all that it imports.
 unset PYTHONDONTWRITEBYTECODE
 case "${RAFTKV_LONG_TESTS:-0}" in 0 | quick) extra="test" ;; *) extra=ci ;; esac
+if [ -e "$root/.venv/installed-test" ] && [ ! -x "$root/.venv/bin/pytest" ]; then # `uv sync` has removed it
+    rm -f -- "$root"/.venv/installed-{test,ci}
+fi
 ensure_environment "$extra"
 cd -- "$root"
 pytest=(.venv/bin/python -m pytest)
@@ -30,6 +34,7 @@ if [ ! -d tests/__pycache__ ]; then
     wait
 fi
 status=0
-"${pytest[@]}" --tier=quick "${workers[@]}" || status=$?
+# The replay on the last release is too slow for these. It runs if a folder is named, and in .ci/run.
+"${pytest[@]}" --tier=quick --no-replay "${workers[@]}" || status=$?
 echo "These were the quick tests. For more, name a folder (scripts/test.sh tests/client), or run .ci/run."
 exit "$status"

@@ -16,7 +16,7 @@ copy=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-compiled-XXXXXX")
 trap 'rm -rf -- "$copy"' EXIT
 cd -- "$root"
 cp -R raftkv generated tests docs scripts deploy benchmarks ./*.py ./*.in ./*.toml raft.proto config.ini \
-    ./*.md LICENSE "$copy"
+    ./*.md constraints.txt LICENSE "$copy"
 cd -- "$copy"
 RAFTKV_OPTIMIZE=0 PYTHON=$root/.venv/bin/python scripts/build_wheel.sh wheels
 "$root/.venv/bin/python" -m zipfile --extract wheels/*.whl built

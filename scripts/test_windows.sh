@@ -21,7 +21,7 @@ place=$root/.venv-windows/$version
 # Users have a virtual environment too. Its python.exe only starts the real interpreter, as another process.
 python=$place/venv/Scripts/python.exe
 test_packages=(google-crc32c hypothesis pytest pytest-timeout)
-stamp="$root ${test_packages[*]} $(cksum <"$root/pyproject.toml")"
+stamp="$(environment_stamp) ${test_packages[*]}"
 
 # exclusively COMMAND...: another version may be installed at the same time.
 exclusively() {
@@ -57,9 +57,10 @@ download_packages() {
     local options=(-qq --platform win_amd64 --python-version "$version" --only-binary :all:)
     sed -n '/^dependencies = \[/,/^]/s/^ *"\([^"]*\)".*/\1/p' pyproject.toml >"$place/requirements.txt"
     # pip evaluates markers for Linux, so the packages that only Windows needs (colorama, tzdata) are named.
-    .venv/bin/python -m pip install "${options[@]}" --no-compile --target "$place/venv/Lib/site-packages" \
+    with_pins constraints.txt .venv/bin/python -m pip install "${options[@]}" --no-compile \
+        --target "$place/venv/Lib/site-packages" \
         -r "$place/requirements.txt" "${test_packages[@]}" pip setuptools colorama tzdata
-    .venv/bin/python -m pip download "${options[@]}" -d "$place/wheels" grpcio-tools
+    with_pins constraints.txt .venv/bin/python -m pip download "${options[@]}" -d "$place/wheels" grpcio-tools
 }
 
 # A prefix is Wine's drive C: and its registry.

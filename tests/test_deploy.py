@@ -59,6 +59,7 @@ def test_image_gets_every_file_that_the_package_needs():
     needed += re.findall(r"scripts/\S+", (ROOT / "MANIFEST.in").read_text())
     assert {*names} == {
         "raftkv",
+        "constraints.txt",
         "pyproject.toml",
         "setup.py",
         "scripts/build_wheel.sh",

@@ -23,7 +23,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14"
-      - run: pip install -e '.[docs]'
+      - run: pip install -c constraints.txt -e '.[docs]'
       - run: mkdocs build
       - uses: actions/upload-pages-artifact@v5
         with:

@@ -10,6 +10,10 @@ on:
         description: a part of `.ci/run --all`
         type: string
         required: true
+      unpinned:
+        description: install the newest versions instead of those of constraints.txt
+        type: boolean
+        default: false
 
 permissions:
   contents: read
@@ -36,6 +40,8 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends npm
       - uses: mamba-org/setup-micromamba@v3 # installs the Pythons, and what Debian does not package
       - run: .ci/run ${{ inputs.part }}
+        env:
+          UNPINNED: ${{ inputs.unpinned && '1' || '' }}
 
   # The README's commands on the other Pythons. Without root rights, the tests of file permissions run too.
   quick:
@@ -75,7 +81,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: python -m venv .venv
-      - run: .venv\Scripts\python -m pip install -e . google-crc32c hypothesis pytest pytest-timeout
+      - run: .venv\Scripts\python -m pip install -c constraints.txt -e . google-crc32c hypothesis pytest pytest-timeout
       - run: .venv\Scripts\python -m pytest -rsfE tests/windows tests/storage
 
   macos:

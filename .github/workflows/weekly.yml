@@ -19,3 +19,10 @@ jobs:
     uses: ./.github/workflows/tests.yml
     with:
       part: ${{ matrix.part }}
+
+  # Users install the newest versions. If only this job fails, a dependency's new release is the likely cause.
+  unpinned:
+    uses: ./.github/workflows/tests.yml
+    with:
+      part: merge
+      unpinned: true

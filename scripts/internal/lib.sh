@@ -30,7 +30,8 @@ show_help() {
 # find_python OLDEST NEWEST: prints a Python with a version (310, 312) in this range, or nothing. $PYTHON comes first.
 find_python() {
     local name
-    for name in "${PYTHON:-}" python3 python3.14 python3.15 python3.13 python3.12 python3.11 python3.10 python; do
+    for name in "${PYTHON:-}" python3 python3.14 python3.15 python3.13 python3.12 python3.11 python3.10 python \
+        "$root/.venv/bin/python"; do
         [ -n "$name" ] || continue
         if "$name" -c "import sys; v = sys.version_info; sys.exit(not $1 <= v[0] * 100 + v[1] <= $2)" 2>/dev/null; then
             command -v -- "$name"
@@ -39,12 +40,26 @@ find_python() {
     done
 }
 
+# with_pins FILE COMMAND...: runs a command of pip with these constraints, and without them if that fails.
+with_pins() {
+    if [ "${UNPINNED:-}" != 1 ]; then
+        "${@:2}" --constraint "$1" && return
+        echo "$program: the versions of constraints.txt cannot be installed; trying the newest ones" >&2
+    fi
+    "${@:2}"
+}
+
+# Prints what an environment depends on: the packages, and its path, since it can't be moved.
+environment_stamp() {
+    echo "$root $(cat "$root/pyproject.toml" "$root/constraints.txt" | cksum) unpinned=${UNPINNED:-0}"
+}
+
 # ensure_environment run|test|ci: makes $root/.venv, if it is not up to date. `run` installs the packages of the nodes,
-# `test` also those of the tests, and `ci` also those of .ci/run and the long tests.
+# `test` also those of the tests, and `ci` also those of .ci/run and the long tests. The last two install the
+# versions of constraints.txt, or the newest ones if UNPINNED=1.
 ensure_environment() {
     local purpose=$1 python stamp
-    # The stamp names what the environment depends on: the packages, and its path, since it can't be moved.
-    stamp="$root $(cksum <"$root/pyproject.toml")"
+    stamp=$(environment_stamp)
     if [ -x "$root/.venv/bin/python" ] && [ "$(cat "$root/.venv/installed-$purpose" 2>/dev/null)" = "$stamp" ]; then
         return
     fi

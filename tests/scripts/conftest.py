@@ -76,8 +76,10 @@ def make_environment(clone: Path) -> None:
     (packages,) = (clone / ".venv").glob("lib/python*/site-packages")
     ours = "; ".join(f"site.addsitedir({path!r})" for path in site.getsitepackages())
     (packages / "packages.pth").write_text(f"{clone}\nimport site; {ours}\n")
-    checksum = subprocess.run(["cksum"], input=(clone / "pyproject.toml").read_bytes(), capture_output=True, check=True)
-    (clone / ".venv/installed-run").write_text(f"{clone.resolve()} {checksum.stdout.decode()}")
+    stamp = subprocess.check_output(["bash", "-c", ". scripts/internal/lib.sh && environment_stamp"], cwd=clone)
+    for purpose in ("run", "test"):
+        (clone / f".venv/installed-{purpose}").write_bytes(stamp)
+    (clone / ".venv/bin/pytest").touch(0o755)
 
 
 @pytest.fixture(scope="package")

@@ -23,6 +23,7 @@ pytestmark = [needs_linux, slow_test]
 
 WORKFLOWS = ROOT / ".github/workflows"
 TOOLS = "bash basename cat cksum cp dirname git id ln mkdir mktemp rm sed tar touch"
+STAND_INS = "strace ip nft mkfs.ext4 mkfs.xfs mmdebstrap systemd-nspawn ssh shellcheck zsh"
 RECORD = """
 line="$("$PYTHON" -c print) ${RAFTKV_LONG_TESTS:+long }${RAFTKV_TRANSPORT:+grpcio }${0##*/}${1+$(printf ' %q' "$@")}"
 echo "$line" >>"$HOME/commands"
@@ -32,6 +33,7 @@ PYTHON = """
 case "$*" in
 -c*print*) echo {version} ;;
 -c*) ;;
+*environment.py\\ discard) rm -r .venv ;;
 *environment.py*) [ -e .venv ] || (mkdir -p .venv/bin && cp "$0" .venv/bin/python) ;;
 *) {record} ;;
 esac
@@ -61,14 +63,14 @@ class Machine:
         for name in ("test", "test_compiled", "test_windows", "start_cluster", "stop_cluster", "install_clients"):
             script(self.clone / f"scripts/{name}.sh", RECORD)
         (self.clone / "scripts/internal").mkdir()
-        for name in ("scripts/internal/lib.sh", "pyproject.toml", ".gitignore"):
+        for name in ("scripts/internal/lib.sh", "pyproject.toml", "constraints.txt", ".gitignore"):
             shutil.copy(ROOT / name, self.clone / name)
         script(self.clone / "deploy/Dockerfile", "ARG PYTHON=3.13")
         run(["git", "init"], self.clone)
         for version in ("3.10", "3.13", "3.15"):
             python(home / "conda" / version, version)
         script(self.programs / "micromamba", MICROMAMBA)
-        for name in "strace", "ip", "nft", "mkfs.ext4", "mkfs.xfs", "mmdebstrap", "systemd-nspawn", "ssh", "shellcheck":
+        for name in STAND_INS.split():
             script(self.programs / name, "")
         for name in TOOLS.split():
             (self.programs / name).symlink_to(shutil.which(name))
@@ -243,6 +245,12 @@ def test_wine_and_the_workflow_test_the_same_pythons_for_windows(machine):
     assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: Python 3.12 for Windows, under Wine")
     versions = [line.split()[-1] for line in machine.commands() if "test_windows" in line]
     assert sorted(versions) == job["strategy"]["matrix"]["python"]
+
+
+def test_one_weekly_job_runs_the_checks_of_a_merge_with_the_newest_versions(machine):
+    jobs = yaml.safe_load((WORKFLOWS / "weekly.yml").read_text())["jobs"].values()
+    [inputs] = [job["with"] for job in jobs if job["with"].get("unpinned")]
+    assert "== tests of a merge: passed" in machine.run(inputs["part"], UNPINNED="1").stdout
 
 
 def test_wheels_are_built_up_to_the_newest_python():
