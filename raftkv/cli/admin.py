@@ -33,7 +33,7 @@ from raftkv.cli.dump import add_dump_arguments, print_directory
 from raftkv.cli.etcd.directory import MemberDirectory
 from raftkv.cli.etcd.members import initial_cluster
 from raftkv.cli.program import Failed, exit_status, print_result
-from raftkv.cli.responses import TransientLine, shown_keys
+from raftkv.cli.responses import shown_keys
 from raftkv.cli.restore import (
     IS_COPY,
     Backup,
@@ -50,6 +50,7 @@ from raftkv.cli.tools import TOOLS
 from raftkv.peers.belonging.lineage import Lineage, lineage_of
 from raftkv.protocol import shell
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
+from raftkv.protocol.progress import TransientLine
 from raftkv.protocol.revisions import to_etcd
 from raftkv.raft.log import configurations_of
 from raftkv.raft.types import Configuration

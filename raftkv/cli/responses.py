@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from itertools import zip_longest
-from shutil import get_terminal_size
 from typing import Any, Final, NamedTuple, TextIO
 
 from raftkv.cli.top.live import text_of
@@ -422,31 +421,6 @@ def has_reader(out: TextIO) -> bool:
     except (OSError, ValueError):  # it has no descriptor
         return True
     return not any(events & (select.POLLERR | select.POLLHUP) for _, events in ends.poll(0))
-
-
-_CTRL_C: Final = "^C"
-
-
-class TransientLine:
-    """One line on a terminal that each new text replaces, and that is erased at the end. If the output is no terminal,
-    it writes nothing."""
-
-    def __init__(self, out: TextIO | None) -> None:
-        self._out = out if out is not None and out.isatty() else None
-        self.is_visible = self._out is not None
-        self._shown = ""
-
-    def show(self, text: str) -> None:
-        if self._out is not None and text != self._shown:
-            # Shorten the text, because a wrapped line can't be replaced. Leave space for the ^C that the terminal adds
-            # when the user presses Ctrl-C.
-            text = text[: max(0, get_terminal_size().columns - 1 - len(_CTRL_C))]
-            self._out.write(f"\r{text:{len(self._shown) + len(_CTRL_C)}}\r{text}")
-            self._out.flush()
-            self._shown = text
-
-    def close(self) -> None:
-        self.show("")
 
 
 def _awaited(rows: list[NodeStatus]) -> str:

@@ -298,6 +298,13 @@ class RemoteStore:
         seconds = rpc.LeaseTimeToLiveResponse.FromString(data).TTL
         return None if seconds < 0 else seconds
 
+    async def times_to_live(self, leases: Sequence[int]) -> list[int | None]:
+        """Like `time_to_live`, for up to 500 leases. A leader of 1.6.0 or earlier needs a call for each."""
+        data = await self._call("LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(IDs=leases), NOT_READ)
+        if ttls := rpc.LeaseTimeToLiveResponse.FromString(data).TTLs:
+            return [None if seconds < 0 else seconds for seconds in ttls]
+        return [await self.time_to_live(lease) for lease in leases]
+
     async def keys_of_lease(self, lease: int) -> list[bytes]:
         data = await self._call("LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(ID=lease, keys=True), NOT_READ)
         return [*rpc.LeaseTimeToLiveResponse.FromString(data).keys]

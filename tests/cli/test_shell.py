@@ -8,10 +8,10 @@ import threading
 import pytest
 
 from raftkv import Client
-from raftkv.cli.responses import TransientLine
 from raftkv.cli.shell.runner import Shell
 from raftkv.client.backup_file import BackupInfo
 from raftkv.client.internal import reopened
+from raftkv.protocol.progress import TransientLine
 from tests.support.fake_cluster import hang_undone
 from tests.support.processes import wait_until
 

@@ -17,7 +17,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.file_names import to_file_name
-from raftkv.cli.responses import TransientLine, notify, shown_keys
+from raftkv.cli.responses import notify, shown_keys
 from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
@@ -25,6 +25,7 @@ from raftkv.client.errors import NotApplied, OutcomeUnknown
 from raftkv.client.internal import cluster_of
 from raftkv.client.threads import start
 from raftkv.protocol.metric_table import METRICS
+from raftkv.protocol.progress import TransientLine
 from raftkv.protocol.shell import path_problem
 
 if TYPE_CHECKING:

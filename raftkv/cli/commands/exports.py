@@ -7,14 +7,14 @@ import os
 import sys
 from base64 import b64decode, b64encode
 from collections import deque
-from collections.abc import Iterable, Iterator
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from raftkv.cli.commands.file_names import to_file_name
 from raftkv.cli.commands.keys import read_pages
-from raftkv.cli.commands.old_keys import from_backup, from_history, restorable
+from raftkv.cli.commands.old_keys import from_backup, from_history, live_ttls, restorable
 from raftkv.cli.responses import JsonLines, shown_keys
 from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError, shown, to_bytes, to_text
@@ -26,6 +26,7 @@ from raftkv.client.keys.transactions import Absent, Put
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.protocol.progress import counting
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import OldKey
@@ -43,26 +44,48 @@ def export_keys(
     client: Client, prefix: bytes = b"", revision: int | None = None, backup: Path | None = None, jobs: bool = False
 ) -> Iterator[JsonLines]:
     if backup is not None:
-        yield from _lines_of(restorable(from_backup(backup, prefix, revision), jobs))
+        yield from _lines_of(restorable(_counted(from_backup(backup, prefix, revision)), jobs))
     elif revision is not None:
-        yield from _lines_of(restorable(from_history(client, prefix, revision), jobs))
+        yield from _lines_of(restorable(_counted(from_history(client, prefix, revision)), jobs))
     elif jobs:
         raise UsageError("--jobs needs --revision or --backup: a plain EXPORT has all keys")
     else:
-        yield from _export_current(client, prefix)
+        with _counting_keys() as progress:
+            yield from _export_current(client, prefix, progress)
 
 
-def _export_current(client: Client, prefix: bytes) -> Iterator[JsonLines]:
-    seconds_left = cache(lambda lease: run_on_store(client, RemoteStore.time_to_live, lease))
+def _counting_keys() -> AbstractContextManager[Callable[[int], None]]:
+    """Show the progress, unless the exported lines appear on the terminal themselves."""
+    return counting("keys read", is_wanted=sys.stdout is not None and not is_terminal(sys.stdout))
+
+
+def _counted(keys: Iterable[OldKey]) -> Iterator[OldKey]:
+    with _counting_keys() as progress:
+        for count, key in enumerate(keys, 1):
+            yield key
+            progress(count)
+
+
+def _export_current(client: Client, prefix: bytes, progress: Callable[[int], None]) -> Iterator[JsonLines]:
+    seconds_left: dict[int, int | None] = {0: 0}  # by lease; keys that share one get the same time
+    revision = count = 0
     for page in read_pages(client, *range_of_prefix(prefix)):
+        revision = revision or page.revision
+        if leases := [*{entry.lease for entry in page if entry.lease not in seconds_left}]:
+            seconds_left.update(zip(leases, run_on_store(client, RemoteStore.times_to_live, leases), strict=True))
+        # A key that has been overwritten or deleted since the revision has lost its lease without having expired.
+        unknown = [entry.key for entry in page if seconds_left[entry.lease] is None]
+        former_ttls = live_ttls(client, unknown[0], unknown[-1], revision) if unknown else {}
         lines = []
         for entry in page:
-            if not entry.lease:
-                lines.append(_line(entry.key, entry.value, 0))
-            elif (seconds := seconds_left(entry.lease)) is not None:  # otherwise it has expired meanwhile
-                lines.append(_line(entry.key, entry.value, max(seconds, 1)))
+            if (seconds := seconds_left[entry.lease]) is not None:
+                lines.append(_line(entry.key, entry.value, max(seconds, 1) if entry.lease else 0))
+            elif entry.key in former_ttls:
+                lines.append(_line(entry.key, entry.value, former_ttls[entry.key]))
         if lines:
             yield JsonLines(b"\n".join(lines))
+        count += len(page)
+        progress(count)
 
 
 def _lines_of(keys: Iterable[OldKey]) -> Iterator[JsonLines]:
@@ -95,23 +118,25 @@ def import_keys(client: Client, path: bytes = b"", missing: bool = False) -> str
     if os.path.isdir(os.path.expanduser(name)):
         raise UsageError(f"{name} is a directory: name a file with the output of EXPORT")
     try:
-        if name:
-            with open(os.path.expanduser(name), "rb") as file:
-                puts = _parse(file)
-        elif sys.stdin is None or is_terminal(sys.stdin):
-            raise UsageError("expected IMPORT path, or the lines of EXPORT on standard input")
-        else:
-            puts = _parse(sys.stdin.buffer)
+        with counting("lines checked") as progress:
+            if name:
+                with open(os.path.expanduser(name), "rb") as file:
+                    puts = _parse(file, progress)
+            elif sys.stdin is None or is_terminal(sys.stdin):
+                raise UsageError("expected IMPORT path, or the lines of EXPORT on standard input")
+            else:
+                puts = _parse(sys.stdin.buffer, progress)
     except OSError as error:
         raise UsageError(f"{name or 'standard input'}: {error.strerror}") from None
     except NotText as error:
         raise UsageError(f"{name or 'standard input'} {error}") from None
     if not puts:
         return "OK: 0 keys, since the input is empty"
-    return _import_missing(client, puts) if missing else _import_all(client, puts)
+    with counting(f"of {len(puts):,} keys done") as progress:
+        return _import_missing(client, puts, progress) if missing else _import_all(client, puts, progress)
 
 
-def _import_all(client: Client, puts: list[Put]) -> str:
+def _import_all(client: Client, puts: list[Put], progress: Callable[[int], None]) -> str:
     done, batches = 0, deque(_batches(puts))
     while batches:
         batch = batches.popleft()
@@ -123,12 +148,13 @@ def _import_all(client: Client, puts: list[Put]) -> str:
                 continue
             raise _failure(error, batch[0], done, len(puts)) from None
         done += len(batch)
+        progress(done)
     return f"OK: {shown_keys(done)}"
 
 
-def _import_missing(client: Client, puts: list[Put]) -> str:
+def _import_missing(client: Client, puts: list[Put], progress: Callable[[int], None]) -> str:
     """Each key is a write of its own, so jobs keep their order, and a repeated request still tells its result."""
-    done = 0
+    done = tried = 0
     for batch in _batches(puts):
         failures: list[tuple[Error, Put]] = []
         for put, future in [(put, client.set_if_absent_async(put.key, put.value, put.ttl)) for put in batch]:
@@ -139,6 +165,8 @@ def _import_missing(client: Client, puts: list[Put]) -> str:
                 failures.append((error, put))
         if failures:
             raise _failure(*max(failures, key=lambda each: isinstance(each[0], OutcomeUnknown)), done, len(puts))
+        tried += len(batch)
+        progress(tried)
     return f"OK: {shown_keys(done)}; {len(puts) - done} existed already"
 
 
@@ -177,10 +205,11 @@ def _large_put(client: Client, put: Put) -> rpc.PutRequest:
     return rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
 
 
-def _parse(source: BinaryIO) -> list[Put]:
+def _parse(source: BinaryIO, progress: Callable[[int], None]) -> list[Put]:
     """Of several lines with the same key, the last one counts. Raises UsageError or NotText."""
     puts = {}
     for number, line in enumerate(read_lines(source, lambda text: text.lstrip()[:1] in ("", "{")), 1):
+        progress(number)
         if has_foreign_bytes(line):
             raise UsageError(f"line {number} is not JSON in UTF-8")
         try:

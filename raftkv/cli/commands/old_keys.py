@@ -32,18 +32,34 @@ _OF_JOBS: Final = "of jobs (--jobs includes them)"
 def from_history(client: Client, prefix: bytes, revision: int) -> Iterator[OldKey]:
     start, end = prefix_range(prefix)
     request = OldKeysRequest(key=start, range_end=end, revision=revision)
+    try:
+        yield from _read_old_keys(client, request)
+    except NotApplied as error:
+        if error.code not in UNKNOWN_CALL:
+            raise
+        yield from _from_old_leader(client, request)
+
+
+def _read_old_keys(client: Client, request: OldKeysRequest) -> Iterator[OldKey]:
+    """Advances `request.key` past each page."""
     while True:
-        try:
-            page = run_on_store(client, RemoteStore.old_keys, request)
-        except NotApplied as error:
-            if error.code not in UNKNOWN_CALL:
-                raise
-            yield from _from_old_leader(client, request)
-            return
+        page = run_on_store(client, RemoteStore.old_keys, request)
         yield from page.keys
         if not page.more:
             return
         request.key = page.keys[-1].key + b"\0"
+
+
+def live_ttls(client: Client, first: bytes, last: bytes, revision: int) -> dict[bytes, int]:
+    """The seconds that the keys from `first` to `last` would have left if they had not changed since the revision.
+    Locks and expired keys are omitted, and so are all keys if the leader runs 1.2.0 or earlier."""
+    try:
+        keys = _read_old_keys(client, OldKeysRequest(key=first, range_end=last + b"\0", revision=revision))
+        return {each.key: each.ttl for each in keys if each.ttl}
+    except NotApplied as error:
+        if error.code not in UNKNOWN_CALL:
+            raise
+        return {}
 
 
 def _from_old_leader(client: Client, request: OldKeysRequest) -> Iterator[OldKey]:

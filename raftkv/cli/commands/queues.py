@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from raftkv.client.store import RemoteStore
 from raftkv.doctor.applications import read_queues, show_process, show_state
 from raftkv.protocol.celery_jobs import original_id
 from raftkv.protocol.lock_keys import bounds
+from raftkv.protocol.progress import counting
 from raftkv.protocol.queue_keys import FAILED, is_failed_job
 from raftkv.wire.raft_pb2 import Hold, QueuesResponse
 
@@ -100,7 +102,14 @@ def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry
 
 def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
     """Returns how many jobs are back in the queue."""
+    if all == bool(given):
+        raise UsageError("expected RETRY name id ..., or RETRY name --all")
+    client.queue(name)  # checks the name
+    with counting("jobs retried") as progress:
+        return _retry_each(client, name, _failed_ids(client, name) if all else [*given], progress)
 
+
+def _retry_each(client: Client, name: bytes, ids: list[bytes], progress: Callable[[int], None]) -> int:
     async def outcome_of(id: Any) -> bool | Error:
         """The id stays bytes, since it need not be UTF-8."""
         try:
@@ -111,10 +120,7 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
         except Error as error:
             return error
 
-    if all == bool(given):
-        raise UsageError("expected RETRY name id ..., or RETRY name --all")
     queue = async_twin(client.queue(name))
-    ids = _failed_ids(client, name) if all else [*given]
     count = 0
     for first in range(0, len(ids), _RETRIED_AT_ONCE):
         outcomes = run_on_store(client, RemoteStore.gather, map(outcome_of, ids[first : first + _RETRIED_AT_ONCE]))
@@ -125,6 +131,7 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
                 raise partly_done(error, consequence)
             if isinstance(error, BaseException):
                 raise error
+        progress(count)
     return count
 
 

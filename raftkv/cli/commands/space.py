@@ -13,6 +13,7 @@ from raftkv.client.internal import cluster_of, run_on_store
 from raftkv.client.keys.space import Quota, before_deletion, checked_size, delete_in_steps, describe_revision
 from raftkv.protocol import shell
 from raftkv.protocol.key_ranges import describe_keys, prefix_range, quoted
+from raftkv.protocol.progress import counting
 from raftkv.protocol.units import parse_bytes, show_bytes
 from raftkv.wire.raft_pb2 import BeforeDeletionRequest, BeforeDeletionResponse
 
@@ -69,7 +70,9 @@ def delete_prefix(client: Client, prefix: bytes = b"", all: bool = False) -> int
         notify(f"deleting {shown_keys(before.keys)}; {describe_revision(before)}")
         notify(f"to undo this: {_export_command(prefix, revision)}, and IMPORT --missing of its output")
 
-    if not (deleted := run_on_store(client, delete_in_steps, prefix, report)):
+    with counting("keys deleted") as progress:
+        deleted = run_on_store(client, delete_in_steps, prefix, report, progress)
+    if not deleted:
         warn_if_pattern(prefix)
     elif _is_compacted(client, prefix, revision):
         notify(f"warning: revision {revision} is compacted already, so only an earlier backup has the keys")

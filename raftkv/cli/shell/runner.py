@@ -15,7 +15,7 @@ from typing import Any, Final, TextIO, TypeVar
 
 from raftkv.cli.arguments import program_name
 from raftkv.cli.commands.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
-from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, TransientLine, Value, has_reader
+from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, Value, has_reader
 from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, note, parse
 from raftkv.cli.shell.lab_cluster import LabCluster, find_lab
 from raftkv.cli.startup import INTERRUPTED
@@ -28,6 +28,7 @@ from raftkv.client.failures import Cause
 from raftkv.client.internal import cluster_of, parts_of, reopened, settings_of
 from raftkv.client.threads import start
 from raftkv.doctor.report import Report
+from raftkv.protocol.progress import TransientLine
 
 T = TypeVar("T")
 
@@ -35,6 +36,8 @@ _SLOW_S: Final = 1.0
 """How long a call may take before the terminal shows why it waits, and how often that text is updated."""
 _NOT_WAITING: Final = ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")
 """Commands that need no leader."""
+_WITH_PROGRESS: Final = ("BACKUP", "DELPREFIX", "IMPORT", "RETRY")
+"""Commands that show their own progress before they respond."""
 _WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s.*--stdout)", re.IGNORECASE)
 """The output of such a line is saved as data, even if the line is not valid."""
 _INTERRUPTED_S: Final = 1.0
@@ -84,7 +87,7 @@ class Shell:
                 self._has_responded = True
                 if confirm is not None and self._lab is None:
                     self._ask(request, confirm)
-                with closing(_WaitNotice(asked, name == "BACKUP", request.command.waits_for, told)) as waiting:
+                with closing(_WaitNotice(asked, name in _WITH_PROGRESS, request.command.waits_for, told)) as waiting:
                     value = self._execute(replace(request, words=words), waiting.update, signals)
                 if isinstance(value, Iterator):
                     self.call(self._print_each, value, meanwhile=self._check_output, signals=signals)

@@ -126,10 +126,14 @@ def _log_deletion(prefix: bytes, before: wire.BeforeDeletionResponse) -> None:
 
 
 async def delete_in_steps(
-    store: RemoteStore, prefix: bytes, report: Callable[[bytes, wire.BeforeDeletionResponse], None] = _log_deletion
+    store: RemoteStore,
+    prefix: bytes,
+    report: Callable[[bytes, wire.BeforeDeletionResponse], None] = _log_deletion,
+    progress: Callable[[int], None] = lambda _: None,
 ) -> int:
     """Each key is deleted by its name. For a range, a follower might first have to search all its unsorted keys.
-    `report` is called before the first one, since a user who notices a mistake interrupts the call."""
+    `report` is called before the first one, since a user who notices a mistake interrupts the call.
+    `progress` gets the number of keys that are deleted so far."""
 
     async def delete(key: bytes) -> bool | Error:
         try:
@@ -147,6 +151,7 @@ async def delete_in_steps(
             deleted += outcomes.count(True)
             if failures := [each for each in outcomes if isinstance(each, Error)]:
                 raise max(failures, key=lambda each: isinstance(each, OutcomeUnknown))
+            progress(deleted)
             if not page.more:
                 return deleted
             start = page.kvs[-1].key + b"\0"

@@ -8,7 +8,8 @@ import pytest
 from raftkv import Delete, NotApplied, Put
 from raftkv.cli.client import main
 from raftkv.cli.commands.exports import export_keys, import_keys
-from tests.support.processes import Cluster, free_addresses
+from raftkv.client.store import RemoteStore
+from tests.support.processes import Cluster, free_addresses, wait_until
 from tests.support.programs import run_main
 
 
@@ -119,3 +120,37 @@ def test_import_reads_any_encoding_and_line_end(run, client, tmp_path, encoding,
     (tmp_path / "keys").write_bytes(end.join(lines).encode(encoding))
     assert import_keys(client, bytes(tmp_path / "keys")) == "OK: 2 keys"
     assert (client.get("a").decode(), client.get("b")) == ("\u010a\u2028ä", b"2")
+
+
+@pytest.mark.parametrize("is_old_leader", [False, True])
+def test_times_to_live_take_one_call_for_each_page(run, client, monkeypatch, is_old_leader):
+    async def call(store, method, request, *others):
+        if method == "LeaseTimeToLive":
+            calls.append(request)
+            if is_old_leader:
+                request.ClearField("IDs")
+        return await original(store, method, request, *others)
+
+    ttls = {f"{number:03}": 1000 * (number + 1) for number in range(300)}
+    for future in [client.set_async(key, "", ttl=ttl) for key, ttl in ttls.items()]:
+        future.result()
+    calls = []
+    original = RemoteStore._call
+    monkeypatch.setattr(RemoteStore, "_call", call)
+    lines = [json.loads(line) for page in export_keys(client) for line in page.splitlines()]
+    assert {line["key"]: line["ttl"] // 1000 * 1000 + 1000 for line in lines} == ttls
+    assert len(calls) == (303 if is_old_leader else 3)
+
+
+def test_key_with_a_time_to_live_is_exported_although_it_changes_meanwhile(run, client, monkeypatch):
+    monkeypatch.setattr("raftkv.cli.commands.keys._FEW_KEYS", 1)
+    client.transaction(then=[Put("a", ""), Put("b", "old", ttl=5000), Put("d", "old", ttl=5000)])
+    with client.lease(600) as lease:
+        client.put("c", "", lease.id)
+        client.set("expires", "", ttl=1)
+        pages = export_keys(client)
+        next(pages)
+    client.transaction(then=[Put("b", "new", ttl=9000), Delete("d")])
+    wait_until(lambda: not client.exists("expires"), "the key has expired")
+    lines = [json.loads(line) for page in pages for line in page.splitlines()]
+    assert lines == [{"key": key, "value": "old", "ttl": pytest.approx(4700, abs=300)} for key in "bd"]
