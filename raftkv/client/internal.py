@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeV
 
 from raftkv.client.coordination.activity import Activity as Activity
 from raftkv.client.coordination.activity import Reporter as Reporter
+from raftkv.client.coordination.cancellation import cancel_all as cancel_all
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.signs_of_life import end_lease as end_lease
 from raftkv.client.keys.signs_of_life import has_lease as has_lease
@@ -21,6 +22,7 @@ from raftkv.client.keys.signs_of_life import touch_lease as touch_lease
 from raftkv.protocol.celery_jobs import POINTER as POINTER
 from raftkv.protocol.celery_jobs import TAKES_PER_MOVE as TAKES_PER_MOVE
 from raftkv.protocol.celery_jobs import piece_keys as piece_keys
+from raftkv.protocol.progress import counting as counting
 from raftkv.protocol.shell import can_pass as can_pass
 from raftkv.protocol.shell import quote_bytes as quote_bytes
 from raftkv.protocol.spared_keys import is_spared as is_spared

@@ -60,7 +60,7 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
 
     def reset(self) -> int:
         keys = {key.partition(b"#")[0] for key in self._client.keys(self._prefix)}
-        self._client.transaction(then=Delete(prefix=self._prefix))
+        self._client.delete_prefix(self._prefix)
         return len(keys)
 
     def clear(self, key: str) -> None:

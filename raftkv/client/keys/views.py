@@ -232,7 +232,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
         raise KeyError("the view is empty")
 
     def clear(self) -> None:
-        """Delete all keys of the view atomically."""
+        """Delete all keys of the view atomically. All other clients wait meanwhile, so use `Client.delete_prefix`,
+        which works in small steps, for more than about 10,000 keys."""
         self._source.transaction(then=Delete(prefix=self._prefix.prefix))
 
     def mirror(

@@ -20,10 +20,11 @@ from urllib.parse import quote
 from uuid import uuid4
 
 from celery import current_app
+from click import get_current_context
 from kombu.utils import json
 
 from raftkv import Absent, Client, Delete, OutcomeUnknown, Put, Queue
-from raftkv.client.internal import run_on_store, touch_lease
+from raftkv.client.internal import cancel_all, counting, run_on_store, touch_lease
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.attempts import JOBS, first_id
 from raftkv.contrib.celery.calls import Purpose, await_client, call, write
@@ -114,7 +115,9 @@ class Broker:
             if any(call(queue.cancel, key.removeprefix(jobs).decode()) for key in call(self.client.keys, jobs + id)):
                 call(self.client.transaction, then=Delete(prefix=prefix + id))
                 count += 1
-        return count + call(queue.clear)
+        with counting(f"messages purged from {name}", is_wanted=_runs_purge_command()) as progress:
+            count += call(run_on_store, self.client, cancel_all, self.queue_key(name).encode(), progress)
+        return count
 
     def _sent_key(self, queue: str, message: dict[str, Any]) -> str | None:
         """A task that runs again, because its worker has died, would send its retry or its successor again, and so the
@@ -147,3 +150,9 @@ def _purpose(message: dict[str, Any]) -> Purpose:
         return Purpose.CONTROL
     is_event = message["headers"].keys() == {"hostname"} and message["properties"].get("delivery_mode") == 1
     return Purpose.PROGRESS if is_event else Purpose.WORK
+
+
+def _runs_purge_command() -> bool:
+    """Whether this program is `celery purge`. An application's or a worker's terminal is not ours to write to."""
+    context = get_current_context(silent=True)
+    return context is not None and context.command.name == "purge"
