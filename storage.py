@@ -1,6 +1,6 @@
 """Shows the data directory of a node, which may be running: `python storage.py DIR`.
 
-The class `Storage` is in raftkv/storage/. docs/learning/storage.md has examples for the names below.
+The class `Storage` is in raftkv/storage/. docs/learning/raft-at-work.md has examples for the names below.
 """
 
 import sys

@@ -53,7 +53,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "not_founded": Row(
         CRITICAL,
         Exit.FAILS,
-        "The members [wait for `raftkv init`](founding.md), or that command has not enabled authentication yet",
+        "The members [wait for `raftkv init`](setup.md#founding-a-cluster-with-raftkv-init), or that command has not enabled authentication yet",
     ),
     "no_leader": Row(CRITICAL, Exit.FAILS, "A majority responds, but no member leads"),
     "lease_wait": Row(CRITICAL, Exit.FAILS, "A new leader is waiting for the previous leader's lease to expire"),
@@ -74,7 +74,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "quota_full": Row(
         WARNING,
         Exit.FAILS,
-        "A prefix is close to [its quota](quotas.md), and the quota cannot evict its keys",
+        "A prefix is close to [its quota](sizing.md#quotas-and-eviction), and the quota cannot evict its keys",
         other_level="critical at the limit",
     ),
     "limit_near": Row(
@@ -89,7 +89,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "task_data_evictable": Row(
         WARNING,
         Exit.FAILS,
-        "An evicting quota covers [data of Celery or of Django's tasks](quotas.md#what-eviction-spares)",
+        "An evicting quota covers [data of Celery or of Django's tasks](sizing.md#what-eviction-spares)",
     ),
     "certificate": Row(
         WARNING,
@@ -126,7 +126,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "out_of_reach": Row(
         WARNING,
         Exit.FAILS,
-        "A member runs, but `DOCTOR` [can't reach its address](deployment.md#through-a-single-address). This is "
+        "A member runs, but `DOCTOR` [can't reach its address](proxies.md#through-a-single-address). This is "
         "always a warning if the member refuses `DOCTOR`, or if it is shown on a node's web page",
         other_level="notice if `DOCTOR` still reaches the leader",
     ),
@@ -185,7 +185,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "short_lease": Row(
         NOTICE,
         Exit.FAILS,
-        "The leader's lease is [too short for the round-trip time](operations.md#several-regions) between the members",
+        "The leader's lease is [too short for the round-trip time](deployment.md#several-regions) between the members",
     ),
     "clock_time": Row(
         NOTICE,
@@ -237,7 +237,7 @@ FOR_PRODUCTION: Final[Mapping[str, Row]] = {
     "no_quota": Row(
         WARNING,
         Exit.FAILS,
-        "A user may write a range of keys that has no [quota](quotas.md)",
+        "A user may write a range of keys that has no [quota](sizing.md#quotas-and-eviction)",
         other_level="notice if clients may write all keys and there is no quota at all",
     ),
     "shared_machine": Row(

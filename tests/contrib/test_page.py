@@ -10,7 +10,7 @@ from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, free_addresses, wait_until
 
-PAGES = {name: ROOT / f"docs/programming/{name}.md" for name in ("celery", "django", "rate-limits")}
+PAGES = {name: ROOT / f"docs/programming/{name}.md" for name in ("celery", "django", "frameworks")}
 
 
 def first_commands(page):

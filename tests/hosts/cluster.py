@@ -56,7 +56,8 @@ class Cluster:
         for number in range(1, size + 1):
             self.boot(number, program)
         self.admin.use(program)
-        command = commands("setup.md", "Start the cluster" if self.form == "systemd" else "Compose")[0]
+        section = ("setup.md", "Start the cluster") if self.form == "systemd" else ("containers.md", "Compose")
+        command = commands(*section)[0]
         command = command.replace("10.0.0.1 10.0.0.2 10.0.0.3", " ".join(map(str, self.hosts)))
         self.admin.run(command.replace(IMAGE, OLD_IMAGE) if is_old else command)
         for host in self.hosts:

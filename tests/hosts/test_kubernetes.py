@@ -23,7 +23,7 @@ PODS = "kv-0", "kv-1", "kv-2"
 
 
 def commands_of_the_manual():
-    page = (ROOT / "docs/operating/setup.md").read_text()
+    page = (ROOT / "docs/operating/containers.md").read_text()
     return re.search(r"^## Kubernetes$.*?```sh\n(.*?)```", page, re.S | re.M)[1].replace("8GiB", "1GiB")
 
 

@@ -17,7 +17,7 @@ PORT_OF_SSH = "RAFTKV_MONITORING_LISTEN=:22"
 def rolling_restart(cluster):
     """Returns what the loop has printed, and the numbers of the hosts whose nodes it has ended."""
     before = cluster.processes()
-    done = cluster.admin.attempt("set +e\n" + blocks("restart.md", "Rolling restart")[0], 600)
+    done = cluster.admin.attempt("set +e\n" + blocks("members.md", "Rolling restart")[0], 600)
     changes = zip(cluster.hosts, before, cluster.processes(), strict=True)
     return done.stdout + done.stderr, [host.number for host, old, new in changes if old != new]
 

@@ -62,7 +62,7 @@ def test_installation_and_upgrade_through_a_bastion_with_a_sudo_password_and_a_l
     admin.run(commands("setup.md", "Start the cluster")[0])
     set_common(cluster)
     gather_wheels(cluster, release(BEFORE_APPLY))
-    install, init, *others = commands("ssh.md", "Private addresses and bastions")
+    install, init, *others = commands("setup.md", "Private addresses and bastions")
     assert run(f"{install} --yes --verbose").splitlines()[-1].strip() == init
     for command in init, *others:
         run(command)

@@ -472,7 +472,7 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--users", action="store_true", help="with users, and callers without rights as the load")
     parser.add_argument(
-        "--service", action="store_true", help="the service of docs/programming/workers.md, and long outages"
+        "--service", action="store_true", help="the service of docs/programming/queues.md, and long outages"
     )
     parser.add_argument(
         "--secured", action="store_true", help="on the files of `raftkv setup`, with an application's own rights"

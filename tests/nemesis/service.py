@@ -1,4 +1,4 @@
-"""The service of docs/programming/workers.md, as the page has it, and what must hold for it.
+"""The service of docs/programming/queues.md, as the page has it, and what must hold for it.
 
 Only its module `tasks` is replaced, by one that keeps a log. One client sends it mails, faster than its rate limit
 allows. Faults kill and pause two of its workers; the third one, and the web workers, run from the beginning to the end,
@@ -68,7 +68,7 @@ class Service:
         self._addresses = addresses
         self._directory = directory = directory / "service"
         directory.mkdir()
-        write_programs(ROOT / "docs/programming/workers.md", directory)
+        write_programs(ROOT / "docs/programming/queues.md", directory)
         (directory / "tasks.py").write_text(_TASKS)
         (directory / "tasks.log").touch()
         self._settings = [f"RAFTKV_ADDRESSES={','.join(addresses)}", f"HOME={directory}", f"PYTHONPATH={ROOT}"]

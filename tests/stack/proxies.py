@@ -1,4 +1,4 @@
-"""nginx, HAProxy and Traefik on loopback, with the configurations of docs/operating/tls.md."""
+"""nginx, HAProxy and Traefik on loopback, with the configurations of docs/operating/proxies.md."""
 
 import os
 import re
@@ -35,7 +35,7 @@ class Proxy:
 
     def from_manual(self, members):
         """The directory has to have ca.pem and proxy.pem."""
-        page = (ROOT / "docs/operating/tls.md").read_text()
+        page = (ROOT / "docs/operating/proxies.md").read_text()
         text = re.search(rf"```{self.language}\n({self.beginning}.*?)```", page, re.S)[1]
         text = re.sub(r"10\.0\.0\.(\d):2379", lambda found: members[int(found[1]) - 1], text)
         return text.replace("*:443", self.address).replace("/etc/raftkv", str(self.directory))

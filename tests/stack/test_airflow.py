@@ -1,4 +1,4 @@
-"""Airflow 3.0 with the settings of docs/programming/other-software.md, and the Flower that comes with it."""
+"""Airflow 3.0 with the settings of docs/programming/frameworks.md, and the Flower that comes with it."""
 
 import json
 import os
@@ -83,7 +83,7 @@ def kill_group(process):
 @long_test
 @pytest.mark.timeout(1200)
 def test_dag_runs_and_flower_shows_its_worker(programs, nodes, tmp_path):
-    page = (ROOT / "docs/programming/other-software.md").read_text()
+    page = (ROOT / "docs/programming/frameworks.md").read_text()
     settings = re.search(r"```ini\n(.*?)```", page, re.S)[1]
     settings = re.sub(r"127\.0\.0\.1:5005(\d)", lambda found: nodes.addresses[int(found[1]) - 1], settings)
     (tmp_path / "airflow.cfg").write_text(settings)

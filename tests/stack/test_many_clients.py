@@ -43,7 +43,7 @@ def with_role(cluster, role):
 
 @contextmanager
 def rolling_restart(cluster):
-    """Follow docs/operating/restart.md, without a pause between the nodes."""
+    """Follow docs/operating/members.md, without a pause between the nodes."""
     nodes = cluster.nodes
     doctor = [sys.executable, str(ROOT / "client.py"), *cluster.published.values(), f"--cacert={cluster.access['ca']}"]
     for node in nodes.nodes:

@@ -1,4 +1,4 @@
-"""The programs of docs/programming/workers.md, run with the commands on that page."""
+"""The programs of docs/programming/queues.md, run with the commands on that page."""
 
 import re
 import shlex
@@ -15,7 +15,7 @@ from tests.support.long_tests import long_test, slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, wait_until
 
-PAGE = ROOT / "docs/programming/workers.md"
+PAGE = ROOT / "docs/programming/queues.md"
 GUNICORN, WORKER, BEAT = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.M | re.S)).splitlines()
 
 
