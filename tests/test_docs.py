@@ -18,7 +18,7 @@ from raftkv import AsyncClient, Client, Delete
 from raftkv.client.users import Users
 from raftkv.config import NodeConfig, load_config
 from raftkv.config.fields import expected as expected_words
-from tests.support.long_tests import long_test, slow_test
+from tests.support.long_tests import long_test, quick_test, slow_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
 from tests.support.settings import STEADY
 
@@ -51,6 +51,12 @@ def test_readme_example_prints_what_it_says(cluster, capsys):
     exec(compile(example, "README.md", "exec"), {})
     promised = re.findall(r"print\(.*\) +# (.*)", example)
     assert capsys.readouterr().out.splitlines() == promised == ["b'8'"]
+
+
+def test_home_page_example_prints_what_it_says(cluster, capsys):
+    [example] = code_blocks(ROOT / "docs/README.md", "python", cluster)
+    exec(compile(example, "docs/README.md", "exec"), {})
+    assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
 
 
 def test_embedded_node_of_the_first_page_prints_what_it_says(cluster, tmp_path):
@@ -109,6 +115,30 @@ def test_reference_has_every_public_name_or_its_blocking_twin():
 def test_reference_is_current(tmp_path):
     done = run([sys.executable, str(ROOT / "scripts/generate_reference.py"), "--check"], tmp_path, 60)
     assert done.status == 0, done.stderr
+
+
+# ---- Commands --------------------------------------------------------------------------------------------------------
+
+
+def unsafe_commands(text: str) -> list[str]:
+    """The commands with a comment or an unquoted pattern. An interactive zsh and cmd.exe pass a comment on as
+    arguments, and zsh refuses a pattern that matches no file. A `*` in a path is meant to match files."""
+    commands = []
+    for language, block in re.findall(r"^ *```(sh|bash|powershell|console)\n(.*?)^ *```", text, re.M | re.S):
+        commands += re.findall(r"^ *\$ (.*)", block, re.MULTILINE) if language == "console" else block.splitlines()
+    harmless = re.compile(r"""'[^']*'|"[^"!]*"|\$\?|/[\w.-]*\*""")
+    return [command for command in commands if re.search(r"[#*?\[^]|![^\s=]| =\S", harmless.sub("_", command))]
+
+
+@quick_test
+def test_commands_can_be_pasted_into_zsh():
+    assert [(path.name, command) for path in PAGES for command in unsafe_commands(path.read_text("utf-8"))] == []
+
+
+@quick_test
+@pytest.mark.parametrize("command", ["raftkv serve  # one node", "pip install .[docs]", "curl a?b", 'echo "a!b"'])
+def test_command_that_zsh_misreads_is_noticed(command):
+    assert unsafe_commands(f"```sh\n{command}\n```\n```console\n$ {command}\n# output\n```") == [command, command]
 
 
 # ---- Settings --------------------------------------------------------------------------------------------------------
@@ -199,6 +229,42 @@ def test_links_lead_to_headings_that_exist(path):
         f"{page}#{anchor}" for page, anchor in links if anchor not in anchors(path.parent / page if page else path)
     ]
     assert missing == []
+
+
+def exists(link: str) -> bool:
+    page, _, anchor = link.partition("#")
+    path = ROOT / "docs" / page
+    return path.exists() and (not anchor or anchor in anchors(path))
+
+
+def test_redirects_lead_from_places_that_are_gone_to_places_that_exist():
+    redirects = re.findall(r"^(\w\S*) (\S+)$", (ROOT / "docs/redirects.txt").read_text("utf-8"), re.MULTILINE)
+    assert redirects
+    assert [old for old, new in redirects if exists(old) or not exists(new)] == []
+
+
+NAMED_BY_RELEASES = {
+    "A member differs from the majority",
+    "Certificates",
+    "Loss of a majority",
+    "Make backups regularly",
+    "Replace a member",
+    "Two clusters",
+    "Users and roles",
+}
+"""Messages and alerts of released versions send their readers to these headings."""
+
+
+def test_headings_that_messages_and_alerts_name_exist():
+    sources = [*(ROOT / "raftkv").rglob("*.py"), ROOT / "deploy/monitoring/alerts.yml"]
+    named = re.findall(r'"([A-Z][\w ,-]+)" in the manual', "".join(path.read_text("utf-8") for path in sources))
+    headings = re.findall(r"^#+ ([^:\n]*)", "".join(path.read_text("utf-8") for path in PAGES), re.MULTILINE)
+    assert NAMED_BY_RELEASES.union(named) - set(headings) == set()
+
+
+@pytest.mark.parametrize("page", ["backup", "deployment", "monitoring", "sizing", "tls"])
+def test_pages_that_released_settings_and_units_name_exist(page):
+    assert exists(f"operating/{page}.md")
 
 
 def test_index_names_every_page():

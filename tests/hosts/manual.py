@@ -17,6 +17,6 @@ def blocks(page, heading):
 
 
 def commands(page, heading):
-    """Their lines, without comments."""
-    lines = (re.sub(r"(^|\s)#.*", "", line).strip() for line in "".join(blocks(page, heading)).splitlines())
+    """Their lines."""
+    lines = (line.strip() for line in "".join(blocks(page, heading)).splitlines())
     return [line for line in lines if line]

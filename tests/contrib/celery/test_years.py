@@ -69,10 +69,12 @@ class Site:
         return advice
 
     def replace_cas(self):
-        for step, comment in re.findall(r"^raftkv setup cluster --replace-cas (\w+) +#(.*)", MANUAL, re.MULTILINE):
+        steps = re.findall(r"^\d\. (.*?)```sh\s+raftkv setup cluster --replace-cas (\w+)", MANUAL, re.M | re.S)
+        assert len(steps) == 4
+        for instruction, step in steps:
             self.cluster.raftkv("setup", "cluster", "--replace-cas", step, "--timeout", 60)
             self.cluster.install()
-            if "copy all profiles" in comment:
+            if "copy all profiles" in " ".join(instruction.split()):
                 self.copy_profile()
 
 
