@@ -1,6 +1,7 @@
 # The manual as a site: `mkdocs serve` shows it, `mkdocs build` writes build/site. Both need the extra `docs`,
 # and Node.js with npm for the playground.
 site_name: raftkv
+repo_url: !ENV REPOSITORY_URL # .github/workflows/site.yml sets it
 site_dir: build/site
 strict: true
 hooks: [scripts/website/site_hooks.py] # also makes the navigation, from docs/README.md
@@ -12,6 +13,7 @@ validation:
   unrecognized_links: warn
   anchors: warn
 not_in_nav: /repository/
+exclude_docs: /redirects.txt
 
 theme:
   name: material # its successor, Zensical 0.1, does not run the hooks

@@ -25,6 +25,8 @@ jobs:
           python-version: "3.14"
       - run: pip install -c constraints.txt -e '.[docs]'
       - run: mkdocs build
+        env:
+          REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
       - uses: actions/upload-pages-artifact@v5
         with:
           path: build/site

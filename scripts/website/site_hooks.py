@@ -16,6 +16,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # the page comes f
 
 from scripts.website.lab_site import lab_files
 from scripts.website.playground_site import BuildError, site_files
+from scripts.website.redirects import folder_of, read_redirects, redirect_page, redirect_script
 
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
 DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
@@ -25,16 +26,16 @@ ON_SITE = re.compile(r"<!-- on the site: (.*?) -> (\S+) -->")
 """A link whose target exists only on the site."""
 CARDS = re.compile(r"<!-- cards on the site:\n(.*?)-->", re.DOTALL)
 """Such links with pictures, side by side. Each line is `title | target | image | text`."""
+SETTING = re.compile(r"^\| (`[A-Z_]+`) \| (.*?) \| (.*) \|$", re.MULTILINE)
+"""A row in the tables of settings."""
 OUTSIDE = "repository/"
 """The site's folder for the files outside of docs/ that a page links to."""
 SEARCH_WEIGHTS = {
     "repository/CHANGELOG.md": 0.4,
     "repository/CONTRIBUTING.md": 0.7,
-    "operating/upgrading-old-releases.md": 0.5,
     "operating/metrics.md": 0.7,
     "operating/performance.md": 0.85,
-    "operating/grpcio.md": 0.8,
-    "operating/ssh.md": 0.8,
+    "operating/upgrading.md": 0.8,
     "programming/reference.md": 0.7,
     "maintaining/": 0.6,
     "learning/lab.md": 0.7,
@@ -47,21 +48,24 @@ SEARCH_WEIGHTS = {
 def on_config(config: MkDocsConfig) -> None:
     """Make the navigation from the index: a section for each of its tables."""
     index = Path(config.docs_dir, "README.md").read_text(encoding="utf-8")
-    config.nav = ["README.md"]
+    config.nav = [{"Home": "README.md"}]
     for heading, rows in re.findall(r"^\| (.*?) \|.*\n\|-.*\n((?:\|.*\n)+)", index, re.MULTILINE):
         pages = re.findall(r"^\| \[(.*?)\]\((.*?)\)", rows, re.MULTILINE)
         section = [{title: _uri(posixpath.normpath(f"docs/{link}"))} for title, link in pages]
-        config.nav.append({heading[0].upper() + heading[1:]: section})
+        config.nav.append({heading: section})
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add the playground, the lab, and a page for each other file that a page links to. Point the links there."""
+    """Add the playground, the lab, the redirects, and a page for each linked file. Point the links there."""
     try:
         for folder, contents in (("playground", site_files()), ("lab", lab_files())):
             for path, content in contents.items():
                 files.append(File.generated(config, f"{folder}/{path}", content=content))
     except BuildError as error:
         raise PluginError(str(error)) from None
+    for old_page, targets in read_redirects(Path(config.docs_dir)).items():
+        if old_page not in files.src_uris:
+            files.append(File.generated(config, f"{folder_of(old_page)}/index.html", content=redirect_page(targets)))
     root = Path(config.docs_dir).parent
     pending = [(f"docs/{page.src_uri}", page) for page in files.documentation_pages()]
 
@@ -83,17 +87,47 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
         page.content_string = DIRECTIVE.sub(_directive, ON_SITE.sub(r"**[\1](\2)**", text))
 
 
-def on_page_markdown(_markdown: str, page: Page, **_: object) -> None:
-    """Set the page's weight in the search. Front matter could do that too, but GitHub would display it."""
+def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, **_: object) -> str:
+    """Set the page's weight in the search, and adapt the home page and the settings to the site."""
+    # Front matter could set the weight too, but GitHub would display it.
     for prefix, weight in SEARCH_WEIGHTS.items():
         if page.file.src_uri.startswith(prefix):
             page.meta["search"] = {"boost": weight}
+    if page.file.src_uri == "README.md":
+        return _home_page(markdown, config.repo_url)
+    if page.file.src_uri == "operating/settings.md":
+        return _settings_as_sections(markdown)
+    return markdown
+
+
+def on_post_page(html: str, page: Page, config: MkDocsConfig) -> str:
+    """Redirect the headings that have left this page."""
+    if targets := read_redirects(Path(config.docs_dir)).get(page.file.src_uri):
+        html = html.replace("</head>", f"{redirect_script(targets)}</head>", 1)
+    return on_post_template(html)
+
+
+def on_post_template(html: str, **_: object) -> str:
+    """Keep the theme from asking GitHub for the repository's stars: the site loads nothing from other hosts."""
+    return html.replace(' data-md-component="source"', "")
 
 
 def on_env(_env: object, files: Files, **_: object) -> None:
     """Append site_search.js to the theme's search worker."""
     [worker] = (file for file in files if re.fullmatch(r"assets/javascripts/workers/search\..*\.js", file.src_uri))
     worker.content_string += "\n;" + Path(__file__).with_name("site_search.js").read_text(encoding="utf-8")
+
+
+def _home_page(markdown: str, repository: str | None) -> str:
+    """Leave out the contents, which the menu shows, and link the repository if its address is known."""
+    markdown = markdown.partition("\n## Contents\n")[0]
+    return markdown.replace("the repository", f"[the repository]({repository})", 1) if repository else markdown
+
+
+def _settings_as_sections(markdown: str) -> str:
+    """Give each setting a heading, so that links and the search can lead to it."""
+    markdown = markdown.replace("| setting | default | meaning |\n|---|---|---|\n", "")
+    return SETTING.sub(lambda row: f"#### {row[1]}\n\n**Default: {row[2] or 'empty'}.** {row[3]}\n", markdown)
 
 
 def _cards(comment: re.Match[str]) -> str:

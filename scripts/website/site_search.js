@@ -41,7 +41,8 @@
     throttle limit; tls ssl encryption https; transaction txn; trust rely reliable; two 2; type structure;
     ui gui dashboard; unreachable unavailable offline outage disconnected; unstable flapping frequent; upgrade update;
     usage footprint consumption; user username account; verify verification valid; wait waiter; write wrote written;
-    wrong invalid incorrect`;
+    wrong invalid incorrect; application tenant multitenancy; debug verbose; delprefix flushall flushdb; mirror cache;
+    roles rbac; service daemon; witness arbiter; length depth; close unsubscribe; volume pvc`;
   // Phrases in a query, each with the word that the manual usually has in its place.
   const PHRASES = {
     backup: /\bback(ing|ed)? (it )?up\b/,
@@ -76,6 +77,7 @@
     phrase: 2, // for the whole query, such as an error message
     triple: 0.2, // for each three consecutive words of the query
     identifier: 1.6, // for the reference's entry of exactly that name
+    setting: 10, // for the definition of the setting whose name is the query
     introduction: 0.45, // Material multiplies the score of a page's introduction by 2.5 or more
     wording: 0.7, // for a heading that has the query's pairs of words, including stop words as in "should I not"
     empty: 0.4, // for a heading that only groups other sections
@@ -108,6 +110,7 @@
       length: words.length,
       heading: wordsOf(section.title).filter((word) => !isStopWord(word)).map(stem),
       names: identifier ? [split(identifier).join(" "), split(identifier).at(-1)] : [],
+      setting: section.location.includes("/settings/#") && section.title.match(/^<code>([A-Z_]+)<\/code>$/)?.[1],
       boost: section.parent && !section.text && !identifier ? WEIGHTS.empty : (section.boost ?? 1),
       isIntroduction: !section.parent,
     });
@@ -163,8 +166,15 @@
     );
   }
 
+  /** Return the setting that a query names, if any. An ordinary word, such as "leases", has to be in upper case. */
+  function settingNamedBy(query) {
+    const word = query.replace(/[*+]/g, "").trim();
+    const name = word.includes("_") ? word.toUpperCase().replace(/^RAFTKV_/, "") : word;
+    return [...sections.values()].find((section) => section.setting === name)?.setting;
+  }
+
   /** Return the sections that match any of the typed words, in the form of lunr's results. */
-  function rank(typed) {
+  function rank(typed, setting) {
     typed = typed.flatMap(splitCompound);
     // The numbers in a pasted message, such as an address, would match every example. "3 nodes" keeps its number.
     if (typed.length > 5) typed = typed.filter((word) => !/^([01]|\d\d+)$/.test(word));
@@ -202,6 +212,7 @@
       if (isIntroduction) result.score *= WEIGHTS.introduction;
       if (text.includes(` ${phrase}`)) result.score *= WEIGHTS.phrase;
       if (names.includes(phrase)) result.score *= WEIGHTS.identifier;
+      if (setting && sections.get(result.ref).setting === setting) result.score *= WEIGHTS.setting;
       result.score *= 1 + WEIGHTS.triple * triples.filter((triple) => text.includes(triple)).length;
     }
     return [...results.values()];
@@ -226,6 +237,8 @@
   lunr.Index.prototype.search = function (query) {
     const hasOperator = /(^|\s)(\+|\*|title:|text:)\w|\w[~^]\d/.test(query);
     const results = hasOperator ? search.call(this, query) : [];
-    return results.length ? results : rank(split(query.replaceAll("+", " ")));
+    if (results.length) return results;
+    const setting = settingNamedBy(query);
+    return rank(split(setting ?? query.replaceAll("+", " ")), setting);
   };
 })();

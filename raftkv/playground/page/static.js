@@ -10,6 +10,7 @@ raft.connect = async () => {
   const intro = element("p", {}, "This page runs a cluster of five real Raft nodes in your browser. Nothing is installed.");
   const loading = element("div", { id: "loading" }, intro, bar, stage);
   document.querySelector("header").after(loading);
+  document.querySelector("header .name").after(element("a", { href: "../learning/playground/" }, "Back to the manual"));
 
   // Pyodide reports no progress, and waits for ever if a download fails. So its downloads pass through this function.
   const plainFetch = window.fetch;
