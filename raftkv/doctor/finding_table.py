@@ -53,7 +53,8 @@ GENERAL: Final[Mapping[str, Row]] = {
     "not_founded": Row(
         CRITICAL,
         Exit.FAILS,
-        "The members [wait for `raftkv init`](setup.md#founding-a-cluster-with-raftkv-init), or that command has not enabled authentication yet",
+        "The members [wait for `raftkv init`](setup.md#founding-a-cluster-with-raftkv-init), or that command has not "
+        "enabled authentication yet",
     ),
     "no_leader": Row(CRITICAL, Exit.FAILS, "A majority responds, but no member leads"),
     "lease_wait": Row(CRITICAL, Exit.FAILS, "A new leader is waiting for the previous leader's lease to expire"),

@@ -1,3 +1,5 @@
+"""Builds the site once for the tests of this folder."""
+
 import shutil
 
 import pytest

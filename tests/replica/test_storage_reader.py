@@ -13,7 +13,9 @@ from tests.storage.test_released_data import SAMPLES, keys_of, machine_of, unpac
 from tests.support.long_tests import merge_test
 from tests.support.storages import MEMBERS, append, entries
 
-WRITING, REBUILDING = re.findall(r"```python\n(.*?)```", (ROOT / "docs/learning/raft-at-work.md").read_text("utf-8"), re.S)
+WRITING, REBUILDING = re.findall(
+    r"```python\n(.*?)```", (ROOT / "docs/learning/raft-at-work.md").read_text("utf-8"), re.S
+)
 
 
 def opened(path):

@@ -1,0 +1,54 @@
+"""The built site, in a browser."""
+
+import pytest
+
+from tests.browser.chromium import PROGRAM, Browser
+from tests.browser.playground import static_server
+from tests.support.long_tests import slow_test
+
+pytestmark = [slow_test, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(scope="module")
+def visit(site):
+    """Opens a path of the site, which is served below a folder, as on GitHub Pages."""
+    if not PROGRAM:
+        pytest.skip("Chromium is not installed (scripts/install_clients.sh)")
+    with Browser() as browser, static_server(site.parent) as (address, _):
+        page = browser.page()
+
+        def open_path(path, **settings):
+            page.emulate(**settings)
+            page.open(f"{address}{site.name}/{path}")
+            return page
+
+        yield open_path
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("operating/ssh/", "operating/setup/#ssh-access"),
+        ("operating/quotas/#limits", "operating/sizing/#limits-of-quotas"),
+        ("operating/tls/#nginx", "operating/proxies/#nginx"),
+        ("programming/faq/#can-i-cancel-a-request", "learning/faq/"),
+        ("#the-site", "maintaining/testing/#the-manuals-site"),
+    ],
+)
+def test_old_url_leads_to_the_new_place(site, visit, old, new):
+    # In a frame, because a redirect of the page itself would abort the expression that is being evaluated.
+    page = visit("learning/glossary/")
+    page.run(f"document.body.appendChild(document.createElement('iframe')).src = '/{site.name}/{old}'")
+    page.wait_for(f"frames[0].location.href.endsWith('/{site.name}/{new}')")
+    assert page.wait_for("Boolean(frames[0].document.querySelector(frames[0].location.hash || 'article'))")
+
+
+def test_home_page_links_the_repository(visit):
+    assert "https://git.example.com/raftkv" in visit("").run("[...document.links].map((link) => link.href)")
+
+
+@pytest.mark.parametrize("width", [390, 1366])
+def test_signatures_fit_their_boxes(visit, width):
+    page = visit("programming/reference/", width=width)
+    boxes = "[...document.querySelectorAll('.doc-signature code')]"
+    assert set(page.run(f"{boxes}.map((box) => box.scrollWidth - box.clientWidth)")) == {0}
