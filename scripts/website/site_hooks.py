@@ -127,7 +127,7 @@ def _home_page(markdown: str, repository: str | None) -> str:
 def _settings_as_sections(markdown: str) -> str:
     """Give each setting a heading, so that links and the search can lead to it."""
     markdown = markdown.replace("| setting | default | meaning |\n|---|---|---|\n", "")
-    return SETTING.sub(lambda row: f"#### {row[1]}\n\n**Default: {row[2] or 'empty'}.** {row[3]}\n", markdown)
+    return SETTING.sub(lambda row: f"#### {row[1]}\n\nDefault: **{row[2] or 'empty'}**\n\n{row[3]}\n", markdown)
 
 
 def _cards(comment: re.Match[str]) -> str:
