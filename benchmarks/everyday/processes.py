@@ -14,6 +14,7 @@ from pathlib import Path
 from statistics import mean
 from typing import Any, Final, NamedTuple
 
+from benchmarks.everyday.backlog import RaftkvWorker, RedisWorker
 from benchmarks.everyday.load import Turn
 from raftkv import Client, Error
 
@@ -66,6 +67,9 @@ ROWS: Final[dict[str, tuple[Callable[[Client, str], object], Callable[[Send, str
     "lock and unlock": (_lock, _redis_lock),
     "job: put, take, ack": (_job, _redis_job),
 }
+BACKLOG: Final = "worker with a backlog"
+"""The row of backlog.py."""
+_FILL: Final = "fill the backlog"
 
 
 def start_callers(
@@ -90,6 +94,8 @@ def start_callers(
 
 
 def measure(pipes: Sequence[Connection], system: str, row: str, seconds: float) -> Turn:
+    if row == BACKLOG:
+        measure(pipes, system, _FILL, seconds)
     try:
         for pipe in pipes:
             pipe.send((system, row, seconds))
@@ -110,18 +116,30 @@ def send_to_redis(redis: Any, has_replicas: bool, command: str, *words: object, 
 
 def _serve(pipe: Connection, profile: Path, alone: RedisAccess, primary: RedisAccess) -> None:
     client = Client(profile=profile)
+    single, replicated = alone.connect(), primary.connect()
     senders = {
-        ONE_REDIS: partial(send_to_redis, alone.connect(), False),
-        REPLICATED_REDIS: partial(send_to_redis, primary.connect(), True),
+        ONE_REDIS: partial(send_to_redis, single, False),
+        REPLICATED_REDIS: partial(send_to_redis, replicated, True),
     }
     client.set(_HOT, _VALUE)
     for send in senders.values():
         send("set", _HOT, _VALUE)
+    workers = {
+        RAFTKV: RaftkvWorker(client, f"{APP}/backlog"),
+        ONE_REDIS: RedisWorker(single, wait_ms=None),
+        REPLICATED_REDIS: RedisWorker(replicated, WAIT_MS),
+    }
     while True:
         system, row, seconds = pipe.recv()
-        ours, theirs = ROWS[row]
-        call = partial(ours, client) if system == RAFTKV else partial(theirs, senders[system])
-        pipe.send(_repeat(call, f"{APP}/{row}/", seconds))
+        if row == _FILL:
+            workers[system].fill(seconds)
+            pipe.send(Turn(0, 0))
+        elif row == BACKLOG:
+            pipe.send(workers[system].measure(seconds))
+        else:
+            ours, theirs = ROWS[row]
+            call = partial(ours, client) if system == RAFTKV else partial(theirs, senders[system])
+            pipe.send(_repeat(call, f"{APP}/{row}/", seconds))
 
 
 def _repeat(call: Callable[[str], object], prefix: str, seconds: float) -> Turn:

@@ -21,6 +21,7 @@ from benchmarks.everyday.calls import redis_server
 from benchmarks.everyday.load import Turn, median_run, ratio
 from benchmarks.everyday.processes import (
     APP,
+    BACKLOG,
     ONE_REDIS,
     RAFTKV,
     REPLICATED_REDIS,
@@ -51,7 +52,7 @@ def compare(
     for package in packages:
         label = raftkv_label(package)
         forms[f"{label} ({package})" if label in forms else label] = package
-    found: dict[str, list[Run]] = {row: [] for row in filter(is_chosen, ROWS)}
+    found: dict[str, list[Run]] = {row: [] for row in filter(is_chosen, [*ROWS, BACKLOG])}
     with ExitStack() as stack:
         systems = _start(stack, forms, processes)
         for row in [*found] * runs:

@@ -43,8 +43,9 @@ def test_nodes_and_clients_of_each_package_are_compared_with_redis_as_in_product
         file.write(f"import sys\nwith open({str(tmp_path / 'users')!r}, 'a') as f: print(sys.orig_argv[-1], file=f)\n")
     options = "--blocking", "2", "--seconds", "0.001", "--runs", "3", "--package", ROOT, "--package", tmp_path
     rows, rate = rows_of("--only", "production", *options), r"[\d,]+ \([\d,]+\)"
-    del rows[4]  # the head of the second table
-    assert [name for name, _ in rows] == ["get", "set", "lock and unlock", "job: put, take, ack"] * 2
+    del rows[5]  # the head of the second table
+    names = ["get", "set", "lock and unlock", "job: put, take, ack", "worker with a backlog"]
+    assert [name for name, _ in rows] == names * 2
     assert all(re.fullmatch(rf"{rate}( \| \*\*[\d.]+x\*\* {rate}){{2}}", cells) for _, cells in rows), rows
     users = (tmp_path / "users").read_text()
     assert (users.count("raftkv.cli.node"), users.count("--multiprocessing-fork")) == (3, 2)
