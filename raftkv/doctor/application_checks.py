@@ -9,7 +9,7 @@ from typing import Final
 from raftkv.client.errors import Error
 from raftkv.doctor.applications import longest_locks, read_queues, show_age, show_hold, show_process
 from raftkv.doctor.remedies import with_command
-from raftkv.doctor.report import Finding, first_few
+from raftkv.doctor.report import MAX_SHOWN, Finding, first_few
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.celery_jobs import is_control_queue
 from raftkv.protocol.key_ranges import quoted
@@ -18,6 +18,8 @@ from raftkv.wire import raft_pb2 as wire
 
 _LONG_MS: Final = 60_000
 _MANY_ATTEMPTS: Final = 5
+_COUNTED_HOLDS: Final = 100
+"""A leader lists at most so many holds of a queue."""
 _IF_HUNG: Final = "If that is unusually long, inspect this process, and stop it if it hangs"
 _IF_UNREACHABLE: Final = (
     "If you cannot stop it, release this hold, although the process may then run concurrently with the next holder"
@@ -37,6 +39,7 @@ def check_applications(view: ExaminedCluster) -> Iterator[Finding]:
             yield from first_few(_returning(view, queues))
             yield from first_few(_held_jobs(view, queues))
             yield from first_few(_held_locks(view, longest_locks(view.client)))
+            yield from first_few(_failed(view, queues))
 
 
 def _without_worker(queues: _Queues) -> Iterator[Finding]:
@@ -77,13 +80,37 @@ def _returning(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
             )
 
 
+def _failed(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
+    advice = "The workers' logs should say why. After you have fixed the cause, RETRY requeues the jobs. List them"
+    for queue in sorted(queues, key=lambda each: -each.failed):
+        if queue.failed:
+            jobs = "job" if queue.failed == 1 else "jobs"
+            problem = f"the queue {quoted(queue.name)} has {queue.failed} failed {jobs}"
+            yield Finding.of("jobs_failed", problem, with_command(advice, view.client, "failed", queue.name))
+
+
 def _held_jobs(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
     holds = [(hold, queue) for queue in queues for hold in queue.health.holds if hold.held_ms >= _LONG_MS]
-    for hold, queue in sorted(holds, key=lambda each: -each[0].held_ms):
+    for rank, (hold, queue) in enumerate(sorted(holds, key=lambda each: -each[0].held_ms)):
         problem = f"{_name_job(hold.name, hold.task)} of the queue {quoted(queue.name)} {_held(hold, queue.waiting)}"
         if hold.state == wire.HoldReport.PREFETCHED:
             problem += "; it is only prefetched, and the worker has started no task in that time"
+        if rank < MAX_SHOWN and queue.running > 1:  # listing all holds of all queues would burden the leader
+            problem += _count_long_holds(view, queue.name)
         yield Finding.of("long_hold", problem, _advice_for_job(view, queue.name, hold))
+
+
+def _count_long_holds(view: ExaminedCluster, name: bytes) -> str:
+    """Return a clause with the number of the queue's long holds; empty unless there are several."""
+    assert view.client is not None
+    for queue in read_queues(view.client, name, _COUNTED_HOLDS):
+        holds = [hold for hold in queue.health.holds if hold.held_ms >= _LONG_MS]
+        if len(holds) > 1:
+            count = f"at least {len(holds)}" if _COUNTED_HOLDS == len(holds) < queue.running else len(holds)
+            prefetched = sum(hold.state == wire.HoldReport.PREFETCHED for hold in holds)
+            detail = f" ({prefetched} prefetched)" if prefetched else ""
+            return f"; {count} of the queue's {queue.running} running jobs have been held for over a minute{detail}"
+    return ""
 
 
 def _advice_for_job(view: ExaminedCluster, queue: bytes, hold: wire.Hold) -> str:
@@ -94,10 +121,11 @@ def _advice_for_job(view: ExaminedCluster, queue: bytes, hold: wire.Hold) -> str
         )
         return _with_release(view, hold, advice, "To give the prefetched task to another worker", queue, hold.name)
     if hold.task.name:
+        is_of_django = hold.task.id.encode() == hold.name  # Celery's jobs have ids of their own
+        remedy = _KILL_WORKER if is_of_django else f"{_KILL_WORKER}. {_TERMINATE}"
         advice = (
-            f"If that is unusually long, look for the task in the worker's log. If it hangs, {_KILL_WORKER}. "
-            f"{_TERMINATE}. To keep the task from blocking the next worker, first move it to the failed jobs (RETRY "
-            "puts it back)"
+            f"If that is unusually long, look for the task in the worker's log. If it hangs, {remedy}. "
+            "To keep the task from blocking the next worker, first move it to the failed jobs (RETRY puts it back)"
         )
         return with_command(advice, view.client, "cancel --force", queue, hold.name)
     advice = f"{_IF_HUNG}: another worker then gets the job. QUEUES with the queue's name lists further holders."

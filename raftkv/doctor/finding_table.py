@@ -182,6 +182,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "jobs_expired": Row(NOTICE, Exit.PASSES, "Jobs have expired in the last 15 minutes before a worker took them"),
     "job_returns": Row(NOTICE, Exit.PASSES, "A job has had five attempts or more"),
     "long_hold": Row(NOTICE, Exit.PASSES, "A job or a lock has been held for over a minute"),
+    "jobs_failed": Row(NOTICE, Exit.PASSES, "A queue has failed jobs"),
     "denied": Row(NOTICE, Exit.PASSES, "A client was denied access in the last 15 minutes"),
     "short_lease": Row(
         NOTICE,

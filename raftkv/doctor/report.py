@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from raftkv.doctor.finding_table import FINDINGS, NOTICE, Exit
 
-_SHOWN: Final = 5
+MAX_SHOWN: Final = 5
 
 
 def lease_wait_text(milliseconds: int) -> str:
@@ -47,12 +47,12 @@ class Finding:
 def first_few(findings: Iterable[Finding]) -> list[Finding]:
     """Keep the first few findings of one kind. The last of them says how many are left out."""
     found = [*findings]
-    if len(found) > _SHOWN:
-        last = found[_SHOWN - 1]
-        found[_SHOWN - 1] = replace(
-            last, problem=f"{last.problem}; {len(found) - _SHOWN} more of this kind are left out"
+    if len(found) > MAX_SHOWN:
+        last = found[MAX_SHOWN - 1]
+        found[MAX_SHOWN - 1] = replace(
+            last, problem=f"{last.problem}; {len(found) - MAX_SHOWN} more of this kind are left out"
         )
-    return found[:_SHOWN]
+    return found[:MAX_SHOWN]
 
 
 class Report(NamedTuple):

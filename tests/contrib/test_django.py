@@ -28,6 +28,7 @@ from django.views.debug import ExceptionReporter
 
 from raftkv import Error
 from raftkv.contrib.django import Cache, sessions
+from raftkv.doctor.diagnosis import diagnose
 from raftkv.testing import RaftCluster
 from tests.client.timeouts import times_out
 from tests.contrib.conftest import replace_cluster
@@ -440,6 +441,26 @@ def test_task_of_a_dead_worker_runs_again_until_its_attempts_are_used_up(jobs, w
     worker()
     assert (finished(result).status, result.attempts, gate.runs) == ("FAILED", 2, 2)
     assert "2 workers have died" in result.errors[0].traceback
+
+
+def test_doctor_names_a_hung_task_but_shows_no_value_of_another_job(jobs, client, prefix, monkeypatch):
+    def finding():
+        with queue.take():
+            [found] = [
+                each for each in diagnose(client).findings if each.name == "long_hold" and prefix in each.problem
+            ]
+        return found
+
+    monkeypatch.setattr("raftkv.doctor.application_checks._LONG_MS", 0)
+    monkeypatch.setattr("raftkv.doctor.application_checks.first_few", list)  # earlier tests leave jobs behind
+    monkeypatch.setattr("raftkv.doctor.view.PAUSE_S", 0)
+    result = jobs.wait.enqueue("gate")
+    [queue] = [client.queue(name, "text") for name in client.queues() if prefix.encode() in name]
+    of_task = finding()
+    assert f"the task {jobs.wait.module_path}[{result.id}]" in of_task.problem
+    assert "Celery" not in of_task.mend
+    queue.put("secret.example")
+    assert "secret" not in finding().problem
 
 
 @slow_test

@@ -5,6 +5,7 @@ These functions run under the replica's lock, so they examine a bounded number o
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable
 from heapq import nlargest
@@ -22,6 +23,8 @@ from raftkv.wire import raft_pb2 as wire
 MAX_HOLDS: Final = 100
 """The most holds that a response lists for one queue, or for all locks."""
 _MAX_EXAMINED: Final = 2000
+_DJANGO_ID: Final = re.compile(rb"[0-9a-f]{32}")
+_MAX_PATH_BYTES: Final = 255
 
 
 def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> wire.QueueHealth:
@@ -48,10 +51,23 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
 
 
 def add_task_names(health: wire.QueueHealth, name: bytes, get: Callable[[bytes], bytes | None]) -> None:
-    """Add Celery's name and id of each task that `health` mentions. `get` returns a key's value."""
+    """Add the name and id of each Celery or Django task that `health` mentions. `get` returns a key's value."""
     for id, task in [(health.most_attempted, health.most_attempted_task), *((h.name, h.task) for h in health.holds)]:
-        if id and (found := task_of(name, get(name + JOBS + id) or b"", get)):
+        value = get(name + JOBS + id) if id else None
+        if value and (found := task_of(name, value, get) or _django_task_of(name, id, value, get)):
             task.name, task.id = found
+
+
+def _django_task_of(
+    name: bytes, id: bytes, value: bytes, get: Callable[[bytes], bytes | None]
+) -> tuple[str, str] | None:
+    """A job of contrib/django has the task's id, its value is the task's dotted path, and the task has a record."""
+    prefix, is_found, _ = name.partition(b"queues/")
+    if not (is_found and len(value) <= _MAX_PATH_BYTES and _DJANGO_ID.fullmatch(id)):
+        return None
+    path = value.decode(errors="replace")
+    is_path = "." in path and all(part.isidentifier() for part in path.split("."))
+    return (path, id.decode()) if is_path and get(prefix + b"results/" + id) else None
 
 
 def _find_due_jobs(machine: StateMachine, name: bytes) -> tuple[dict[bytes, int], int]:

@@ -225,6 +225,24 @@ def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatc
     assert not Report(findings, "").has_failed
 
 
+@merge_test
+@pytest.mark.parametrize(("held", "count"), [(3, "; 3 of the queue's 3 "), (101, "; at least 100 of the queue's 101 ")])
+def test_doctor_counts_hung_and_failed_jobs_and_still_passes(alice, root, monkeypatch, held, count):
+    monkeypatch.setattr(application_checks, "_LONG_MS", 0)
+    monkeypatch.setattr(view, "PAUSE_S", 0)
+    queue = alice.queue("a/counted", ttl=600, max_attempts=1)
+    alice.transaction(then=[queue.putting(number) for number in range(held + 2)])
+    for job in [queue.take() for _ in range(held + 2)][:2]:
+        job.release()
+    findings = [each for each in application_checks.check_applications(view.look(root)) if "a/counted" in each.problem]
+    alice.delete_prefix("a/counted")
+    hung, failed = findings
+    assert count in hung.problem
+    assert failed.problem == "the queue 'a/counted' has 2 failed jobs"
+    assert failed.mend.endswith(" failed -- a/counted")
+    assert not Report(findings, "").has_failed
+
+
 @slow_test
 def test_election_without_a_value_is_no_lock_once_its_lease_is_renewed(alice):
     with alice.lock("a/lock", ttl=600) as lock, alice.election("a/leader") as election:
