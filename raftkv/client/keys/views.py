@@ -9,12 +9,14 @@ from typing import Any, Final, Generic, TypeVar, overload
 from raftkv.client.arguments import Seconds, as_bytes, check_type
 from raftkv.client.errors import Error, NotApplied, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec
-from raftkv.client.keys.entries import Entry
+from raftkv.client.keys.entries import Entry, range_request
 from raftkv.client.keys.transactions import Absent, Delete, Get, Put, Unchanged
 
 V = TypeVar("V")
 T = TypeVar("T")
 _NO_DEFAULT: Final[Any] = object()
+_FIRST_KEYS: Final = 16
+"""`popitem` reads so many keys at once, since other clients may take the first ones."""
 
 Filter = Callable[[bytes], bool]
 """Whether a key with the prefix of a view belongs to it."""
@@ -29,6 +31,10 @@ class _Prefix(Generic[V]):
         self.prefix = as_bytes("prefix", prefix)
         self.codec = Codec[V](codec)
         self._filter = filter
+
+    @property
+    def covers_all(self) -> bool:
+        return self._filter is None
 
     def covers(self, key: bytes) -> bool:
         return self._filter is None or self._filter(key)
@@ -162,6 +168,16 @@ class View(_Decoded[V], MutableMapping[str, V]):
         """Set the key. With `ttl`, it is deleted after that many seconds."""
         self._source.set(self._prefix.key(key), self._prefix.codec.encode(value), ttl=ttl)
 
+    def __len__(self) -> int:
+        if not self._prefix.covers_all:
+            return len(self._keys())
+        request = range_request(prefix=self._prefix.prefix)
+        request.count_only = True
+        return int(self._source._read(request).count)
+
+    def __bool__(self) -> bool:
+        return bool(self._first_keys())
+
     def __setitem__(self, key: str, value: V) -> None:
         self.set(key, value)
 
@@ -225,8 +241,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
 
     def popitem(self) -> tuple[str, V]:
         """Remove the first key as `pop` does, and return it with its value. Raises KeyError if the view is empty."""
-        while keys := [*iter(self)]:
-            for key in keys:
+        while keys := self._first_keys():
+            for key in map(self._prefix.name, keys):
                 with suppress(KeyError):  # another client has deleted it
                     return key, self.pop(key)
         raise KeyError("the view is empty")
@@ -245,6 +261,14 @@ class View(_Decoded[V], MutableMapping[str, V]):
 
     def _keys(self) -> list[bytes]:
         return [*filter(self._prefix.covers, self._source.keys(self._prefix.prefix))]
+
+    def _first_keys(self) -> list[bytes]:
+        """Return some keys from the beginning of the view; none only if it is empty."""
+        request = range_request(prefix=self._prefix.prefix, limit=_FIRST_KEYS)
+        request.keys_only = True
+        page = self._source._read(request)
+        keys = [each.key for each in page.kvs if self._prefix.covers(each.key)]
+        return self._keys() if page.more and not keys else keys
 
     def _items(self) -> Iterable[tuple[bytes, bytes]]:
         return [*self._source.items(self._prefix.prefix)]

@@ -158,6 +158,24 @@ def test_popitem_returns_the_value_that_it_deletes(client):
         view.popitem()
 
 
+def test_length_truth_and_popitem_of_a_view_fetch_few_keys(client, monkeypatch):
+    view, read, fetched = client.view("long/"), client._read, []
+    assert (len(view), bool(view)) == (0, False)
+    client.transaction(then=[Put(f"long/{number:03}", "1") for number in range(100)])
+    monkeypatch.setattr(client, "keys", None)
+    monkeypatch.setattr(client, "_read", lambda request: fetched.append(read(request)) or fetched[-1])
+    assert (bool(view), view.popitem(), len(view)) == (True, ("000", 1), 99)
+    assert sum(len(response.kvs) for response in fetched) < 50
+
+
+def test_view_of_failed_jobs_looks_past_the_keys_of_another_queue(client):
+    failed, inner = client.queue("outer").failed, client.queue("outer/.failed")
+    client.transaction(then=[inner.putting(number) for number in range(40)])
+    assert (len(failed), bool(failed)) == (0, False)
+    failed["z"] = 1
+    assert (len(failed), bool(failed), failed.popitem()) == (1, True, ("z", 1))
+
+
 def test_only_one_of_several_concurrent_pops_gets_the_value(client):
     view = client.view("popped/")
     view["a"] = 1
