@@ -16,7 +16,8 @@ machine.py               the kernel's figures: processor time, memory
 `sizes/` measures what large data and large requests do to a cluster.
 
 long_log.py serves growth.py; celery_app.py and rabbitmq.py serve celery_tasks.py.
-distance/, everyday/, kubernetes/, python_calls/ and each other module is a command: `python -m benchmarks.NAME --help`.
+distance/, everyday/, full_store/, kubernetes/, python_calls/ and each other module is a command:
+`python -m benchmarks.NAME --help`.
 """
 
 from pathlib import Path
