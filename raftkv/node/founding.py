@@ -105,6 +105,8 @@ class Founding:
             self._delegate(Wake())
 
     def log_wait(self, status: ReplicaStatus, now: float) -> None:
+        if status.leader_id:
+            self._poll.outcomes.clear()  # they would be out of date when the leader is lost
         identity = self.identity
         wait = describe_wait(
             status,

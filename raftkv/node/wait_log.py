@@ -10,7 +10,7 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-from raftkv.client.failures import member_failure
+from raftkv.client.failures import Cause, member_failure
 from raftkv.peers.membership import Membership, tokens_differ
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.errors import RpcError
@@ -95,10 +95,10 @@ def _describe_catch_up(status: ReplicaStatus, me: int) -> str:
 
 def _describe_peer(peer: int, outcome: StatusReply | RpcError | None, membership: Membership) -> str:
     if outcome is None:
-        return "has not responded yet"
+        return "does not respond"
     if isinstance(outcome, RpcError):
         failure = member_failure(membership.address_of(peer), outcome.code, outcome.details)
-        return f"does not respond ({failure.reason})"
+        return "does not respond" if failure.kind is Cause.UNAVAILABLE else f"does not respond ({failure.reason})"
     if outcome.id != peer:
         return f"was started with the id {outcome.id}"
     if outcome.cluster_id and membership.cluster_id:
