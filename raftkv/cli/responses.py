@@ -205,6 +205,8 @@ class TextPrinter:
                 self._write(f"the node at {row.address} runs, but {AWAITS_USERS}\n".encode())
             if row.awaits_init:
                 self._write(f"member {row.id} {AWAITS_INIT}\n".encode())
+            if row.is_hung:
+                self._write(f"member {row.id} is hung: its disk does not respond, so it refuses clients\n".encode())
             if row.lease_wait_ms:
                 self._write(f"member {row.id} leads, but {lease_wait_text(row.lease_wait_ms)}\n".encode())
             if row.lacks_vote:

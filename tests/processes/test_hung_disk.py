@@ -22,6 +22,7 @@ FAST_SYNC_S = 0.0
 """The thread that reads the clients' connections syncs, and so is blocked."""
 SLOW_SYNC_S = 0.01
 """The timer syncs."""
+_WITHOUT_REAL_SYNCS = "import os; os.fsync = os.fdatasync = lambda descriptor: None"
 
 
 @pytest.fixture
@@ -33,6 +34,7 @@ def stack(make_cluster):
 def start(make_cluster, sync_s, **options):
     cluster = make_cluster(is_forked=False, **options)
     cluster.program = node_with_hanging_disk(sync_s=sync_s)
+    cluster.program[1] = _WITHOUT_REAL_SYNCS + cluster.program[1]
     cluster.start()
     client = cluster.client(timeout=60)
     for _ in range(30):  # the leader measures its disk
@@ -98,6 +100,8 @@ def test_hung_member_says_so_and_recovers(make_cluster, stack, role, sync_s, tra
         findings = findings_of(client)
         assert findings["hung_disk"] == ("warning", node.id)
         assert not findings.keys() & {"cut_off", "unreachable"}
+        printed = run([sys.executable, str(ROOT / "client.py"), node.address, "status"], ROOT, 60).stdout
+        assert f"member {node.id} is hung" in printed
         assert "has waited 5 s for its disk" in node.log
 
     assert next(health).status == HealthCheckResponse.SERVING
