@@ -131,6 +131,7 @@ class Apis:
         loop = self._listener.client_loop
         needs_substitute = status.is_stalled and loop.is_blocked
         self._server.admission.delays_calls = needs_substitute
+        self._server.backend.extend_timeouts(needs_substitute and not status.is_hung)  # for requests of open streams
         self._health.update(is_serving=not status.is_hung)
         self.gate.tick()
         if needs_substitute:

@@ -77,6 +77,8 @@ class Backend:
         a response twice."""
         self._deadlines: deque[tuple[float, int, int]] = deque()
         """In order: the end of a timeout, its call, and the bytes for which the call gets further timeouts."""
+        self._extended_from = 0
+        """The calls with higher numbers do not time out; 0: all calls do."""
         self._last_read = 0
         """The number of the latest read that had a caller."""
         self._early: deque[PendingWrite] = deque()
@@ -205,7 +207,9 @@ class Backend:
         is_enabled = self.host.etcd_api_enabled
         while self._deadlines and self._deadlines[0][0] <= now:
             _, number, size = self._deadlines.popleft()
-            if size >= _BYTES_PER_TIMEOUT and self.is_open(number):
+            if 0 < self._extended_from < number and self.is_open(number):
+                self._deadlines.append((now + self._timeout, number, size))
+            elif size >= _BYTES_PER_TIMEOUT and self.is_open(number):
                 self._deadlines.append((now + self._timeout, number, size - _BYTES_PER_TIMEOUT))
             else:
                 self.finish(number, failures.TIMED_OUT if is_enabled else failures.NOT_CAPABLE)
@@ -215,6 +219,13 @@ class Backend:
                 if self.is_open(number):
                     self._collected.append(write)
             self.flush()
+
+    def extend_timeouts(self, is_on: bool) -> None:
+        """While this is on, the calls that have begun since it was switched on do not time out."""
+        if not is_on:
+            self._extended_from = 0
+        elif not self._extended_from:
+            self._extended_from = next(self._numbers)
 
     def fail_all(self, failure: RpcError) -> None:
         """End all calls that have no outcome yet with this failure."""

@@ -122,3 +122,21 @@ def test_follower_wants_commits_after_a_callers_read_but_not_after_a_probe(monke
         now += 10.0
         backend.tick()
         assert not backend.wants_commits
+
+
+@plain_only
+def test_extension_spares_only_later_calls_and_only_while_it_is_on(monkeypatch):
+    backend = Backend(Leader(), link=None, timeout=10.0)
+    earlier, later = [], []
+    backend.read_as_leader(len, earlier.append)
+    backend.extend_timeouts(True)
+    backend.read_as_leader(len, later.append)
+    backend.extend_timeouts(True)
+    now = time.monotonic() + 11
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    backend.tick()
+    assert (earlier, later) == ([failures.TIMED_OUT], [])
+    backend.extend_timeouts(False)
+    now += 11
+    backend.tick()
+    assert later == [failures.TIMED_OUT]
