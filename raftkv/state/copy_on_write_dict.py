@@ -140,9 +140,17 @@ class CopyOnWriteDict:
         if self.is_merged:
             slots = self.below.slots
             return [slots[hash(key) >> SLOT_SHIFT].pop(key) for key in keys]
-        records = self.get_all(keys)
-        for key in keys:
-            self.delete(key)
+        records: list[bytes] = []
+        for key in keys:  # as `get` and `delete`, but with one lookup of the slot
+            slot = hash(key) >> SLOT_SHIFT
+            on_top, below = self.on_top[slot], self.below.slots[slot]
+            if on_top is below:
+                records.append(below.pop(key))
+                continue
+            records.append(on_top.get(key) or below[key])
+            on_top[key] = _DELETED
+            if on_top is self.half_merged:
+                below.pop(key, None)
         return records
 
     def keys(self) -> list[bytes]:

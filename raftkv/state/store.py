@@ -48,6 +48,7 @@ from raftkv.state.record import (
     lease_of,
     pack_deadline,
     pack_head,
+    possible_leases,
     size_of,
     size_of_all,
     ttl_of,
@@ -461,7 +462,7 @@ class Store:
                     self._update_indexes(key, record, None)
             if self.quotas.all and not by_quota:
                 self.quotas.update_all(some, records, [None] * len(some), self.leases)
-            self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
+            self.history.add_all(some, [deletion_at(revision)] * len(some), records)
             deleted += records
         if has_deadlines:
             leases.deadlines.remove_range(keys[0], keys[-1], self.pause)
@@ -474,7 +475,7 @@ class Store:
     def _detach_from_leases(self, keys: list[bytes], records: list[bytes]) -> None:
         """Detach deleted keys from their leases, but leave their deadlines in the index."""
         leases = self.leases
-        if leases:
+        if leases and not leases.keys().isdisjoint(possible_leases(records)):
             for key, record in zip(keys, records, strict=True):
                 if (lease := lease_of(record)) and lease in leases:
                     leases.detach(lease, key)

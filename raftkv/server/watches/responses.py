@@ -39,8 +39,9 @@ class Encoder:
     def __init__(self, header: Callable[[int], bytes]) -> None:
         """`header` returns the encoded header for a revision of the state machine."""
         self._header = header
-        self._events: dict[int, bytes] = {}
-        """`id` of the change's record, negative if the event has the previous record -> encoded event."""
+        self._events: dict[tuple[int, bytes, bool], bytes] = {}
+        """(`id` of the change's record, its key, whether the event has the previous record) -> encoded event. Keys that
+        are deleted together share one record."""
 
     def forget(self) -> None:
         """Clear the cache. Call this before the encoded changes are released: new objects may get the same `id`."""
@@ -77,7 +78,7 @@ class Encoder:
 
     def _encode(self, change: Change, with_previous: bool) -> bytes:
         """The event as a field of WatchResponse."""
-        key = -id(change.record) if with_previous else id(change.record)
+        key = id(change.record), change.key, with_previous
         encoded = self._events.get(key)
         if encoded is None:
             event = _event(change, with_previous)

@@ -442,7 +442,8 @@ def test_watcher_gets_its_part_of_a_large_deletion(key, end, count):
     client.watch(key=key, range_end=end)
     client.hub.follow(client.machine, delete_many_keys(client))
     client.work()
-    assert len(client.events()) == count
+    keys = [event.kv.key for response in client.responses for event in response.events]
+    assert len(keys) == len(set(keys)) == count
 
 
 def test_watch_from_far_back_holds_up_no_other_even_while_new_ones_arrive():
