@@ -116,8 +116,8 @@ class Broker:
                 call(self.client.transaction, then=Delete(prefix=prefix + id))
                 count += 1
         with counting(f"messages purged from {name}", is_wanted=_runs_purge_command()) as progress:
-            count += call(run_on_store, self.client, cancel_all, self.queue_key(name).encode(), progress)
-        return count
+            cancelled: int = call(run_on_store, self.client, cancel_all, self.queue_key(name).encode(), progress)
+        return count + cancelled
 
     def _sent_key(self, queue: str, message: dict[str, Any]) -> str | None:
         """A task that runs again, because its worker has died, would send its retry or its successor again, and so the
