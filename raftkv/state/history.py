@@ -182,6 +182,19 @@ class History:
                 indexes.append(chunk.index_of_range(first, start, end))
         return RangeChanges(indexes, start, end)
 
+    def most_changed_keys(self, revision: int, start: bytes, end: bytes) -> int:
+        """An upper bound on the number of keys in a range that have changed since a revision. It builds no index."""
+        count = 0
+        for chunk, first, _ in self._parts(self.position_of(revision + 1), len(self)):
+            index = chunk.index
+            if index is not None:
+                count += len(index.places(start, end))
+            elif chunk.keys is self.new_keys:  # these never have an index
+                count += len([key for key in self.new_keys[first:] if start <= key < end])
+            else:
+                count += len(chunk.keys) - first
+        return count
+
     def record_at(self, key: bytes, revision: int, find: Callable[[bytes], bytes | None]) -> bytes | None:
         """The key's record at an old revision. `find` returns the current one."""
         current = find(key)

@@ -188,8 +188,20 @@ def _keys_to_copy(store: Store, request: RangeRequest) -> int:
     if request.count_only:
         return 0
     count = store.index.count(*bounds_of(request))
+    if not _stops_at_limit(request):
+        return count
     # A page ends within these keys: at most one for each change did not exist at its revision.
-    return min(count, keys_to_read(store, request)) if _stops_at_limit(request) else count
+    enough = min(count, keys_to_read(store, request))
+    # Usually few of these changes concern the page's own keys, so a much shorter run of keys has the whole page.
+    tried = 2 * request.limit
+    while 2 * tried < enough:
+        keys = [*islice(_keys_of(store, request), tried)]
+        lowest, highest = sorted([keys[0], keys[-1]])
+        changed = store.history.most_changed_keys(from_etcd(request.revision), lowest, highest + b"\0")
+        if tried - changed >= request.limit:
+            return tried
+        tried = 2 * max(tried, changed)
+    return enough
 
 
 def _stops_at_limit(request: RangeRequest) -> bool:

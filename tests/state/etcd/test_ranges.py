@@ -1,6 +1,7 @@
 """Ranges that are read later, and without the replica's lock."""
 
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -8,7 +9,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.state.etcd.ranges import copy_ranges, read_range, takes_long
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.long_tests import slow_variants
-from tests.support.request_machine import Machine
+from tests.support.request_machine import SETTINGS, Machine
 
 
 def draw_key(random):
@@ -124,3 +125,27 @@ def test_copy_of_several_pages_has_only_their_records():
     assert [[int(kv.key) for kv in each.kvs] for each in responses] == [[0, 1], [*range(3999, 3993, -1)], [], []]
     assert [each.count for each in responses] == [4020, 4000, 4020, 1]
     assert copy.key_count < 50
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_copy_for_an_old_page_grows_only_with_the_changes_of_its_own_keys(is_indexed):
+    draw, machine = random.Random(1), Machine(replace(SETTINGS, max_history_changes=10**6, max_history_bytes=1 << 30))
+    old = [b"%05d" % number for number in range(10_000)]
+    for key in old:
+        machine.put(key, b"old", 0, 1)
+    for number in range(9000):
+        key = draw.choice(old[:300]) + draw.choice([b"", b"/%d" % number]) if number % 20 == 0 else b"x%d" % number
+        if record := machine.find(key):
+            machine.delete(key, record, 2)
+        else:
+            machine.put(key, b"new", 0, 2)
+    machine.revision = 2
+    for _ in range(5 if is_indexed else 0):
+        machine.history.index_a_chunk()
+    for at in range(10, 400, 13):
+        forwards = rpc.RangeRequest(key=old[at], range_end=b"\0", limit=5, revision=2)
+        backwards = rpc.RangeRequest(key=b"0", range_end=old[at], limit=5, revision=2, sort_order="DESCEND")
+        for request, keys in (forwards, old[at : at + 5]), (backwards, old[at - 1 : at - 6 : -1]):
+            copy = copy_ranges(machine, request)
+            assert [(kv.key, kv.value) for kv in read_range(copy, request).kvs] == [(key, b"old") for key in keys]
+            assert copy.key_count < 900 or not is_indexed
