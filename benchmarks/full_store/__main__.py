@@ -36,19 +36,21 @@ Costs = Mapping[str, float]
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.full_store", description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000, help="the size of the full store (default: %(default)s)")
-    parser.add_argument("--repeat", type=int, default=9, help="calls for each median (default: %(default)s)")
+    parser.add_argument("--repeat", type=int, default=3, help="rounds, and calls in each (default: %(default)s)")
     parser.add_argument("--only", default="", metavar="TEXT", help="measure only the rows that contain this text")
+    parser.add_argument("--small", action="store_true", help="leave out the calls that visit many keys")
     parser.add_argument("--package", type=Path, help="a directory with another version of raftkv for the node")
     options = parser.parse_args()
     if options.keys < 1 or options.repeat < 1:
         parser.error("--keys and --repeat must be positive")
-    if not any(options.only in name for table in TABLES for name in (*table.small, *table.large)):
+    names = [name for table in TABLES for name in (*table.small, *(() if options.small else table.large))]
+    if not (rows := {name for name in names if options.only in name}):
         parser.error(f"no row contains {options.only!r}")
     [package] = chosen_packages(parser, options.package and [options.package])
-    return run_command("full_store", lambda: _run(package, options.keys, options.repeat, options.only))
+    return run_command("full_store", lambda: _run(package, options.keys, options.repeat, rows))
 
 
-def _run(package: Path, keys: int, repeat: int, only: str) -> int:
+def _run(package: Path, keys: int, repeat: int, rows: set[str]) -> int:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         print(description(directory))
@@ -59,11 +61,11 @@ def _run(package: Path, keys: int, repeat: int, only: str) -> int:
         cluster.init("--timeout", TIMEOUT_S)
         shop = Shop(cluster, stack)
         say("measuring the empty store")
-        empty = _measure(shop, repeat, only)
+        empty = _measure(shop, repeat, rows)
         say(f"writing {keys:,} keys")
         _fill(shop, keys)
         say("measuring the full store")
-        status = report(empty, _measure(shop, repeat, only))
+        status = report(empty, _measure(shop, repeat, rows))
         say("restarting the node")
         shop.node.kill()
         shop.cluster.start()
@@ -109,17 +111,24 @@ def _wait_until_idle(shop: Shop) -> None:
     wait_until(is_idle, "the node is idle", TIMEOUT_S)
 
 
-def _measure(shop: Shop, repeat: int, only: str) -> Costs:
+def _measure(shop: Shop, repeat: int, rows: set[str]) -> Costs:
     def cost_ms(call: Call) -> float:
         before = cpu_seconds(shop.node.pid)
         call(shop)
+        time.sleep(0.001)  # the kernel adds a thread's time to the clock when the thread stops running
         return 1000 * (cpu_seconds(shop.node.pid) - before)
 
-    # The large calls come last, since some of them leave work for the background.
-    rows = [(name, call, repeat) for table in TABLES for name, call in table.small.items()]
-    rows += [(name, call, 1) for table in TABLES for name, call in table.large.items()]
+    small = {name: call for table in TABLES for name, call in table.small.items() if name in rows}
+    large = {name: call for table in TABLES for name, call in table.large.items() if name in rows}
+    samples: dict[str, list[float]] = {name: [] for name in small}
     with redirect_stderr(io.StringIO()):  # the commands' hints
-        return {name: median(cost_ms(call) for _ in range(times)) for name, call, times in rows if only in name}
+        # A snapshot in the background disturbs only one of the rounds. A change of members can make one due.
+        for _ in range(repeat):
+            for name, call in small.items():
+                samples[name] += [cost_ms(call) for _ in range(repeat)]
+            _wait_until_idle(shop)
+        samples |= {name: [cost_ms(call)] for name, call in large.items()}
+    return {name: median(costs) for name, costs in samples.items()}
 
 
 def report(empty: Costs, full: Costs) -> int:

@@ -20,6 +20,11 @@ def _old_page(shop: Shop) -> None:
     shop.client.range(prefix="shop/events/", limit=10, descending=True, revision=revision)
 
 
+def _page_before_many_changes(shop: Shop) -> None:
+    revision = shop.client.range(prefix="shop/flags/").revision
+    shop.client.range(prefix="shop/events/", limit=10, revision=revision - revision // 20)
+
+
 def _watch(shop: Shop) -> None:
     with shop.client.watch(prefix="shop/", revision=shop.client.put("shop/k", "1")) as watch:
         watch.next()
@@ -132,6 +137,7 @@ _SMALL: Final[dict[str, Call]] = {
     "range: the oldest ten": lambda shop: shop.client.range(prefix="shop/events/", limit=10),
     "range: the newest ten": lambda shop: shop.client.range(prefix="shop/events/", limit=10, descending=True),
     "range: the newest ten at an earlier revision": _old_page,
+    "range: ten keys, before the last 5% of all writes": _page_before_many_changes,
     "usage: three keys": lambda shop: shop.client.usage("shop/flags/"),
     "quotas": lambda shop: shop.client.quotas(),
     "set_quota: an existing one": lambda shop: shop.admin.set_quota("shop/", (1 << 30) + next(shop.numbers)),
@@ -150,7 +156,6 @@ _SMALL: Final[dict[str, Call]] = {
     "View.mirror, ViewMirror.refresh, ViewMirror.close": lambda shop: _refresh(shop.flags.mirror()),
     "lease, Lease.grant, Lease.revoke": lambda shop: use(shop.client.lease()),
     "lock, Lock.acquire, Lock.release": lambda shop: use(shop.client.lock("shop/lock")),
-    "Lock.locked": lambda shop: shop.client.lock("shop/lock").locked(),
     "Lock.set, Lock.delete, Lock.compare": _hold_lock,
     "read_lock": lambda shop: use(shop.client.read_lock("shop/shared")),
     "write_lock": lambda shop: use(shop.client.write_lock("shop/shared")),
@@ -186,9 +191,6 @@ _SMALL: Final[dict[str, Call]] = {
 }
 _LARGE: Final[dict[str, Call]] = {
     "keys: all events": lambda shop: shop.client.keys("shop/events/"),
-    "range: ten events, at the revision before the last 5% of the keys": lambda shop: shop.client.range(
-        prefix="shop/events/", limit=10, revision=shop.client.put("shop/k", "1") - len(shop.events) // 9
-    ),
     "Queue.failed: len": lambda shop: len(shop.backlog.failed),
     "usage: all keys": lambda shop: shop.client.usage(),
     "set_quota: a new one": lambda shop: (shop.admin.set_quota("new/", "1MiB"), shop.admin.set_quota("new/", None)),
@@ -198,6 +200,6 @@ _LEFT_OUT: Final = {
     "transfer_leadership": NEEDS_MEMBERS,
     "Users.disable": ENDS_SECURITY,
     "Mirror.get, Mirror.items, Mirror.keys, Mirror.values, ViewMirror.get, ViewMirror.items, ViewMirror.keys, "
-    "ViewMirror.values": "sends no request",
+    "ViewMirror.values, Lock.locked": "sends no request",
 }
 TABLE: Final = Table("method", _SMALL, _LARGE, _LEFT_OUT)

@@ -96,6 +96,7 @@ _SMALL: Final[dict[str, Call]] = {
     "Lock, Unlock": _lock,
     "Campaign, Proclaim, Leader, Observe, Resign": _lead,
     "Status": lambda shop: _etcd(shop).Maintenance.Status(),
+    "Defragment": lambda shop: _root(shop).Maintenance.Defragment(),
     "Alarm": lambda shop: _etcd(shop).Maintenance.Alarm(),
     "MemberList": lambda shop: _etcd(shop).Cluster.MemberList(),
     "MemberAdd, MemberUpdate, MemberRemove": _change_members,
@@ -113,7 +114,6 @@ _LARGE: Final[dict[str, Call]] = {
     "HashKV": lambda shop: _root(shop).Maintenance.HashKV(TIMEOUT_S),
     "Snapshot": lambda shop: sum(len(piece.blob) for piece in _root(shop).Maintenance.Snapshot(TIMEOUT_S)),
     "Compact": lambda shop: _root(shop).KV.Compact(revision=shop.client.put("shop/k", "1")),
-    "Defragment": lambda shop: _root(shop).Maintenance.Defragment(TIMEOUT_S),
 }
 _LEFT_OUT: Final = {
     "MoveLeader, MemberPromote": NEEDS_MEMBERS,
