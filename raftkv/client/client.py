@@ -565,8 +565,7 @@ class Client(BaseClient):
 
     def usage(self, prefix: str | bytes = b"") -> Usage:
         """Count the keys with this prefix and their bytes, in total and grouped by the next segment of the key, like
-        `du`. Only keys that the user may read count. The leader reads all keys for this, so the time grows with the
-        store."""
+        `du`. Only keys that the user may read count. The time grows with the number of these keys."""
         return self._run(read_usage(self._store, as_bytes("prefix", prefix)))
 
     def set_quota(self, prefix: str | bytes, max_bytes: int | str | None, evict: bool = False) -> None:

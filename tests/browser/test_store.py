@@ -224,6 +224,17 @@ def test_pages_of_a_folder_have_each_key_and_folder_once(visit, client):
 
 
 @long_test
+def test_many_keys_with_a_time_to_live_do_not_hide_a_lock(visit, client):
+    for write in [client.set_async(f"sessions/{number}", "", ttl=600) for number in range(900)]:
+        write.result()
+    with client.lock("nightly", ttl=600):
+        page = visit()
+        click(page, "Locks")
+        wait_for_text(page, ".locks", "apart from 900 keys with a time to live")
+        assert table(page, 0)[0][0] == "nightly lock"
+
+
+@long_test
 def test_locks_show_who_holds_who_waits_and_how_long_is_left(visit, client, cluster):
     with cluster.client() as other, client.semaphore("pool", 2, ttl=600), other.semaphore("pool", 2, ttl=600):
         held, awaited = client.lock("nightly", ttl=600), other.lock("nightly", ttl=600)

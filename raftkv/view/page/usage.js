@@ -1,4 +1,4 @@
-// What takes the space, as bars. The node reads all keys for this (raftkv/server/space.py), so the page asks seldom.
+// What takes the space, as bars. The node reads each key with the prefix (raftkv/server/space.py), so the page asks seldom.
 "use strict";
 (() => {
   const { element, setText, store } = raft;
