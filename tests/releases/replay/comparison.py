@@ -33,7 +33,8 @@ class ReleasedMachine:
     def first_difference(self, log):
         """Describe the first entry after which the two versions differ. Returns None if they agree."""
         entries = [in_mixed_cluster(entry, self.version) for entry in log.entries]
-        request = log.snapshot, [(entry.term, int(entry.kind), entry.payload, entry.time_ms) for entry in entries]
+        plain = [(entry.term, int(entry.kind), entry.payload, entry.time_ms) for entry in entries]
+        request = log.snapshot, plain, log.assigned
         try:
             outcomes.send(request, self._process.stdin)
             present = outcomes.outcomes(*request)

@@ -18,14 +18,16 @@ from raftkv.state.snapshot_format import decode
 from raftkv.state.state_hash import hash_state
 
 
-def outcomes(snapshot, entries):
-    """Return a dict for each entry, which is given as (term, kind, payload, time_ms)."""
+def outcomes(snapshot, entries, assigned):
+    """Return a dict for each entry, which is given as (term, kind, payload, time_ms). See `Log` in recording.py."""
     machine = StateMachine()
     if snapshot:
         source = SimpleNamespace(name="snapshot", size=len(snapshot), read=lambda at, size: snapshot[at : at + size])
         machine.restore(decode(source)[1])
     found = []
     for count, (term, kind, payload, time_ms) in enumerate(entries, 1):
+        for name, value in assigned.get(count - 1, {}).items():
+            setattr(machine, name, value)
         outcome = _apply(machine, Entry(machine.applied_index + 1, term, EntryKind(kind), payload, time_ms))
         if count % 256 == 0 or count == len(entries):  # this visits every key
             outcome |= _whole_state(machine)

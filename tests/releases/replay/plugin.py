@@ -51,7 +51,7 @@ def replay_logs_of_test(request, logs_to_replay):
 
 
 def _replay(logs, released):
-    distinct = {(log.snapshot, *log.entries): log for log in logs if log.entries}
+    distinct = {(log.snapshot, repr(log.assigned), *log.entries): log for log in logs if log.entries}
     for log in distinct.values():
         if difference := released.first_difference(log):
             advice = 'A released effect must not change: see "Changing an effect" in CONTRIBUTING.md.'

@@ -15,6 +15,9 @@ from raftkv.testing import RaftCluster
 from tests.support.compiled import IS_COMPILED
 from tests.support.standalone import StandaloneCluster
 
+ASSIGNABLE = ("cluster_version", "max_state_bytes", "time_ms")
+"""The fields of a state machine that tests set directly, instead of applying an entry."""
+
 
 def _current_test():
     return os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
@@ -27,6 +30,8 @@ class Log:
     snapshot: bytes = b""
     """The state before the first entry, unless that is the empty state."""
     entries: list[Entry] = field(default_factory=list)
+    assigned: dict[int, dict[str, int]] = field(default_factory=dict)
+    """Position in `entries` -> the fields that the test has set before that entry."""
 
 
 @contextmanager
@@ -45,24 +50,38 @@ def _record_machines(patch, logs, version):
     apply = StateMachine.apply
     restore = StateMachine.restore
     by_machine = WeakKeyDictionary()
+    last_fields = WeakKeyDictionary()
+    initial_fields = _fields_of(StateMachine())
 
     def begin_log(machine, snapshot):
         by_machine[machine] = Log(_current_test(), snapshot)
         logs.append(by_machine[machine])
 
     def apply_and_record(machine, entry):
+        assigned = dict(_fields_of(machine) - last_fields.get(machine, initial_fields))
         results = apply(machine, entry)
+        last_fields[machine] = _fields_of(machine)
         if machine not in by_machine:
             begin_log(machine, b"")
-        by_machine[machine].entries.append(entry)
+        log = by_machine[machine]
+        if "cluster_version" in assigned:
+            assigned["cluster_version"] = min(assigned["cluster_version"], version)
+        if assigned:
+            log.assigned[len(log.entries)] = assigned
+        log.entries.append(entry)
         return results
 
     def record_and_restore(machine, state):
         begin_log(machine, _snapshot_of(state, version))
         restore(machine, state)
+        last_fields[machine] = _fields_of(machine)
 
     patch.setattr(StateMachine, "apply", apply_and_record)
     patch.setattr(StateMachine, "restore", record_and_restore)
+
+
+def _fields_of(machine):
+    return {(name, getattr(machine, name)) for name in ASSIGNABLE}
 
 
 def _record_clusters(patch, logs, version, cluster_type):

@@ -24,6 +24,13 @@ def test_paused_queue_hands_out_no_job():
     machine.put_jobs(b"1")
     machine.write(b"q/.paused")
     assert machine.restored().take(lease=1) is None
+
+def test_version_that_is_set_without_an_entry():
+    machine = Workplace(0)
+    machine.cluster_version = STATE_VERSION
+    machine.put_jobs(b"1")
+    machine.write(b"q/.paused")
+    assert machine.take(lease=1) is None
 """
 CLIENT_TEST = """
 def test_paused_queue_hands_out_no_job(client):
@@ -58,10 +65,10 @@ def run_contribution(directory, version):
 
 def test_changed_effect_is_reported_with_its_test_and_its_entry(tmp_path):
     done = run_contribution(tmp_path, QUEUES_VERSION)
-    assert "2 passed, 2 errors" in done.stdout, done.stdout
+    assert "3 passed, 3 errors" in done.stdout, done.stdout
     assert "would diverge in tests/state/test_pause.py::test_paused_queue_hands_out_no_job" in done.stdout
     assert "would diverge in the cluster that ended with tests/client/coordination/test_pause.py" in done.stdout
-    assert done.stdout.count(": TAKE") == 2
+    assert done.stdout.count(": TAKE") == 3
 
 
 @slow_test
