@@ -18,7 +18,9 @@ cd -- "$root"
 cp -R raftkv generated tests docs scripts deploy benchmarks ./*.py ./*.in ./*.toml raft.proto config.ini \
     ./*.md constraints.txt LICENSE "$copy"
 cd -- "$copy"
+[ "${UNPINNED:-}" = 1 ] || export PIP_BUILD_CONSTRAINT=constraints.txt
 RAFTKV_OPTIMIZE=0 PYTHON=$root/.venv/bin/python scripts/build_wheel.sh wheels
+unset PIP_BUILD_CONSTRAINT
 "$root/.venv/bin/python" -m zipfile --extract wheels/*.whl built
 rm -r raftkv
 mv built/raftkv raftkv

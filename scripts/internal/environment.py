@@ -29,7 +29,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 ENVIRONMENT = ROOT / ".venv"
 PYTHON = ENVIRONMENT / "bin" / "python"
+BASE_PYTHON = os.path.realpath(sys.executable) if sys.prefix != sys.base_prefix else sys.executable
+"""This script may run in the environment that it replaces."""
 OWN_MARKER = ENVIRONMENT / "made-by-raftkv"
+NOTICE = ENVIRONMENT / "installed-notice"
+"""lib.sh prints this file before each run of the tests."""
 CONSTRAINTS = ROOT / "constraints.txt"
 
 PURPOSES = ["run", "test", "ci"]
@@ -97,7 +101,7 @@ def _discard() -> None:
                 shutil.rmtree(path)
             else:
                 path.unlink()
-    elif os.path.lexists(ENVIRONMENT) and (not ENVIRONMENT.is_dir() or any(ENVIRONMENT.iterdir())):
+    elif ENVIRONMENT.is_symlink() or ENVIRONMENT.is_file() or any(ENVIRONMENT.glob("*")):
         names = (ROOT / f".venv-old-{number}" for number in count(1))
         kept = ENVIRONMENT.rename(next(name for name in names if not os.path.lexists(name)))
         say(f"cannot use .venv, so it is renamed to {kept.name}: delete that if you need nothing in it")
@@ -107,7 +111,7 @@ def _make() -> None:
     say(f"making .venv with Python {platform.python_version()}")
     ENVIRONMENT.mkdir(exist_ok=True)
     OWN_MARKER.write_text("The scripts of raftkv have made this environment, and replace it if it stops working.\n")
-    _run(sys.executable, "-m", "venv", "--without-pip", str(ENVIRONMENT))
+    _run(BASE_PYTHON, "-m", "venv", "--without-pip", str(ENVIRONMENT))
     _add_pip()
 
 
@@ -115,7 +119,7 @@ def _add_pip() -> None:
     # The newest pip chooses versions in half the time. If this Python has a pip, that installs it in a second.
     options = ["--disable-pip-version-check", "--no-input", "--retries", "0", "--ignore-installed"]
     if not (
-        _succeeds(sys.executable, "-m", "pip", "--python", PYTHON, "install", *options, "pip")
+        _succeeds(BASE_PYTHON, "-m", "pip", "--python", PYTHON, "install", *options, "pip")
         or _succeeds(PYTHON, "-Im", "ensurepip", "--upgrade", "--default-pip")
         or _succeeds("uv", "pip", "install", "--python", PYTHON, "pip")  # Debian's Python may lack both of the above
     ):
@@ -145,6 +149,7 @@ def _install(purpose: str) -> None:
     if purpose == "run":
         _pip("--editable", str(ROOT))
         return
+    NOTICE.unlink(missing_ok=True)
     package = ["--no-compile", "--editable", f"{ROOT}[{purpose}]"]
     # Python compiles what tests import, and the package meanwhile: pip keeps only one processor busy.
     with subprocess.Popen([PYTHON, "-m", "compileall", "-qq", "raftkv"], cwd=ROOT):
@@ -156,8 +161,9 @@ def _install(purpose: str) -> None:
             _pip("--constraint", str(CONSTRAINTS), "pip", *package, PIP_BUILD_CONSTRAINT=CONSTRAINTS.as_uri())
         except PipError as error:
             say(f"the versions of constraints.txt cannot be installed: {error}")
-            say("trying the ranges of pyproject.toml; to try the pinned versions again, delete .venv/installed-*")
+            say("trying the ranges of pyproject.toml")
             _pip(*package)
+            NOTICE.write_text(".venv lacks the versions of constraints.txt; to try again, delete .venv/installed-*\n")
 
 
 def _pip(*requirements: str, **variables: str) -> None:

@@ -61,6 +61,7 @@ ensure_environment() {
     local purpose=$1 python stamp
     stamp=$(environment_stamp)
     if [ -x "$root/.venv/bin/python" ] && [ "$(cat "$root/.venv/installed-$purpose" 2>/dev/null)" = "$stamp" ]; then
+        [ "$purpose" = run ] || [ ! -e "$root/.venv/installed-notice" ] || cat "$root/.venv/installed-notice" >&2
         return
     fi
     python=$(find_python 310 399)

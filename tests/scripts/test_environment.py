@@ -86,8 +86,15 @@ def test_users_environment_is_used_while_it_works_and_then_renamed(project):
 def test_environment_that_an_earlier_release_has_left_unfinished_is_replaced(project):
     project.make_users_environment()
     (project.root / ".venv.lock").write_text("unfinished\n")
-    assert "making .venv" in project.ensure("run").stderr
+    assert "making .venv" in project.ensure("run", PYTHON=str(project.venv / "bin/python")).stderr
     assert project.ensure("run").stderr == ""
+
+
+def test_link_to_an_unusable_directory_is_renamed_and_its_target_stays_as_it_is(project, tmp_path):
+    (tmp_path / "target").mkdir()
+    project.venv.symlink_to(tmp_path / "target")
+    assert project.ensure("run").status == 0
+    assert [*(project.root / ".venv-old-1").iterdir()] == []
 
 
 def test_own_broken_environment_is_replaced_without_a_copy(project):
@@ -126,6 +133,7 @@ def test_tests_fall_back_to_the_ranges_with_a_notice(project):
     assert done.status == 0
     assert "constraints.txt cannot be installed: No matching distribution found for grpcio" in done.stderr
     assert ["--constraint" in line for line in project.installs] == [True, False]
+    assert "lacks the versions of constraints.txt" in project.ensure("test").stderr
 
 
 @pytest.mark.parametrize("lacks_pin", [False, True])

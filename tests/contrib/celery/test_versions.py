@@ -34,7 +34,10 @@ def test_oldest_version_passes_the_tests(tmp_path):
         return done.stdout
 
     [oldest] = re.findall(r"Celery (\d+\.\d+) or newer", (ROOT / "docs/programming/celery.md").read_text())
-    python("-m", "pip", "install", "--quiet", "--no-compile", "--target", tmp_path, f"celery=={oldest}.0")
+    pins = tmp_path / "constraints.txt"
+    # The oldest Celery needs an older kombu.
+    pins.write_text(re.sub(r"(?m)^(celery|kombu)==.*", "", (ROOT / "constraints.txt").read_text()))
+    python("-m", "pip", "install", "--quiet", "--no-compile", "-c", pins, "--target", tmp_path, f"celery=={oldest}.0")
     assert python("-c", "import celery; print(celery.__version__)") == f"{oldest}.0\n"
     chosen = "test_url_without_hosts or (test_worker_does_all_kinds_of_work and not threads)"
     python("-m", "pytest", "-q", "-p", "no:cacheprovider", "tests/contrib/celery", "-k", chosen)
