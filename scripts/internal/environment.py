@@ -185,6 +185,8 @@ def _pip(*requirements: str, **variables: str) -> None:
         log = ENVIRONMENT / "pip.log"
         log.write_text("\n".join(output) + "\n")
         errors = [line.removeprefix("ERROR: ") for line in output if line.startswith("ERROR")] or output[-1:]
+        # pip reports a pin that does not exist as a conflict, and its last line names no package.
+        errors += [f"no solution with {pin}" for pin in re.findall(r"\(constraint\) ([^\s;]+)", "\n".join(output))]
         raise PipError(f"{errors[-1]} (all that it said: {log})")
 
 

@@ -41,19 +41,22 @@ def _apply(machine, entry):
     history = machine.history
     changes = history.changes(history.position_of(first_revision)) if machine.revision >= first_revision else ()
     return {
-        "results": [(result.status.name, result.value, _checksum_of(result.response)) for result in results],
+        "results (status, value)": [(result.status.name, result.value) for result in results],
+        "responses": [_shortened(result.response) for result in results],
         "revision": machine.revision,
-        "changed keys": [(key, crc32(record)) for key, record, _ in changes],
+        "changes (key, checksum)": [(key, crc32(record)) for key, record, _ in changes],
         "state bytes": machine.state_bytes,
         "compacted revision": history.compacted,
         "number of leases": len(machine.leases),
     }
 
 
-def _checksum_of(response):
+def _shortened(response):
     if isinstance(response, Message):
         response = response.SerializeToString()
-    return crc32(response) if isinstance(response, bytes) else None
+    if not isinstance(response, bytes):
+        return None  # a large response is only encoded when it is sent
+    return response if len(response) <= 100 else response[:100] + b"... checksum %d" % crc32(response)
 
 
 def _whole_state(machine):
