@@ -67,14 +67,21 @@ def _run(package: Path, keys: int, repeat: int, rows: set[str]) -> int:
         say("measuring the full store")
         status = report(empty, _measure(shop, repeat, rows))
         say("restarting the node")
-        shop.node.kill()
-        shop.cluster.start()
-        shop.client.set("shop/k", "1")
+        _restart(shop)
         print(f"\nAfter a restart, {_first_read(shop)}")
     return status
 
 
+def _restart(shop: Shop) -> None:
+    """The backup saves a snapshot. Without it, the node would sort its keys while it replays the log."""
+    shop.admin.backup(shop.cluster.directory / f"backup-{next(shop.numbers)}")
+    shop.node.kill()
+    shop.cluster.start()
+    shop.client.set("shop/k", "1")
+
+
 def _fill(shop: Shop, keys: int) -> None:
+    _restart(shop)  # a node that has served a range within the last minute would sort during the load
     pid = shop.node.pid
     seconds, megabytes = cpu_seconds(pid), memory_mb(pid)
     shop.fill(keys)
