@@ -221,7 +221,8 @@ class Cluster:
         if not self._searchers:
             return NEVER
         with self.worker.lock:
-            leader, now = self.search.trusted(), monotonic()
+            now = monotonic()
+            leader = self.search.trusted(now)
             is_over = leader is not None or self.search.is_refused()
             waiting = [] if is_over else [each for each in self._searchers if each[0] > now]
             for searcher in self._searchers:

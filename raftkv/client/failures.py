@@ -7,7 +7,7 @@ of 0.1.0 send nothing else, and neither do gRPC, TLS and the system.
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from raftkv.client.errors import Error
 from raftkv.protocol import errors, operations
@@ -22,6 +22,12 @@ CERTAIN: Final = 3
 """If a member ends this many connections in a row during the TLS handshake, no node with TLS is there. A single one
 may have ended because the member was just being stopped."""
 REFUSALS: Final = StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED
+CodeName = Literal[
+    "ABORTED", "ALREADY_EXISTS", "CANCELLED", "DATA_LOSS", "DEADLINE_EXCEEDED", "FAILED_PRECONDITION", "INTERNAL",
+    "INVALID_ARGUMENT", "NOT_FOUND", "OUT_OF_RANGE", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "UNAUTHENTICATED",
+    "UNAVAILABLE", "UNIMPLEMENTED", "UNKNOWN",
+]  # fmt: skip
+"""The name of a gRPC status, as in `Error.code`."""
 NO_EFFECT: Final = ("INVALID_ARGUMENT", "FAILED_PRECONDITION", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED")
 """With these statuses, the leader has done nothing. FAILED_PRECONDITION may mean that it no longer leads."""
 _HANDSHAKE_ENDED: Final = "during the TLS handshake"

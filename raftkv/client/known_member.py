@@ -97,20 +97,23 @@ class KnownMember:
         return self.backoff_s > 0 and not self.error and now < self.responded_at + self.backoff_s
 
     def relay_to(self, leader_id: int) -> KnownMember:
-        """Return `relay`. Each leader has an object of its own, by which the driver notices a change."""
+        """Return `relay`. Each leader has an object of its own, by which the supervisor notices a change."""
         if self.relay is None or self.relay.id != leader_id:
             if self.relay is not None and self.relay.call is not None:
                 self.relay.call.cancel()
             self.relay = KnownMember(RelayAddress(self.address), leader_id)
-            self.relay.is_given, self.relay.route = self.is_given, Route.RELAY
+            self.relay.is_given = self.is_given
+            self.relay.route = Route.RELAY
             self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
-        self.may_be_shared = self.is_shared or not self._is_own_address()
+        self.may_be_shared = self.is_shared or bool(self.status and not is_own_address(self.address, self.status))
         self.relay.is_shared = self.is_shared
         self.relay.may_be_shared = self.may_be_shared
         return self.relay
 
-    def _is_own_address(self) -> bool:
-        return self.status is None or is_own_address(self.address, self.status)
+    @property
+    def may_be_balanced(self) -> bool:
+        """Whether this is a route to the leader on which each connection may reach another member."""
+        return self.route is not Route.DIRECT and self.may_be_shared
 
     @property
     def awaits_name_server(self) -> bool:

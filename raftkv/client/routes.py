@@ -9,6 +9,7 @@ member. So calls to such an address always ask for a relay, which costs nothing 
 
 from __future__ import annotations
 
+import random
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,7 +21,7 @@ from raftkv.wire.raft_pb2 import StatusReply
 _HEAD_START_S: Final = 0.25
 """How long the leader's own address may be silent before a relay is tried, besides twice the follower's time."""
 _CROWDED_HEAD_START_S: Final = 1.0
-"""The same for a leader that was reachable, and may be busy with TLS handshakes, to which a relay would add."""
+"""The head start of a leader that was reachable, and may be busy with TLS handshakes, to which a relay would add."""
 _BYPASS_S: Final = 3.0
 """The least time between two attempts at an address that `is_bypassed`."""
 ATTEMPTS_PER_MEMBER: Final = 8
@@ -98,6 +99,26 @@ def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> Kn
     idle = [relay for relay in relays if may_ask(relay)]
     idle.sort(key=lambda relay: (relay is not in_use or bool(relay.error), relay.asked_at))
     return idle[0] if idle else None
+
+
+def may_be_relayed(members: Sequence[KnownMember], leader: KnownMember | None) -> bool:
+    """Whether the client takes an indirect route. Then the addresses that members advertise probably lead nowhere."""
+    return any(member.may_be_shared for member in members) if leader is None else leader.route is not Route.DIRECT
+
+
+def watch_address(
+    members: Sequence[KnownMember], leader: KnownMember | None, tried: set[str], *, of_leader: bool
+) -> str:
+    """Choose a random member for watches, or the leader. Avoids the addresses in `tried`, or clears that set."""
+    responding = [member.address for member in members if member.is_shared or not member.error]
+    addresses = responding if responding and may_be_relayed(members, leader) else [member.address for member in members]
+    if tried.issuperset(addresses):
+        tried.clear()
+    untried = [address for address in addresses if address not in tried]
+    if of_leader and leader is not None and leader.address in untried:
+        return leader.address
+    preferred = [address for address in untried if address in responding] if tried else []
+    return random.SystemRandom().choice(preferred or untried)
 
 
 def relay_failure(leader_id: int, status: StatusReply) -> MemberFailure | None:

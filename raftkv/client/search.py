@@ -13,14 +13,11 @@ slow, and backs off from the calls that only check whether the leader has change
 
 The client trusts a leader for a second after its last response, and opens a stream only to a trusted leader. While no
 stream is open, new writes are not sent, so one that times out has definitely not been applied. On an open stream, calls
-are sent without a search (but see pipeline/connection.py). If the leader's process ends, the client notices that before
+are sent without a search (but see pipeline/supervisor.py). If the leader's process ends, the client notices that before
 it sends more. Other failures are noticed only after a call was sent: the stream ends after about three seconds if the
 leader's machine does not acknowledge the data, and after about twelve if it does, but sends nothing. If there is a new
 leader, the client need not wait that long: a former leader that still runs refuses the call, and if a response is late,
 the client asks all members again.
-
-If a load balancer is the only way to the cluster, the client first reconnects there without a search. The new stream
-carries only a ping until the status in its response has identified the cluster and its leader (`follow_ping`).
 
 A search changes only under the client's lock, and only the worker's thread runs its rounds. Any thread may call
 `why_no_leader` and `failure_of`, without the lock.
@@ -47,6 +44,7 @@ from raftkv.client.failures import (
     OTHER_CLUSTER,
     TIMED_OUT,
     Cause,
+    CodeName,
     MemberFailure,
     count_refusals,
     member_failure,
@@ -84,8 +82,8 @@ _SAME_SEARCH_S: Final = 3.0
 """Within this time a new call continues the pauses of the last one. In an outage, a renewal begins every second."""
 _TRUST_S: Final = 1.0
 """How long a leader is trusted after its last response."""
-_ROUTE_TRUST_S: Final = 3.0
-"""The same for a load balancer. It is longer, since a connection there has to respond before it gets calls."""
+_ROUTE_TRUST_S: Final = 6.0
+"""How long a load balancer is trusted to lead to the client's leader. A connection there has to prove that anyway."""
 _SILENCE_S: Final = 1.5
 """If a member is silent for this long, it is asked again on a new connection: its host name may have a new address.
 Each such failure in a search doubles the time, up to CONNECT_S, in case the member is only slow."""
@@ -167,15 +165,17 @@ class Search:
         self._is_reading_files = False
         worker.at_end.append(self._close)
         if before is not None:
-            self.identity, self.origin = before.identity, before.origin
+            self.identity = before.identity
+            self.origin = before.origin
             earlier = before.members
             self.members = tuple(KnownMember(known.address, known.id) for known in earlier)
             for member, known in zip(self.members, earlier, strict=True):
-                member.is_given, member.status = known.is_given, known.status if known.is_given else None
+                member.is_given = known.is_given
+                member.status = known.status if known.is_given else None
 
-    def trusted(self) -> KnownMember | None:
+    def trusted(self, now: float) -> KnownMember | None:
         """Return the leader if it has responded recently, and otherwise None."""
-        return self.leader if monotonic() - self._heard_at < _TRUST_S else None
+        return self.leader if now - self._heard_at < _TRUST_S else None
 
     def last_status_at(self, leader: KnownMember) -> float:
         """When a status of the client's cluster last arrived from this route's address, relayed or not."""
@@ -192,21 +192,19 @@ class Search:
         ]
         return max([leader.responded_at, *times])
 
-    def is_route_confirmed(self, leader: KnownMember, is_racing: bool) -> bool:
-        """Whether the address of this route has recently led to the client's cluster. A race that has begun gets more
-        time, since most of the first period has passed when the client gives up a hung member."""
-        trust_s = 2 * _ROUTE_TRUST_S if is_racing else _ROUTE_TRUST_S
-        return self.trusted() is leader or monotonic() - self.last_status_at(leader) < trust_s
+    def is_route_confirmed(self, leader: KnownMember, now: float) -> bool:
+        """Whether this is the route to the leader, and its address has recently led to the client's cluster."""
+        return leader is self.leader and now < max(self._heard_at, self.last_status_at(leader)) + _ROUTE_TRUST_S
 
     def last_balanced_route(self) -> KnownMember | None:
         """Return the route to the last leader if it may pass through a load balancer, and so lead to the next one.
         Returns None if another address works too, since a search may find a faster or shorter route there."""
         route = self._last_leader
-        if self.identity is None or route is None or route.route is Route.DIRECT or not route.may_be_shared:
+        if self.identity is None or route is None or not route.may_be_balanced:
             return None
         return route if all(member.error or member.address == route.address for member in self.members) else None
 
-    def follow_ping(self, route: KnownMember, reply: StatusReply, response_s: float) -> KnownMember | None:
+    def follow_ping(self, route: KnownMember, reply: StatusReply, opened_at: float, now: float) -> KnownMember | None:
         """Use the status from a ping on a new connection in place of a round. Returns the leader, or None unless the
         status is that of a current leader of the client's cluster."""
         entry = next((member for member in self.members if member.address == route.address), None)
@@ -216,11 +214,13 @@ class Search:
             return None
         # The member that has relayed the ping is unknown, but it follows this leader.
         entry.status = status = copy(entry.status)
-        status.leader_id, status.term = reply.id, reply.term
+        status.leader_id = reply.id
+        status.term = reply.term
         leader = route if route is self.leader and route.id == reply.id else entry.relay_to(reply.id)
         for member in entry, leader:
-            member.failure, member.responded_at = NO_FAILURE, monotonic()
-            member.response_s = min(response_s, member.max_response_s)
+            member.failure = NO_FAILURE
+            member.responded_at = now
+            member.response_s = min(now - opened_at, member.max_response_s)
         self._learn_from(leader, reply)
         self._follow(reply, leader)
         return leader
@@ -234,19 +234,19 @@ class Search:
         """Whether a stream to this leader may pass through another member, although it need not any more."""
         return leader.route is not Route.DIRECT and self.leader not in (None, leader)
 
-    def heard_from(self, member: KnownMember) -> None:
+    def heard_from(self, member: KnownMember, now: float) -> None:
         """If the member is the leader, trust it for another second, since it has just responded."""
         if member is self.leader:
-            self._heard_at = monotonic()
-            if self._heard_at > self._files_due:
-                self._files_due = self._heard_at + _FILES_S
+            self._heard_at = now
+            if now > self._files_due:
+                self._files_due = now + _FILES_S
                 with suppress(RuntimeError):  # the system cannot start a thread
                     self._worker.post(self._read_files)
 
-    def limit_distance(self, leader: KnownMember, call_s: float) -> None:
+    def limit_distance(self, leader: KnownMember, call_s: float, now: float) -> None:
         """Limit `response_s` by the duration of a call through a load balancer. There a status may be slow because the
         balancer has tried a hung member first. Taken for distance, that would delay each step away from this member."""
-        if monotonic() < leader.responded_at + _SAME_SEARCH_S:
+        if now < leader.responded_at + _SAME_SEARCH_S:
             return  # other clients may still be reconnecting, and then handshakes are slow although calls are not
         for each in (leader, *self.members):
             if each.address == leader.address:
@@ -261,7 +261,8 @@ class Search:
     def suspect(self, member: KnownMember) -> None:
         """The member may have failed, or no longer lead. If it was the leader, search again before sending more."""
         if member is self.leader:
-            self.leader, self._has_found_none = None, False
+            self.leader = None
+            self._has_found_none = False
             self._next_round = 0.0
             for each in (member, *self.members):
                 each.max_response_s = math.inf
@@ -288,10 +289,10 @@ class Search:
             return None
         return next((member for member in self.members if member.refusals >= CERTAIN), None)
 
-    def why_no_leader(self, waited: float) -> tuple[str, str]:
+    def why_no_leader(self, waited: float) -> tuple[CodeName, str]:
         """Return the name of a gRPC status and a text for an error. `waited` is in seconds."""
         if (refusing := self._refusing()) is not None:
-            code = "PERMISSION_DENIED" if refusing.failure.kind is Cause.BLOCKED else "UNAUTHENTICATED"
+            code: CodeName = "PERMISSION_DENIED" if refusing.failure.kind is Cause.BLOCKED else "UNAUTHENTICATED"
             return code, f"{refusing.address}: {refusing.error}"
         code, text = self._why_none_leads()
         return code, gave_up(text, waited)
@@ -305,7 +306,7 @@ class Search:
         text = f"the node at {responding[0].address} was removed from its cluster"
         return f"{text}, and no member responds at {silent}" if silent else text
 
-    def _why_none_leads(self) -> tuple[str, str]:
+    def _why_none_leads(self) -> tuple[CodeName, str]:
         if removed := self.only_removed():
             return "UNAVAILABLE", f"{removed}: use the addresses of the present members"
         responding = {m.id: m.status for m in self.members if not (m.error or (m.status and m.status.is_removed))}
@@ -322,7 +323,8 @@ class Search:
             return "UNAVAILABLE", f"several members respond at {shared.address}, and none leads"
         # Count the members that the responses list: an address that the user gave may be that of a former member.
         listed = {m.id for status in responding.values() if status is not None for m in status.members}
-        count, known = len(responding), len(listed | responding.keys())
+        count = len(responding)
+        known = len(listed | responding.keys())
         why = "" if 2 * count > known else ": a majority has to be running"
         return "UNAVAILABLE", f"{count} of {known} members respond, and none leads{why}{self._mixed_lists()}"
 
@@ -333,12 +335,15 @@ class Search:
 
     def reset(self) -> None:
         """Let the next search begin at once. Called when no caller needs the leader any more."""
-        self._next_round, self._round_s = 0.0, FIRST_ROUND_S
+        self._next_round = 0.0
+        self._round_s = FIRST_ROUND_S
         self._has_found_none = False
 
     def forget_cluster(self) -> None:
         """Accept the next cluster of the same origin in which a leader is found."""
-        self.identity, self.leader, self._leader_term = None, None, 0
+        self.identity = None
+        self.leader = None
+        self._leader_term = 0
         for member in self.members:
             member.status = None
         self.reset()
@@ -374,7 +379,8 @@ class Search:
             if self.leader is None:
                 noun = "address" if len(self.members) == 1 else "addresses"
                 self.log.add("searching for the leader at %d %s", len(self.members), noun)
-            self._round, self.asked_at = _Round(now + self._round_s), now
+            self._round = _Round(now + self._round_s)
+            self.asked_at = now
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:
                 if is_bypassed(member, self._last_leader):
@@ -411,12 +417,15 @@ class Search:
     def _take_status(self, member: KnownMember, reply: StatusReply | None, identifies_cluster: bool) -> None:
         if member.call is not None and reply is not None:
             member.is_proxied = member.call.is_proxied
-        member.call, current = None, self._round
+        member.call = None
+        current = self._round
         if reply is not None and reply.role == "leader" and reply.cluster_id and identifies_cluster:
             # A new cluster's first leader has no cluster id until it has committed one. The client does not follow it
             # before that: without the id, it could not recognize its cluster once all founding members are replaced.
             if reply.term >= self._leader_term:
                 self._follow(reply, member)  # need not wait for the other responses
+            elif member.is_shared and monotonic() < self._heard_at + _ROUTE_TRUST_S:
+                pass  # the load balancer has chosen a former leader, and may choose the current one next
             elif current is not None and (current.best is None or reply.term > current.best[0].term):
                 current.best = reply, member
         if current is not None and current is self._round:
@@ -444,11 +453,15 @@ class Search:
 
     def _follow(self, reply: StatusReply, member: KnownMember) -> None:
         if member.route is Route.DIRECT and (route := route_to(member, reply)) is not Route.DIRECT:
-            alias, member = member, member.relay_to(reply.id)
-            member.route, member.status, member.failure = route, reply, NO_FAILURE
-            member.response_s, member.responded_at = alias.response_s, alias.responded_at
+            alias = member
+            member = member.relay_to(reply.id)
+            member.route = route
+            member.status = reply
+            member.failure = NO_FAILURE
+            member.response_s = alias.response_s
+            member.responded_at = alias.responded_at
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
-        # driver would take this for a change of leader, and close the connection if a response is slow.
+        # supervisor would take this for a change of leader, and close the connection if a response is slow.
         if self.leader is None or self.leader.id != member.id or self.leader.error or member.route < self.leader.route:
             self.leader = self._last_leader = member
             self.log.add("found the leader: node %d in term %d, at %s", reply.id, reply.term, member.address)
@@ -458,8 +471,10 @@ class Search:
         self.origin = origin_of(self.identity.cluster_id)
         # The handshakes of further rounds must not fill a thin link.
         self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, STATUS_MARGIN_S)
-        self._round, self._has_found_none = None, False
-        self._round_s, self._backoff = FIRST_ROUND_S, Backoff()
+        self._round = None
+        self._has_found_none = False
+        self._round_s = FIRST_ROUND_S
+        self._backoff = Backoff()
 
     # ---- the client's files ------------------------------------------------------------------------------------------
 
@@ -471,7 +486,8 @@ class Search:
 
         def read() -> None:
             try:
-                addresses, leader = renewal.read(), self.leader
+                addresses = renewal.read()
+                leader = self.leader
                 with suppress(RuntimeError):  # the system cannot start a thread
                     if leader is None and addresses:
                         self._worker.post(lambda: self._give(addresses))
@@ -481,7 +497,8 @@ class Search:
             finally:
                 self._is_reading_files = False
 
-        self._is_reading_files, self._files_read_at = True, monotonic()
+        self._is_reading_files = True
+        self._files_read_at = monotonic()
         try:
             start_thread("files", read)
         except RuntimeError:
@@ -502,7 +519,8 @@ class Search:
         """Ask a member for its status. The client's thread then calls `on_status` while it holds the lock. The
         arguments are the member, its response, and whether this response may identify the client's cluster. The
         response is None after a failure, or if the member belongs to another cluster."""
-        asked_at, is_search = monotonic(), bool(silence_s)
+        asked_at = monotonic()
+        is_search = bool(silence_s)
         address = search_address(member, self._last_leader) if is_search else member.address
         # A new member may be as far away.
         expected_s = member.response_s or max(other.response_s for other in self.members)
@@ -542,7 +560,9 @@ class Search:
                 member.refusals = refusals
                 now = monotonic()
                 if reply is not None:
-                    member.response_s, member.responded_at, member.silence_s = now - asked_at, now, _SILENCE_S
+                    member.response_s = now - asked_at
+                    member.responded_at = now
+                    member.silence_s = _SILENCE_S
                     self._learn_from(member, reply)
                 elif now - asked_at >= 0.9 * silence_s:
                     if is_search:
@@ -586,7 +606,8 @@ class Search:
         """Store the member's status and id, and the members that it lists."""
         if member.status is not None and member.status.id != reply.id and reply.HasField("reachability"):
             member.is_shared |= any(named.id == member.status.id for named in reply.members)  # else it was replaced
-        member.status, member.id = reply, reply.id
+        member.status = reply
+        member.id = reply.id
         for named in reply.members:
             for known in self.members:
                 if named.address == known.address:

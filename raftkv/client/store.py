@@ -402,7 +402,7 @@ class RemoteStore:
         """Like `finish`, but the call is sent together with the first call of `follow_up`, which has to make one."""
         self.renew()
         try:
-            self._driver.for_caller()._enqueue(call)
+            self._driver.for_caller().enqueue(call)
             await follow_up()
         except BaseException:
             self.abandon(call)

@@ -258,7 +258,7 @@ def test_member_at_a_new_address_is_found(cluster: FakeCluster) -> None:
 
 def test_busy_client_learns_of_new_members(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Those that it knew may all have gone when its leader leaves."""
-    monkeypatch.setattr("raftkv.client.pipeline.connection._MEMBERS_INTERVAL_S", 0.05)
+    monkeypatch.setattr("raftkv.client.pipeline.supervisor._MEMBERS_INTERVAL_S", 0.05)
     with Client([cluster.addresses[0]]) as client:
         client.set("key", "0")
         asked = cluster.members[1].status_calls

@@ -9,7 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import Client, NotApplied
-from raftkv.client.pipeline.connection import Connection, Health, HealthCheck
+from raftkv.client.pipeline.calls import GET, PendingCall
+from raftkv.client.pipeline.session import ClientSession
+from raftkv.client.pipeline.supervisor import Supervisor
 from raftkv.client.routes import cut_off_from_leader
 from raftkv.client.search import Search
 from raftkv.protocol.member_call import CONNECT_S
@@ -103,11 +105,15 @@ def test_slow_follower_is_asked_in_the_next_round(members, reason):
 def test_late_response_of_an_overloaded_leader_begins_no_search_at_once(members):
     members.search_for(2)
     members.respond(LEADER)
-    session = SimpleNamespace(response_s=0.0, etcd_api_enabled=False, waited=lambda now: now - members.now)
-    session.awaits_etcd_api = session.is_probing = session.upload_s = lambda: 0
-    connection, health = Connection(members.search.leader), HealthCheck(session, members.search, 10.0)
-    connection.stream = None
-    assert [health.check(connection, members.now + late) for late in (3, 5)] == [Health.GOOD, Health.NEEDS_STATUS]
+    session = ClientSession(10.0)
+    supervisor = Supervisor(session, members.search, 10.0)
+    session.submit(PendingCall(GET, b"key", b"", b"", members.now + 10.0))
+    supervisor.poll(members.now)
+    assert session.next_requests(members.now)
+    supervisor.poll(members.now + 3)
+    assert not supervisor.needs_search
+    supervisor.poll(members.now + 5)
+    assert supervisor.needs_search
 
 
 @pytest.mark.parametrize(("named_leader", "is_alternative"), [(1, False), (0, True), (3, True)])
@@ -163,7 +169,7 @@ def test_client_whose_own_thread_is_late_opens_no_spare_connection():
     with FakeCluster() as cluster, Client(cluster.addresses, 30) as client:
         client.set("key", "value")
         driver, is_late, go_on = client._driver, threading.Event(), threading.Event()
-        driver.worker.post(lambda: driver.run_step(False, lambda: is_late.set() or go_on.wait(30), -1))
+        driver.worker.post(lambda: driver.run_step(lambda: is_late.set() or go_on.wait(30), seconds=-1))
         assert is_late.wait(30)
         with timeout_of(client, 0.01), pytest.raises(NotApplied, match="overload"):
             client.get("key")

@@ -37,9 +37,9 @@ def run_race(delays, expected_s):
         attempts.append(Attempt(now + next(delays)))
         return attempts[-1]
 
-    now, attempts, race = 0.0, [], ConnectionRace(connect, expected_s)
+    now, attempts, race = 0.0, [], ConnectionRace()
     while not (winner := next((each for each in attempts if each.is_open and each.responds_at <= now), None)):
-        race.poll(now)
+        race.poll(connect, expected_s, now)
         now += 0.01
         assert now < 100
         assert sum(each.is_open for each in attempts) <= MAX_CANDIDATES

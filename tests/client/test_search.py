@@ -84,7 +84,7 @@ def asked_at(client: Client, monkeypatch: pytest.MonkeyPatch) -> Callable[[], fl
     """When the client last asked all members who leads. They may hear of it later. On a machine that is overloaded it
     would have other reasons to ask than those of the test."""
     for name in "SLOW_S", "_MEMBERS_INTERVAL_S":
-        monkeypatch.setattr(f"raftkv.client.pipeline.connection.{name}", 60.0)
+        monkeypatch.setattr(f"raftkv.client.pipeline.supervisor.{name}", 60.0)
     return lambda: client._cluster.search.asked_at
 
 

@@ -1,14 +1,17 @@
 """What the client does about proxies, without a real one."""
 
+import math
 import random
 from queue import SimpleQueue
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv import OutcomeUnknown
 from raftkv.client.known_member import KnownMember, Route
-from raftkv.client.pipeline.connection import Connection, Health, HealthCheck
+from raftkv.client.pipeline.connection import GREETING
+from raftkv.client.pipeline.supervisor import Supervisor
 from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode, frames
 from raftkv.rpc.transports import TRANSPORTS, stream_type
@@ -100,28 +103,43 @@ def test_only_the_bytes_of_long_messages_are_progress(data, moves):
         opened.end()
 
 
+def behind_proxy():
+    """Return a session's network, a search that has found the leader behind a proxy, and their supervisor."""
+    net = Network()
+    leader = KnownMember("proxy:1")
+    leader.route = Route.RELAY
+    leader.may_be_shared = True
+    search = Mock(leader=leader, asked_at=net.now, trusted=lambda _: leader, has_better_route=lambda _: False)
+    search.last_balanced_route.return_value = None
+    [write] = net.submit()
+    write.deadline = math.inf
+    net.session.disconnect()
+    return net, search, Supervisor(net.session, search, TIMEOUT)
+
+
+def connect(net, supervisor):
+    supervisor.poll(net.now)
+    *_, connection = supervisor.connections
+    connection.stream = SimpleNamespace(is_proxied=True, progress=0, send=len)
+    supervisor.receive(connection, ClientReply(id=GREETING.id), net.now)
+    assert net.session.next_requests(net.now)
+    return connection
+
+
 def lifetimes(*causes):
     """For how many seconds the client keeps each connection through a proxy, while a write gets no response."""
-    net, leader = Network(), KnownMember("proxy:1")
-    leader.route, session = Route.RELAY, net.session
-    leader.may_be_shared = True
-    search = SimpleNamespace(leader=leader, asked_at=0, last_status_at=lambda _: leader.responded_at)
-    search.last_alternative_at = search.last_status_at
-    health = HealthCheck(session, search, TIMEOUT)
-    net.submit()
+    net, search, supervisor = behind_proxy()
+    search.last_alternative_at = search.last_status_at = lambda _: net.now
     for cause in causes:
-        connection, began = Connection(leader), net.now
-        connection.stream = SimpleNamespace(is_proxied=True, progress=0, send=len, ping=lambda: False)
-        net.reconnect()
-        health.on_connect()
-        net.send()
-        while health.check(connection, net.now) is not Health.DEAD:
-            net.now = leader.responded_at = net.now + 0.05
+        connection, began = connect(net, supervisor), net.now
+        while supervisor.active:
+            net.now += 0.05
             connection.stream.progress += cause == "slow link"
-            if session.ping_id and cause == "slow leader":
-                health.on_ping_response(connection, net.now)
-                session.receive(ClientReply(id=session.ping_id), net.now)
-        assert health.needs_race(leader)
+            if net.session.ping_id and cause == "slow leader":
+                supervisor.receive(connection, ClientReply(id=net.session.ping_id), net.now)
+            supervisor.poll(net.now, connection.ping(net.session, supervisor.responded_at, net.now))
+        supervisor.poll(net.now)
+        assert supervisor.race
         yield round(net.now - began)
 
 
@@ -138,20 +156,17 @@ def test_connection_through_a_proxy_that_may_be_only_slow_gets_more_time_than_th
 
 
 def test_status_of_a_follower_postpones_the_next_status_call_through_a_proxy():
-    net, leader, statuses = Network(), KnownMember("proxy:1"), [0]
-    leader.route, leader.may_be_shared = Route.RELAY, True
-    search = SimpleNamespace(leader=leader, asked_at=net.now, last_status_at=lambda _: statuses[-1])
-    search.last_alternative_at = lambda _: 0
-    health, connection = HealthCheck(net.session, search, TIMEOUT), Connection(leader)
-    connection.stream = SimpleNamespace(is_proxied=True, progress=0, send=len, ping=lambda: False)
-    net.submit()
-    net.reconnect()
-    net.send()
-    assert health.check(connection, net.now + 1) is Health.NEEDS_STATUS
-    search.asked_at = net.now + 1
-    statuses.append(net.now + 1)
-    assert health.check(connection, net.now + 1.1) is Health.GOOD
-    assert health.check(connection, net.now + 4) is Health.NEEDS_STATUS
+    def searches_after(seconds):
+        supervisor.poll(net.now + seconds)
+        return supervisor.needs_search
+
+    net, search, supervisor = behind_proxy()
+    search.last_alternative_at.return_value = search.last_status_at.return_value = 0
+    connect(net, supervisor)
+    assert searches_after(1)
+    search.asked_at = search.last_status_at.return_value = net.now + 1
+    assert not searches_after(1.1)
+    assert searches_after(4)
 
 
 @pytest.mark.parametrize("seed", range(10))

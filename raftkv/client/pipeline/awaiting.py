@@ -55,14 +55,14 @@ class LoopDriver(Driver):
     def _begin(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> None:
         if not self._is_busy and self._ended_together <= 1 and self._try_exchange(call, loop):
             return
-        needs_step = self._enqueue(call)
+        needs_step = self.enqueue(call)
         if (reader := self._readers.get(loop)) is None:
             reader = self._readers[loop] = _LoopReader(self, loop)
             self._find_reader()
         if reader.next_step:
             return
         if needs_step and self._ended_together <= 1:
-            reader.run_step(False)
+            reader.run_step(reads=False)
         elif needs_step:
             reader.send_soon()
         elif self._readable is not None and not reader.is_ticking():
@@ -130,14 +130,14 @@ class _LoopReader:
 
     def _send(self) -> None:
         if self._driver._inbox or self._driver._has_new_holder:
-            self.run_step(False)
+            self.run_step(reads=False)
 
     def run_step(self, reads: bool) -> None:
         driver = self._driver
         if reads and (lone := driver._session.exchange) is not None and (stream := driver._readable) is not None:
             driver._locked(driver._end_exchange, lone, stream, LONG_TICK_S)
         else:
-            driver.run_step(reads)
+            driver.run_step(reads=reads)
         self.plan_steps()
 
     def plan_steps(self) -> None:
@@ -168,7 +168,7 @@ class _LoopReader:
         if self._busy_tick_s() > TICK_S:  # the timer was set for an earlier call
             self.plan_steps()
         else:
-            self.run_step(True)
+            self.run_step(reads=True)
 
     def is_ticking(self, quiet_s: float = 0.0) -> bool:
         return self._loop.is_running() and 0 < self._tick_at - self._loop.time() <= quiet_s + TICK_S

@@ -41,7 +41,7 @@ _TICK_SPACING_S: Final = 0.005
 class BlockingDriver(Driver):
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         super().__init__(cluster, fails_fast)
-        self._health.served_at = _SERVED_AT
+        self._supervisor.served_at = _SERVED_AT
         self._callers: dict[PendingCall, Wakeup | None] = {}
         """The calls whose threads are ready to read. A thread that sleeps has a wakeup."""
         self._reader: dict[None, object] = {}
@@ -137,20 +137,20 @@ class BlockingDriver(Driver):
         """`_wait` on the general path, for a caller that may run steps."""
         try:
             self._callers[call] = None
-            if self._enqueue(call):
+            if self.enqueue(call):
                 if len(self._callers) > _FEW_CALLERS and not self._is_busy:
                     # The last response has woken the others too. Let their next calls join this one.
                     self._responses_due = (call.kind,)
                     time.sleep(0)
-                self.run_step(False)
+                self.run_step()
             until, tick_s = monotonic() + seconds, TICK_S
             while call.outcome is PENDING and seconds > 0:
                 stream = self._readable
                 if stream is not None and self._reader.setdefault(None, call) is call:
                     is_woken = self._await_data(stream, call, seconds, self._spaced(tick_s))
-                    self.run_step(True)
+                    self.run_step(reads=True)
                 elif not (is_woken := self._sleep(call, min(seconds, tick_s + LONG_TICK_S))):
-                    self.run_step(False)
+                    self.run_step()
                 if call.outcome is not PENDING:
                     break
                 if not is_woken:
@@ -258,7 +258,7 @@ class BlockingDriver(Driver):
             return NEVER
         try:
             stream.wait(TICK_S if self._futures.pending else IDLE_TICK_S)
-            self.run_step(True)
+            self.run_step(reads=True)
         finally:
             self._resign(thread)
             self._wake_caller()

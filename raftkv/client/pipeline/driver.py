@@ -1,4 +1,4 @@
-"""Connects a client's session (session.py) to a clock and to a stream to the leader.
+"""Connects a client's session (session.py) and its supervisor (supervisor.py) to a clock and to streams.
 
 All I/O happens in *I/O steps*: read what has arrived, fail late calls, send what may be sent, wake the waiters. A step
 holds the client's lock, and neither blocks nor runs code of the program. Callers run the steps, on their threads
@@ -25,39 +25,34 @@ from collections import deque
 from collections.abc import Callable, Container
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from google.protobuf.message import DecodeError
 
 from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.cluster import Cluster
-from raftkv.client.debug_log import loggable
 from raftkv.client.errors import NotApplied
-from raftkv.client.failures import FailureKind, kind_of
+from raftkv.client.failures import CodeName
 from raftkv.client.interrupts import IoState
-from raftkv.client.known_member import KnownMember
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline.calls import CALL, KINDS, PENDING, READ, WRITE, LoneCall, PendingCall
 from raftkv.client.pipeline.circuit_breaker import CircuitBreaker
-from raftkv.client.pipeline.connection import SLOW_S, Connection, ConnectionState, Health, HealthCheck
-from raftkv.client.pipeline.responses import CODE_NAMES
+from raftkv.client.pipeline.connection import GREETING, Connection, ConnectionState
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
-from raftkv.client.race import ConnectionRace
-from raftkv.client.search import SHORTEST_ATTEMPT_S, gave_up
+from raftkv.client.pipeline.supervisor import SLOW_S, Supervisor
 from raftkv.client.waiting import NEVER
 from raftkv.client.worker import CLOSED
 from raftkv.protocol.operations import Code
-from raftkv.protocol.relay import PING
-from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.portable import release_if_held
 from raftkv.rpc.stream import Stream
-from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, WaitRequest
+from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
 
 A = TypeVar("A")
 B = TypeVar("B")
+Work = Callable[[], object]
 
 PATH: Final = "/RaftNode/ServeClientStream"
 _PROBE_INTERVAL_S: Final = 2.0
@@ -65,13 +60,13 @@ _PROBE_INTERVAL_S: Final = 2.0
 TICK_S: Final = 0.02
 """The time between steps while there are calls and nothing arrives, unless the driver is quiet."""
 QUIET_S: Final = SLOW_S + TICK_S / 2
-"""How long the driver is quiet after a request. Until then the health check would have nothing to do."""
+"""How long the driver is quiet after a request. Until then the supervisor would have nothing to do."""
 LONG_TICK_S: Final = SLOW_S / 2
-"""The same while responses are slow. Short ticks of many clients would make them slower still."""
+"""The time between steps while responses are slow. Short ticks of many clients would make them slower still."""
 _CONNECTING_TICK_S: Final = 0.1
-"""The same while the client searches or connects. The responses wake the worker."""
+"""The time between steps while the client searches or connects. The responses wake the worker."""
 IDLE_TICK_S: Final = 1.0
-"""The same while there are only waits for locks and jobs."""
+"""The time between steps while there are only waits for locks and jobs."""
 _FRESH_S: Final = 0.001
 """After a longer pause a step reads before it sends. A write to a closed connection would be in doubt for no reason."""
 CLOSE_S: Final = 0.5
@@ -83,18 +78,10 @@ only one of these waits."""
 _OUTAGE_S: Final = 10.0
 """A client without a timeout assumes an outage after this time without a response."""
 _REPORT_S: Final = SLOW_S / 6
-"""How often exchanges tell the search and the health check that the leader serves. Both trust that for much longer."""
+"""How often exchanges tell the supervisor that the leader serves. It trusts that for much longer."""
 _BATCHED_KINDS: Final = {code: (READ,) if kind == READ else () for code, kind in KINDS.items()}
 """The code of a lone call -> `_responses_due` during its exchange, unless it is a write."""
 _WRITES: Final = (WRITE,)
-_NOT_LEADER: Final = "the node that responds is not known to lead the client's cluster"
-_RACE_PING: Final = ClientRequest(id=1 << 30, call=PING)
-"""The first request on each connection of a race. The session does not know it, and numbers its own from 1."""
-_ROUTE_RETRIES: Final = 3
-"""How often the client connects to its load balancer again before it searches for the leader. The response to the ping
-identifies the cluster and its leader, so this saves the search's TLS handshakes when all clients reconnect at once."""
-_ROUTE_RETRY_S: Final = 2.0
-"""If such a connection is silent for this long, or for a fifth of the timeout, the search begins as well."""
 
 
 class _Notice(PendingCall):
@@ -110,17 +97,16 @@ class Driver(ABC):
 
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         self.cluster = cluster
-        self.worker, self._search, self._timeout = cluster.worker, cluster.search, cluster.timeout
-        self._log = cluster.search.log
+        self.worker = cluster.worker
+        self._search = cluster.search
+        self._timeout = cluster.timeout
         self.io = IoState()
         self.outage = Outage(cluster, self.start_over)
         self._session = ClientSession(cluster.timeout)
-        self._health = HealthCheck(self._session, cluster.search, cluster.timeout)
+        self._supervisor = Supervisor(self._session, cluster.search, cluster.timeout)
         self._breaker = CircuitBreaker(fails_fast, cluster.timeout)
         self._connection: Connection | None = None
-        self._standby: Connection | None = None
-        self._race: ConnectionRace[Connection] | None = None
-        self._route_retries_left = 0
+        """The supervisor's active connection, as of the last `_update_streams`."""
         self._readable: Stream | None = None
         """The stream of `_connection`, once its thread has handed it over."""
         self._inbox: deque[PendingCall] = deque()
@@ -185,19 +171,20 @@ class Driver(ABC):
     @property
     def is_connecting(self) -> bool:
         """Whether calls wait for a search or a race."""
-        return self._search.leader is None or (self._race is not None and not self.io.is_suspended)
+        return self._search.leader is None or (self._supervisor.race is not None and not self.io.is_suspended)
 
     def _quiet_s(self) -> float:
         """For how much longer only a response or a new call needs a step."""
         return max(self._quiet_until - monotonic(), 0.0) if self._is_busy and not self._inbox else 0.0
 
-    def _enqueue(self, call: PendingCall) -> bool:
+    def enqueue(self, call: PendingCall) -> bool:
         """Add the call to the inbox, unless it has begun. Returns whether it needs a step. Raises NotApplied."""
         if call.is_submitted:
             return False
         if refusal := self.worker.refusal():
             raise call.error(*refusal)
-        call.is_submitted, is_first = True, not self._inbox
+        is_first = not self._inbox
+        call.is_submitted = True
         self._inbox.append(call)
         if self.worker.is_closed and call.withdraw():  # closed meanwhile: no step reads the inbox any more
             raise call.error(*CLOSED)
@@ -210,7 +197,7 @@ class Driver(ABC):
     def submit(self, call: PendingCall) -> None:
         """Begin a call for which the caller runs no steps. Raises NotApplied."""
         self.worker.is_persistent = call.needs_worker = True
-        if self._enqueue(call) or not self._is_supervised:
+        if self.enqueue(call) or not self._is_supervised:
             try:
                 self.worker.wake()
             except RuntimeError as error:  # the system cannot start a thread
@@ -261,7 +248,7 @@ class Driver(ABC):
     def unfinished_calls(self) -> list[PendingCall]:
         calls: list[PendingCall] = []
         if self.worker.loss() is None:
-            self.run_step(True, lambda: calls.extend([*self._session.calls(), *self._inbox.copy()]), -1)
+            self.run_step(lambda: calls.extend([*self._session.calls(), *self._inbox.copy()]), reads=True, seconds=-1)
         return [call for call in calls if type(call) is not _Notice]
 
     def start_over(self) -> None:
@@ -270,7 +257,8 @@ class Driver(ABC):
 
         def forget_cluster() -> None:
             self._disconnect()
-            self._session.id, self._session.etcd_api_enabled = 0, False
+            self._session.id = 0
+            self._session.etcd_api_enabled = False
             self._search.forget_cluster()
 
         self.worker.post(partial(self._run_own_step, forget_cluster))
@@ -285,7 +273,7 @@ class Driver(ABC):
         try:
             if not self.is_nested():
                 self._close()
-                self._log.flush()
+                self._search.log.flush()
         finally:
             if not self.worker.is_over:
                 with suppress(RuntimeError):  # the system cannot start a thread
@@ -308,7 +296,7 @@ class Driver(ABC):
             seconds = min(CLOSE_S + self._search.distance_s, self._timeout)
             self._inbox.append(last := PendingCall(Code.CLOSE_SESSION, b"", b"", b"", monotonic() + seconds))
             for _ in range(math.ceil(seconds / _CLOSE_TICK_S)):
-                self.run_step(True)
+                self.run_step(reads=True)
                 if last.wait(_CLOSE_TICK_S) or self.worker.is_over:
                     break
         self._run_own_step(partial(self._fail_all, *CLOSED))
@@ -316,13 +304,16 @@ class Driver(ABC):
 
     # ---- I/O steps ---------------------------------------------------------------------------------------------------
 
-    def run_step(self, reads: bool, work: Callable[[], object] | None = None, seconds: float = LONG_TICK_S) -> None:
-        """`reads`: something may have arrived. If the lock is not free within `seconds`, the worker runs the step."""
+    def run_step(self, work: Work | None = None, *, reads: bool = False, seconds: float = LONG_TICK_S) -> None:
+        """Run an I/O step that includes `work`. `reads`: something may have arrived. If the lock is not free within
+        `seconds` (-1: no limit), the worker runs the step."""
         self._locked(self._step, reads, work, seconds)
 
     def _locked(self, step: Callable[[A, B], Any], first: A, second: B, seconds: float) -> Any:
         """Run a step with these two arguments, and return its result; PENDING if it has not got the lock."""
-        thread, lock, owners = threading.get_ident(), self.worker.lock, self.io.owners
+        thread = threading.get_ident()
+        lock = self.worker.lock
+        owners = self.io.owners
         if thread in owners:
             self._wake_worker()
             return PENDING
@@ -346,27 +337,29 @@ class Driver(ABC):
             raise
         return result
 
-    def _run_own_step(self, work: Callable[[], object], reads: bool = False) -> None:
+    def _run_own_step(self, work: Work, *, reads: bool = False) -> None:
         """Run a step in a thread that does not wait for the socket afterwards."""
-        self.run_step(reads, work, -1)
+        self.run_step(work, reads=reads, seconds=-1)
         self._find_reader()
 
-    def _step(self, reads: bool, work: Callable[[], object] | None) -> None:
-        io, health = self.io, self._health
+    def _step(self, reads: bool, work: Work | None) -> None:
+        io = self.io
         needs_repair = io.step == "running" or io.bug is not None
-        io.step, io.is_suspended = "running", False
+        io.step = "running"
+        io.is_suspended = False
         if self._session.exchange is not None:
             self._session.adopt_exchange()
         if needs_repair:
             self._repair()
         now = monotonic()
-        if self._readable is not None and (reads or not (self._is_busy or 0 < now - health.responded_at < _FRESH_S)):
+        is_fresh = 0 < now - self._supervisor.responded_at < _FRESH_S
+        if self._readable is not None and (reads or not (self._is_busy or is_fresh)):
             self._readable.read()
         if not self._is_busy:
             self._breaker.waiting_since = now
         self._complete_step(now, work)
 
-    def _complete_step(self, now: float, work: Callable[[], object] | None = None) -> None:
+    def _complete_step(self, now: float, work: Work | None = None) -> None:
         self._responses_due = ()  # first: a call that is not in the inbox yet needs another step
         self._quiet_until = 0.0
         if self._inbox or self._abandoned:
@@ -390,42 +383,58 @@ class Driver(ABC):
 
     def _begin_exchange(self, lone: LoneCall, stream: Stream) -> bool:
         """A step that sends the call if the driver is idle. Returns whether it has."""
-        io, health, now = self.io, self._health, monotonic()
+        io = self.io
+        now = monotonic()
         stream.ends_wait = False  # before the inbox is read
         if self._is_busy or self._inbox or io.step == "running" or io.bug is not None or self.worker.is_closed:
             return False
-        if stream is not self._readable or self._breaker.why_open or now > health.status_due_at:
+        if stream is not self._readable or self._breaker.why_open or now > self._supervisor.status_due_at:
             return False
-        io.step, io.is_suspended = "running", False
-        if not 0 < now - health.responded_at < _FRESH_S:
+        io.step = "running"
+        io.is_suspended = False
+        if not 0 < now - self._supervisor.responded_at < _FRESH_S:
             stream.read()
         if (request := self._session.begin_exchange(lone, now)) is not None:
-            self._is_busy, self._breaker.waiting_since = True, now
-            self._batches_until, self._quiet_until = now + TICK_S, min(now + QUIET_S, lone[4])
-            self._responses_due = _BATCHED_KINDS.get(lone[0], _WRITES)
+            code, _, _, _, deadline, _, _ = lone
+            self._is_busy = True
+            self._breaker.waiting_since = now
+            self._batches_until = now + TICK_S
+            self._quiet_until = min(now + QUIET_S, deadline)
+            self._responses_due = _BATCHED_KINDS.get(code, _WRITES)
             stream.send_now(request)
         io.step = "complete"
         return request is not None
 
     def _end_exchange(self, lone: LoneCall, stream: Stream) -> Any:
         """A step that reads. It returns the call's result, or PENDING if the call has become an ordinary one."""
-        io, session, connection = self.io, self._session, self._connection
+        io = self.io
+        session = self._session
+        connection = self._connection
         if session.exchange is not lone or connection is None or io.step == "running" or io.bug is not None:
-            self._step(True, None)
+            self._step(reads=True, work=None)
             return PENDING
-        io.step, io.is_suspended = "running", False
-        data, now = stream.read_response(), monotonic()
+        io.step = "running"
+        io.is_suspended = False
+        data = stream.read_response()
+        now = monotonic()
         result = PENDING if data is None else session.end_exchange(lone, data, now)
         if result is PENDING:
             session.adopt_exchange()
-            stream.read() if data is None else self._receive(connection, data)
+            if data is None:
+                stream.read()
+            else:
+                self._receive(connection, data)
         else:
-            if now >= self._report_at or self._timeout >= NO_TIMEOUT_S:
-                self._report_response(connection, True, now)
-            self._health.responded_at = self._breaker.waiting_since = now
+            if now >= self._report_at:
+                self._report_at = now + _REPORT_S
+                self._supervisor.on_response(connection, now, is_success=True)
+            if self._timeout >= NO_TIMEOUT_S:
+                self.outage.end()
+            self._supervisor.responded_at = self._breaker.waiting_since = now
             self._responses_due = ()  # before the inbox is read
             if not (self._inbox or session.finished):
-                self._is_busy, io.step = False, "complete"
+                self._is_busy = False
+                io.step = "complete"
                 return result
         self._complete_step(now)
         return result
@@ -434,13 +443,16 @@ class Driver(ABC):
         self._session.repair(submitted := self._inbox.copy())
         for _ in submitted:
             self._inbox.popleft()
-        self._reconnect("an exception has interrupted the client")
+        self._supervisor.reconnect("an exception has interrupted the client")
+        self._update_streams()
         if self.io.bug is not None:
             self._session.fail_all("INTERNAL", f"the client has failed: {self.io.bug!r}")
-            self._session.id, self.io.bug = 0, None
+            self._session.id = 0
+            self.io.bug = None
 
     def _read_inbox(self) -> None:
-        inbox, session = self._inbox, self._session
+        inbox = self._inbox
+        session = self._session
         while inbox:
             if self._breaker.why_open:
                 session.fail(inbox[0], "UNAVAILABLE", self._breaker.why_open)
@@ -455,7 +467,7 @@ class Driver(ABC):
         if self._readable is not None:  # the responses may have arrived while the process was paused
             self._readable.read()
         for call in self._session.late_calls(now):
-            code, text = self._why_late(call)
+            code, text = self._supervisor.why_late(call)
             self._session.fail(call, code, text)
             self._breaker.on_timeout(text, now)
 
@@ -464,17 +476,18 @@ class Driver(ABC):
             return False
         if self._breaker.why_open:
             return next(self._session.calls(), None) is None
-        return (
-            now >= self._health.responded_at + _PROBE_INTERVAL_S and bool(self._connection) and self._session.is_idle()
-        )
+        is_due = now >= self._supervisor.responded_at + _PROBE_INTERVAL_S
+        return is_due and self._connection is not None and self._session.is_idle()
 
     def _send(self, now: float) -> None:
-        session, waited = self._session, NEVER
+        session = self._session
+        waited = NEVER
         if self._connection is not None:
             requests = session.next_requests(now)
             kinds, waited = session.awaited(now)
             if waited < TICK_S:  # before sending, which lets other threads run
-                self._batches_until, self._responses_due = now - waited + TICK_S, kinds
+                self._batches_until = now - waited + TICK_S
+                self._responses_due = kinds
             if not session.has_unsent():
                 self._quiet_until = min(now - waited + QUIET_S, session.next_deadline)
             send = self._connection.stream.send if self._readable is None else self._readable.send_now
@@ -490,7 +503,7 @@ class Driver(ABC):
     def _needs_worker(self, waited: float, now: float) -> bool:
         return (
             waited > LONG_TICK_S
-            or now > self._health.status_due_at
+            or now > self._supervisor.status_due_at
             or self._readable is None
             or bool(self._breaker.why_open)
         )
@@ -498,14 +511,13 @@ class Driver(ABC):
     # ---- the worker's thread -----------------------------------------------------------------------------------------
 
     def _tick(self) -> float:
-        """Returns when to call this again."""
-        now, wake_at = monotonic(), list[float]()
+        """Run the worker's I/O step. Returns when to call this again."""
+        session = self._session
+        wake_at: list[float] = []
         with self.worker.lock:
+            now = monotonic()
             self._is_supervised = True
-            self._run_own_step(lambda: wake_at.append(self._supervise(now)), self._session.waited(now) >= TICK_S)
-            session = self._session
-            if self._race is not None and not self._is_busy and now >= self._race.expires_at:
-                self._end_race()
+            self._run_own_step(lambda: wake_at.append(self._supervise(now)), reads=session.waited(now) >= TICK_S)
             self._is_supervised = self._is_busy and not self._is_left_to_callers(now)
             if self._is_busy and not self._is_supervised:  # until now `submit` has relied on the next tick
                 self._is_supervised = any(call.needs_worker for call in self._inbox.copy())
@@ -513,8 +525,8 @@ class Driver(ABC):
                 self._closes_when_idle = False
                 self.close()
             if not self._is_supervised:
-                if self._race is not None:
-                    return max(self._race.expires_at, now + TICK_S)
+                if (race := self._supervisor.race) is not None:
+                    return max(race.expires_at, now + TICK_S)
                 return now + IDLE_TICK_S if self.waits and self._connection and not self._readable else NEVER
             return min(*wake_at, session.next_deadline, now + self._tick_s(session.waited(now)))
 
@@ -531,170 +543,37 @@ class Driver(ABC):
         return self._spaced(_CONNECTING_TICK_S) if is_connecting else TICK_S
 
     def _supervise(self, now: float) -> float:
+        """Poll the supervisor, and carry out its decisions. Returns when to call this again."""
+        supervisor = self._supervisor
         if self._connection is None and self._search.is_refused():
             self._breaker.why_open = ""
             for call in [*self._session.calls()]:
-                self._session.fail(call, *self._why_late(call))
+                self._session.fail(call, *self._supervisor.why_late(call))
         if self._timeout >= NO_TIMEOUT_S:
             self._check_outage(now)
-        return self._check_connection(self._connection, now) if self._connection else self._connect(now)
+        is_silent = False
+        if self._connection is not None and supervisor.late_at(now) <= now:
+            is_silent = self._connection.ping(self._session, supervisor.responded_at, now)
+        poll_at = supervisor.poll(now, is_silent)
+        self._update_streams()
+        if self._connection and not self._session.etcd_api_enabled and self._search.trusted(now):
+            self._breaker.why_open = ""  # a cluster without etcd's API can't respond to a probe
+        return min(poll_at, self._search.poll()) if supervisor.needs_search else poll_at
 
     def _check_outage(self, now: float) -> None:
         """Without a timeout no call fails, so no waiting call can notice an outage or a restore by itself."""
         call = next(self._session.calls(), None)
         if call is not None and now > self._breaker.waiting_since + _OUTAGE_S:
             self._breaker.waiting_since = now
-            self.outage.begin(call.error(*self._why_late(call)))
+            self.outage.begin(call.error(*self._supervisor.why_late(call)))
             try:
                 self.outage.follow_restore()
             except NotApplied as error:
-                self._session.fail_all(error.code, str(error))
-
-    def _why_late(self, call: PendingCall) -> tuple[str, str]:
-        connection, failure = self._connection, self._session.failure
-        if connection and not call.was_sent and self._session.awaits_etcd_api():
-            return "FAILED_PRECONDITION", f"the cluster does not serve this yet, or a member {TOO_OLD}"
-        if connection and (failure is None or self._session.awaited(0.0)[1] != NEVER):
-            return "DEADLINE_EXCEEDED", gave_up(f"{connection.leader.address}: no response in time", self._timeout)
-        if self._race is not None and (leader := self._search.leader) is not None and failure is None:
-            return "DEADLINE_EXCEEDED", gave_up(f"{leader.address}: no response in time", self._timeout)
-        if failure is not None and not self._search.has_found_none:
-            return failure[0], gave_up(failure[1], self._timeout)
-        return self._search.why_no_leader(self._timeout)
-
-    def _connect(self, now: float) -> float:
-        """Open a stream to the leader, or search for the leader. Returns when to call this again."""
-        session = self._session
-        if session.is_idle():
-            self._search.reset()
-            self._stand_by(None)
-            return NEVER
-        if now < session.retry_at:
-            return session.retry_at
-        if session.failure is not None and all(call.deadline < now + SHORTEST_ATTEMPT_S for call in session.calls()):
-            return NEVER
-        if (route := self._route_for_race()) is not None:
-            return self._run_race(route, now)
-        self._end_race()
-        if (leader := self._search.trusted()) is None:
-            self._stand_by(self._search.presumed_leader())
-            return self._search.poll()
-        self._stand_by(None if self._standby and self._standby.state is ConnectionState.CLOSED else leader)
-        connection, self._standby = self._standby or self._open(leader), None
-        self._activate(connection)
-        return self._check_connection(connection, now)
-
-    def _activate(self, connection: Connection) -> None:
-        self._connection, connection.state = connection, ConnectionState.ACTIVE
-        self._end_race(connection)
-        self._session.connect(connection.leader.address)
-        self._health.on_connect()
-        self._route_retries_left = _ROUTE_RETRIES
-        self._learn_features(connection.leader)
-        self._log.add("%s: sending calls on a new connection", connection.leader.address)
-
-    def _route_for_race(self) -> KnownMember | None:
-        """Return the route on which a race should begin or continue, or None if the client connects without one."""
-        leader = self._search.leader
-        if leader is not None and self._health.needs_race(leader):
-            return leader
-        may_retry = leader is None and self._route_retries_left > 0 and not self._session.suspects_size_limit
-        return self._search.last_balanced_route() if may_retry or self._race is not None else None
-
-    def _run_race(self, leader: KnownMember, now: float) -> float:
-        """Open connections through a load balancer until one responds. Returns when to call this again."""
-        self._stand_by(None)
-        if self._race is not None and any(each.leader.address != leader.address for each in self._race.candidates):
-            self._end_race()
-        if self._race is not None and now < self._race.next_at:
-            return self._race.next_at
-        response_s, is_racing = leader.response_s, self._race is not None
-        if self._search.leader is None and not is_racing:
-            self._route_retries_left -= 1
-            response_s += min(_ROUTE_RETRY_S, self._timeout / 5)
-        elif self._search.leader is None or not self._search.is_route_confirmed(leader, is_racing):
-            return self._search.poll()
-        self._race = self._race or ConnectionRace(partial(self._open_candidate, leader), response_s)
-        self._race.response_s = response_s
-        return self._race.poll(now)
-
-    def _take_candidate(self, connection: Connection, reply: ClientReply) -> None:
-        """End the race at its first response. The connection gets the calls only if it leads to the client's leader."""
-        search, route, now = self._search, connection.leader, monotonic()
-        if reply.HasField("status"):
-            leader = search.follow_ping(route, reply.status, now - connection.opened_at)
-        else:  # from a node of 1.5.0 or earlier, whose cluster only a search can identify
-            leader = route if search.leader is route else None
-        if leader is not None:
-            connection.leader = leader
-            self._activate(connection)
-            return
-        self._route_retries_left = 0
-        search.suspect(route)
-        if self._is_busy and reply.HasField("status"):
-            self._session.back_off("UNAVAILABLE", f"{route.address}: {_NOT_LEADER}", now)
-        self._reconnect(_NOT_LEADER)
-
-    def _open_candidate(self, leader: KnownMember) -> Connection:
-        self._log.add("%s: checking whether a new connection leads to a member that responds", leader.address)
-        connection = self._open(leader)
-        connection.state, connection.opened_at = ConnectionState.RACING, monotonic()
-        connection.stream.send(_RACE_PING.SerializeToString())
-        return connection
-
-    def _end_race(self, winner: Connection | None = None) -> None:
-        if self._race is not None:
-            self._race.end(winner)
-            self._race = None
-
-    def _stand_by(self, member: KnownMember | None) -> None:
-        """Keep a stream to this member ready, and to no other."""
-        if self._standby is not None and self._standby.leader is not member:
-            self._standby.cancel()
-            self._standby = None
-        if self._standby is None and member is not None:
-            self._standby = self._open(member)
-
-    def _open(self, member: KnownMember) -> Connection:
-        connection = Connection(member)
-        received, ended = partial(self._received, connection), partial(self._ended, connection)
-        connection.stream = self.cluster.access.open(member.address, PATH, received, ended, member.connect_s)
-        return connection
-
-    def _learn_features(self, leader: KnownMember) -> None:
-        """Tell the session which operations the cluster serves."""
-        session, search = self._session, self._search
-        status = (search.leader or leader).status  # the search renews no status of a route that it has left
-        if status is not None and status.serves_requests:
-            session.etcd_api_enabled, session.state_version = True, status.state_version
-        elif search.trusted() is leader:  # a cluster without etcd's API can't respond to a probe
-            self._breaker.why_open = ""
-
-    def _check_connection(self, connection: Connection, now: float) -> float:
-        """Returns when to call this again."""
-        session, search, leader = self._session, self._search, connection.leader
-        self._learn_features(leader)
-        match self._health.check(connection, now):
-            case Health.NEEDS_STATUS:
-                return search.poll()
-            case Health.DEPOSED:
-                self._drop_silent(leader, "ABORTED", "no response, and another member leads now")
-            case Health.DEAD:
-                self._drop_silent(leader, "DEADLINE_EXCEEDED", "no response in time")
-            case _ if search.has_better_route(leader):
-                session.drain()
-                if session.is_drained:
-                    self._reconnect("there is a better route to the leader")
-        left_s = self._health.patience_s(connection) - session.waited(now)
-        return now + left_s if 0 < left_s < LONG_TICK_S else NEVER
-
-    def _drop_silent(self, leader: KnownMember, code: str, reason: str) -> None:
-        self._session.failure = code, f"{leader.address}: {reason}"
-        self._reconnect(reason)
+                self._session.fail_all(cast(CodeName, error.code), str(error))
 
     def _recover(self, bug: BaseException) -> None:
         self.io.report(bug)
-        self.run_step(False)
+        self.run_step()
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
@@ -716,7 +595,8 @@ class Driver(ABC):
     # ---- in an I/O step ----------------------------------------------------------------------------------------------
 
     def _take_over(self, connection: Connection, stream: Stream) -> None:
-        stream.received, stream.ended = partial(self._receive, connection), partial(self._handle_end, connection)
+        stream.received = partial(self._receive, connection)
+        stream.ended = partial(self._handle_end, connection)
         if connection is self._connection:
             connection.stream = self._readable = stream
             self._wake_worker()  # so that it ends
@@ -729,84 +609,55 @@ class Driver(ABC):
         except DecodeError:
             self._handle_end(connection, RpcError(StatusCode.INTERNAL, "the response can't be understood"))
             return
-        if connection.state is ConnectionState.RACING:
-            if reply.id == _RACE_PING.id:
-                self._take_candidate(connection, reply)
-        elif connection is self._connection:
-            if reply.members:
-                self._search.learn(reply.members)
-            if reply.code:
-                code = CODE_NAMES.get(reply.code, "UNKNOWN")
-                self._log.add("%s: request %d has failed with %s", connection.leader.address, reply.id, code)
-            if self.waits:
-                for wakeup in reply.wakeups:
-                    self._wake(wakeup.token, wakeup.revision)
-            now = monotonic()
-            if reply.id == self._session.ping_id:
-                self._health.on_ping_response(connection, now)
-            else:
-                self._report_response(connection, not reply.code, now)
-            if not self._session.receive(reply, now):
-                self._search.suspect(connection.leader)
-            if self._session.is_drained:
-                self._reconnect("a request was refused, or the route has changed")
-
-    def _report_response(self, connection: Connection, is_success: bool, now: float) -> None:
-        self._report_at = now + _REPORT_S
-        self._health.on_response(connection, is_success, now)
-        if is_success:
-            self._breaker.waiting_since, self._breaker.why_open = now, ""
+        if connection.state is ConnectionState.CLOSED:
+            return
+        if self.waits:
+            for wakeup in reply.wakeups:
+                self._wake(wakeup.token, wakeup.revision)
+        now = monotonic()
+        if self._supervisor.receive(connection, reply, now):
+            self._breaker.waiting_since = now
+            self._breaker.why_open = ""
             if self._timeout >= NO_TIMEOUT_S:
                 self.outage.end()
-            if connection.leader.may_be_shared and self._session.response_s:
-                self._search.limit_distance(connection.leader, self._session.response_s)
-        self._search.heard_from(connection.leader)
+        if not (connection is self._connection is self._supervisor.active):
+            self._update_streams()
 
     def _handle_end(self, connection: Connection, status: RpcError) -> None:
-        former, connection.state = connection.state, ConnectionState.CLOSED
-        if former not in (ConnectionState.ACTIVE, ConnectionState.RACING):
-            return
-        code, details = status.code, status.details
-        # A server that stops cancels its streams. gRPC supplies no error text for this.
-        words = "the connection was ended" if code is StatusCode.CANCELLED else " ".join(details.split())
-        text = f"{connection.leader.address}: {words}"
-        if self._is_busy:  # else no attempt has failed: a node ends the stream of an idle client, which ignores pings
-            self._session.back_off("UNAVAILABLE" if code is StatusCode.OK else code.name, text, monotonic())
-        # A load balancer may have chosen a member that is down, which says nothing about the leader.
-        if not (former is ConnectionState.RACING and code is StatusCode.UNAVAILABLE and self._search.trusted()):
-            self._search.suspect(connection.leader)
-        if former is ConnectionState.RACING and code is not StatusCode.UNAVAILABLE:
-            self._route_retries_left = 0  # a refusal, which the search explains
-        is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
-        if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:
-            self._session.request_was_too_large(text)
-        elif kind_of(details) is FailureKind.STREAM_TOO_LARGE:
-            self._session.stream_was_cut(text)
-        elif code is StatusCode.INTERNAL:  # once the response has begun, nginx can only reset the stream
-            self._session.stream_was_cut()
-        # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server may
-        # have processed the others.
-        self._reconnect(loggable(status), was_refused=is_exhausted and status.had_no_effect)
+        if connection.state is not ConnectionState.CLOSED:
+            self._supervisor.on_end(connection, status, monotonic())
+            self._update_streams()
 
-    def _reconnect(self, reason: str, was_refused: bool = False) -> None:
-        """Disconnect, and log why. The worker connects again as soon as there are calls."""
-        self._disconnect(was_refused)
-        pending = "retrying the pending calls" if self._session.has_unsent() else "no call is pending"
-        self._log.add("the connection has ended: %s; %s", reason, pending)
+    def _disconnect(self) -> None:
+        self._supervisor.disconnect()
+        self._update_streams()
 
-    def _disconnect(self, was_refused: bool = False) -> None:
-        """It is idempotent, and waits for no lock of the stream."""
-        self._session.disconnect(was_refused)
-        self._stand_by(None)
-        self._end_race()
-        if (connection := self._connection) is not None:
-            connection.cancel()
+    def _update_streams(self) -> None:
+        """Open and cancel streams as the supervisor has decided. It is idempotent, and cancelling waits for no lock."""
+        supervisor = self._supervisor
+        for connection in supervisor.connections.copy():
+            if connection.state is ConnectionState.CLOSED:
+                if connection.has_stream:
+                    connection.stream.cancel()
+                del supervisor.connections[connection]
+            elif not connection.has_stream:
+                self._open_stream(connection)
+        if self._connection not in (None, supervisor.active):
             if self._readable is not None:
                 self._readable.finish()
             for token in self.waits.copy():
                 self._wake(token, 0)
-            self._readable = self._connection = None
+            self._readable = None
             self._is_supervised = False  # so that the worker is woken if there are calls
+        self._connection = supervisor.active
+
+    def _open_stream(self, connection: Connection) -> None:
+        leader = connection.leader
+        callbacks = partial(self._received, connection), partial(self._ended, connection)
+        connection.stream = self.cluster.access.open(leader.address, PATH, *callbacks, leader.connect_s)
+        connection.has_stream = True
+        if connection.needs_greeting:
+            connection.stream.send(GREETING.SerializeToString())
 
     def _wake(self, token: int, revision: int) -> None:
         if (wake := self.waits.get(token)) is not None:
@@ -814,6 +665,6 @@ class Driver(ABC):
             if self.waits.get(token) is wake:
                 self.waits.pop(token, None)
 
-    def _fail_all(self, code: str, text: str) -> None:
+    def _fail_all(self, code: CodeName, text: str) -> None:
         self._session.fail_all(code, text)
         self._disconnect()

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from google.protobuf.message import DecodeError
 
 from raftkv.client.errors import OutcomeUnknown
-from raftkv.client.failures import FailureKind, kind_of, plain
+from raftkv.client.failures import CodeName, FailureKind, kind_of, plain
 from raftkv.client.pipeline.calls import (
     CALL,
     GET_MANY,
@@ -38,9 +38,9 @@ from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, OperationResult
 
-CODE_NAMES: Final = {code.value[0]: code.name for code in StatusCode}
+CODE_NAMES: Final = {code.value[0]: cast(CodeName, code.name) for code in StatusCode}
 
-_OLD_REFUSALS: Final[dict[object, str]] = {
+_OLD_REFUSALS: Final[dict[object, CodeName]] = {
     FailureKind.OUTDATED_MEMBER: "FAILED_PRECONDITION",
     FailureKind.DENIED: "PERMISSION_DENIED",
 }
@@ -112,7 +112,7 @@ def write_result(code: Any, is_done: bool, result: OperationResult) -> Any:
     return Applied(is_done, result.value, result.response)
 
 
-def write_error(status: int, result: OperationResult) -> tuple[str, str]:
+def write_error(status: int, result: OperationResult) -> tuple[CodeName, str]:
     """The status and text for a write that has failed in the state machine."""
     if (number := result.value) in ERRORS:
         error = error_of(number, result.response)
@@ -122,7 +122,7 @@ def write_error(status: int, result: OperationResult) -> tuple[str, str]:
     return "UNKNOWN", f"error {number}, which this client is too old to know"  # clients may be upgraded after the nodes
 
 
-def refusals(leader: str, reply: ClientReply) -> Iterator[tuple[str, str]]:
+def refusals(leader: str, reply: ClientReply) -> Iterator[tuple[CodeName, str]]:
     """The status and text for each operation or key that the leader has REFUSED."""
     for reason, number in zip_longest(reply.refused, reply.refusal_codes):
         code = CODE_NAMES.get(number, "UNKNOWN") if number else _OLD_REFUSALS.get(kind_of(reason), "INVALID_ARGUMENT")

@@ -34,7 +34,7 @@ from itertools import chain, takewhile
 from math import inf
 from typing import Any, Final
 
-from raftkv.client.failures import NO_EFFECT, FailureKind, kind_of, plain
+from raftkv.client.failures import NO_EFFECT, CodeName, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
 from raftkv.client.pipeline.calls import (
     CALL,
@@ -196,7 +196,7 @@ class ClientSession:
         moment. Until then such calls wait, and so do the writes behind them."""
         self.state_version = 0
         """By the leader's status. A call that needs a later version fails without being sent."""
-        self.failure: tuple[str, str] | None = None
+        self.failure: tuple[CodeName, str] | None = None
         """If the last attempt has failed: the name of a gRPC status, and the reason."""
         self.retry_at = 0.0
         """The earliest time for the next stream."""
@@ -241,14 +241,14 @@ class ClientSession:
             self.next_deadline = call.deadline
         return queue.appendleft(call) if call.kind == METHOD and call.key in _URGENT else queue.append(call)
 
-    def fail(self, call: PendingCall, code: str, text: str) -> None:
+    def fail(self, call: PendingCall, code: CodeName, text: str) -> None:
         """End the call, unless it has ended. Its error says whether it may have been applied."""
         if call.outcome is PENDING and self._claim(call):
             if call.in_doubt and call.sequence:
                 self._abandoned.add(call.sequence)
             self._finish(call, call.error(code, text))
 
-    def fail_all(self, code: str, text: str) -> None:
+    def fail_all(self, code: CodeName, text: str) -> None:
         for call in [*self.calls()]:
             self.fail(call, code, text)
 
@@ -345,7 +345,7 @@ class ClientSession:
                 self._retry(request.calls)
         self._stream = None
 
-    def back_off(self, code: str, text: str, now: float) -> None:
+    def back_off(self, code: CodeName, text: str, now: float) -> None:
         """An attempt has failed. The pause before the next stream grows with each failure in a row."""
         if self.failure is None:
             self._backoff = Backoff()
@@ -810,8 +810,8 @@ def _had_no_effect(calls: Iterable[PendingCall]) -> None:
 
 
 def _write_error(
-    call: PendingCall, status: int, result: OperationResult, refusal: tuple[str, str] | None
-) -> tuple[str, str] | None:
+    call: PendingCall, status: int, result: OperationResult, refusal: tuple[CodeName, str] | None
+) -> tuple[CodeName, str] | None:
     """Return the error of a write that this attempt has not applied, or None if it may be sent again. Also records
     what the status proves about earlier attempts."""
     if status in (Status.FAILED, Status.NO_SPACE):

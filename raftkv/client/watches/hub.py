@@ -12,7 +12,6 @@ these checks fail for long, the hub logs that. If the cluster has been replaced,
 from __future__ import annotations
 
 import logging
-import random
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -24,8 +23,9 @@ from raftkv.client.background import poll
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.failures import OTHER_CLUSTER, Cause, FailureKind, kind_of, plain, received_error
-from raftkv.client.known_member import Route
 from raftkv.client.outage import STALL
+from raftkv.client.race import TimeoutBackoff
+from raftkv.client.routes import may_be_relayed, watch_address
 from raftkv.client.search import Backoff
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, Task, current_scheduler, sleep, spawn
@@ -44,10 +44,6 @@ _STEPS: Final = 8
 """To check a member, the hub asks for its progress every `_STEP_S` seconds. After this many requests in a row without
 progress, it switches to another member. It counts requests instead of time, because the event loop may have been
 blocked meanwhile."""
-_MAX_STEPS: Final = 240
-"""The upper limit for the number of these requests. The number doubles each time a member has responded but was too
-slow, because a member may need long to search its history. An event or a successful check resets the number to
-`_STEPS`."""
 _RETRIES_PER_STEP: Final = 32
 """So many watches that wait at a member's limit are asked for again in each step."""
 _IDLE_S: Final = 30.0
@@ -133,9 +129,10 @@ class RemoteWatchHub:
         self._task: Task | None = None
         self.cluster_id = 0
         """The cluster's id in etcd's API; 0: not known yet."""
-        self._steps = _STEPS
-        self._is_heard = False
-        """The member has responded since this was last set to False."""
+        self._backoff = TimeoutBackoff()
+        """It multiplies `_STEPS`, because a member may need long to search its history."""
+        self._heard_revision: int | None = None
+        """The member's revision, if it has responded since this was last set to None."""
         self._has_moved = False
         """The member has created a watch or sent events since this was last set to False."""
         self._news = Signal()
@@ -175,7 +172,8 @@ class RemoteWatchHub:
             self._has_reported_outage = False
             outage.end()
         self._missed_revision = min(self._missed_revision, response.header.revision)  # a restore lowers the revision
-        before, self.cluster_id = self.cluster_id, response.header.cluster_id
+        before = self.cluster_id
+        self.cluster_id = response.header.cluster_id
         if before not in (0, self.cluster_id):
             self._end_all(_other_cluster())
         return response
@@ -194,7 +192,8 @@ class RemoteWatchHub:
             watcher.fail(_other_cluster())
             return
         self._last_id += 1
-        watcher.id, watcher.is_created = self._last_id, False
+        watcher.id = self._last_id
+        watcher.is_created = False
         self._watchers[watcher.id] = watcher
         if self._stream is not None:
             self._create(self._stream, watcher)
@@ -251,24 +250,25 @@ class RemoteWatchHub:
         try:
             if not self.cluster_id:
                 await self._check_login()
-            tried, backoff = set[str](), Backoff()
+            search = self._store.cluster.search
+            tried: set[str] = set()
+            pauses = Backoff()
             while self._watchers:
                 is_retry = bool(tried)
-                address = self._choose(tried)
+                of_leader = self._prefers_leader or any(watcher.needs_leader for watcher in self._watchers.values())
+                address = watch_address(search.members, search.leader, tried, of_leader=of_leader)
                 tried.add(address)
-                if await self._serve(address, is_retry):
-                    tried, backoff = {address}, Backoff()
-                    if self._watchers and self._may_be_relayed():
-                        # All clients may be reconnecting. Their renewals go first, and they learn of a new leader.
-                        await self._revision_now()
-                elif self._doubts_cluster:
-                    self._doubts_cluster = False
-                    await self._revision_now()
-                elif self._watchers and self._store.cluster.access.login is not None:
+                self._doubts_cluster = False
+                if has_served := await self._serve(address, is_retry):
+                    tried = {address}
+                    pauses = Backoff()
+                needs_leader = self._doubts_cluster or (self._prefers_leader and not has_served)
+                if self._store.cluster.access.login is not None and not (has_served or self._doubts_cluster):
                     await self._check_login()
-                elif self._watchers and (self._prefers_leader or self._may_be_relayed()):
-                    await self._revision_now()  # waits for a leader, and logs an outage
-                await sleep(backoff.next_seconds())
+                elif self._watchers and (needs_leader or may_be_relayed(search.members, search.leader)):
+                    # This waits for a leader, and logs an outage. If all clients reconnect, their renewals go first.
+                    await self._revision_now()
+                await sleep(pauses.next_seconds())
         except NotApplied as refusal:
             error = refusal
         finally:
@@ -278,7 +278,8 @@ class RemoteWatchHub:
             self._end_all(error)
 
     async def _warn_while_stale(self) -> None:
-        self._confirmed_at, has_warned = now(), False
+        self._confirmed_at = now()
+        has_warned = False
         while True:
             slept_at = now()
             await sleep(_CHECK_S)
@@ -306,32 +307,8 @@ class RemoteWatchHub:
                     self.remove(watcher)
                     watcher.fail(error)
 
-    def _choose(self, tried: set[str]) -> str:
-        """Choose the leader if this hub prefers it or a watcher needs it, otherwise a random member. Avoid members that
-        have failed recently if there is another one."""
-        members = self._store.cluster.search.members
-        responding = [member.address for member in members if member.is_shared or not member.error]
-        addresses = responding if responding and self._may_be_relayed() else [member.address for member in members]
-        untried = [address for address in addresses if address not in tried]
-        if not untried:
-            tried.clear()
-            untried = addresses
-        wants_leader = self._prefers_leader or any(watcher.needs_leader for watcher in self._watchers.values())
-        leader = self._store.cluster.search.leader if wants_leader else None
-        if leader is not None and leader.address in untried:
-            return leader.address
-        proven = [address for address in untried if address in responding] if tried else []
-        return random.SystemRandom().choice(proven or untried)
-
-    def _may_be_relayed(self) -> bool:
-        """If so, the addresses that the members advertise probably lead nowhere for this client."""
-        search = self._store.cluster.search
-        if (leader := search.leader) is None:
-            return any(member.may_be_shared for member in search.members)
-        return leader.route is not Route.DIRECT
-
     async def _connect(self, address: str, is_retry: bool) -> MemberStream:
-        """Raises StreamEnded."""
+        """Open a stream, by a race if a load balancer may choose a hung member. Raises StreamEnded."""
         cluster = self._store.cluster
         cluster.search.log.add("%s: connecting for %d watches", address, len(self._watchers))
         for member in cluster.search.members:
@@ -341,7 +318,8 @@ class RemoteWatchHub:
 
     async def _serve(self, address: str, is_retry: bool) -> bool:
         """Serve the watchers from one member until the connection ends. Returns whether the member has responded."""
-        has_served, log = False, self._store.cluster.search.log
+        has_served = False
+        log = self._store.cluster.search.log
         try:
             stream = self._stream = await self._connect(address, is_retry)
         except StreamEnded as ended:
@@ -361,7 +339,7 @@ class RemoteWatchHub:
                     is_lagging = response.created and response.header.revision < self._missed_revision
                     if is_lagging or response.header.cluster_id != self.cluster_id:
                         self._doubts_cluster = True
-                        return False
+                        raise StreamEnded("the member still lags, or belongs to another cluster")
                     self._take(response, address)
                     has_served = True
                 self._news.set()
@@ -384,7 +362,7 @@ class RemoteWatchHub:
                 self._create(stream, watcher)
 
     def _take(self, response: rpc.WatchResponse, address: str) -> None:
-        self._is_heard = True
+        self._heard_revision = response.header.revision
         id = response.watch_id
         if response.created and self._asked:
             id = self._asked.popleft()  # a response that refuses the watch does not have its id
@@ -411,7 +389,8 @@ class RemoteWatchHub:
             revision = response.compact_revision
             watcher.fail(Compacted(revision) if revision else self._refusal(watcher, response.cancel_reason))
         elif response.events:
-            self._has_moved, self._steps = True, _STEPS
+            self._has_moved = True
+            self._backoff.reset()
             watcher.next_revision = response.events[-1].kv.mod_revision + 1
             watcher.take(response.events)
 
@@ -439,11 +418,9 @@ class RemoteWatchHub:
             if self._watchers:
                 needed_at = began
                 if not await self._is_current(stream, began):
-                    if any(watcher.is_created for watcher in self._watchers.values()):
-                        self._steps = min(2 * self._steps, _MAX_STEPS)
                     stream.cancel("the member does not follow the leader")
                     return
-                self._steps = _STEPS
+                self._backoff.reset()
             elif began - needed_at > _IDLE_S:
                 stream.cancel("not needed")
                 return
@@ -468,23 +445,31 @@ class RemoteWatchHub:
         """Whether the member has sent all watchers the changes that were acknowledged before `began`. If there is no
         leader to ask for the revision, it is enough that the member responds."""
         asking = spawn(self._revision_now())
-        silent = revision = 0
+        search = self._store.cluster.search
+        steps = revision = 0
+        reported: set[int | None] = set()
         try:
-            while silent < self._steps + self._store.cluster.search.distance_s // _STEP_S and self._watchers:
-                self._is_heard = self._has_moved = False
+            while steps < self._backoff.factor * _STEPS + search.distance_s // _STEP_S and self._watchers:
+                self._heard_revision = None
+                self._has_moved = False
                 self._retry_at_limit(stream)
                 stream.send(_PROGRESS)
                 await sleep(_STEP_S)
+                reported.add(self._heard_revision)
+                is_heard = self._heard_revision is not None
                 if not asking.ended.is_set():  # the read may have to wait for a new leader
-                    silent = 0 if self._is_heard else silent + 1
+                    steps = 0 if is_heard else steps + 1
                     continue
-                revision, watchers = await asking.result(), [*self._watchers.values()]
-                if self._is_heard and all(watcher.next_revision > revision for watcher in watchers):
-                    for watcher in watchers if revision else ():
+                revision = await asking.result()
+                if is_heard and all(watcher.next_revision > revision for watcher in self._watchers.values()):
+                    for watcher in self._watchers.values() if revision else ():
                         watcher.confirmed_at = self._confirmed_at = began
                     return True
-                silent = 0 if self._has_moved else silent + 1
-            self._missed_revision = max(self._missed_revision, revision)
+                steps = 0 if self._has_moved else steps + 1
+            self._missed_revision = max(self._missed_revision, revision) if self._watchers else 0
+            is_stuck = len(reported) == 1 and None not in reported  # it responds, so more time would not help
+            if not is_stuck and any(watcher.is_created for watcher in self._watchers.values()):
+                self._backoff.on_silence()
             return not self._watchers
         finally:
             asking.cancel()

@@ -106,13 +106,15 @@ async def race_streams(address: str, open_stream: OpenStream, response_s: float,
         stream.send(ping)
         return stream
 
-    news, race, winner = Signal(), ConnectionRace(connect, response_s), None
+    news = Signal()
+    race = ConnectionRace[MemberStream]()
+    winner = None
     until = monotonic() + CONNECT_S + 2 * response_s
     try:
         while (first := next((each for each in race.candidates if each.has_news), None)) is None:
             if (now := monotonic()) >= until:
                 raise StreamEnded("no response in time")
-            await news.wait(race.poll(now) - now)
+            await news.wait(race.poll(connect, response_s, now) - now)
             news.clear()
         await first.receive()
         winner = first

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from raftkv import Client, NotApplied
-from raftkv.client.pipeline import connection, session
+from raftkv.client.pipeline import session, supervisor
 from raftkv.rpc.stream import Stream
 from raftkv.testing import RaftCluster
 from tests.client.pipeline.together import LONG, script
@@ -27,7 +27,7 @@ def node():
 
 @pytest.fixture
 def proxy(node, monkeypatch):
-    monkeypatch.setattr(connection, "_SILENCE_S", 0.2)
+    monkeypatch.setattr(supervisor, "_SILENCE_S", 0.2)
     monkeypatch.setattr("raftkv.client.search.Search.learn", lambda *_: None)  # the proxy is the only route
     monkeypatch.setattr(Stream, "_max_silent_intervals", 10**6)  # the transport's own, later timeout
     monkeypatch.setattr("raftkv.rpc.grpcio.stream._PING_TIMEOUT_MS", 10**6)
@@ -88,7 +88,7 @@ def test_connection_to_a_slow_leader_stays(cluster):
         script(cluster, wait_for(release := threading.Event()))
         slow = client.set_async("key", "2")
         try:
-            wait_until(lambda: driver._session.waited(time.monotonic()) > 2 * connection._SILENCE_S, "it is very late")
+            wait_until(lambda: driver._session.waited(time.monotonic()) > 2 * supervisor._SILENCE_S, "it is very late")
         finally:
             release.set()
         assert (slow.result(LONG), driver._connection) == (None, first)
@@ -100,7 +100,7 @@ import gevent, sys, threading
 from raftkv import Client
 
 def end_in_a_thread():
-    thread = threading.Thread(target=driver.run_step, args=(False, driver._disconnect, -1))
+    thread = threading.Thread(target=driver.run_step, args=[driver._disconnect], kwargs={"seconds": -1})
     thread.start()
     thread.join()
 

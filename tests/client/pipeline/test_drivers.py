@@ -95,9 +95,9 @@ def test_slow_response_for_one_thread_does_not_delay_another(cluster, client):
 
 
 def test_late_response_starts_no_search_while_the_leader_serves_the_process(cluster, client, monkeypatch):
-    monkeypatch.setattr("raftkv.client.pipeline.connection._SERVING_S", LONG)
+    monkeypatch.setattr("raftkv.client.pipeline.supervisor._SERVING_S", LONG)
     client.set("key", "1")
-    client._driver._health.served_at.clear()
+    client._driver._supervisor.served_at.clear()
     with Client(cluster.addresses) as other:
         other.set("other", "2")
     search, session = client._cluster.search, client._driver._session

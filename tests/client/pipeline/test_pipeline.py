@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import threading
+import time
 from concurrent.futures import Future, wait
 from dataclasses import replace
 from typing import Any
@@ -363,10 +364,10 @@ def test_call_submitted_while_a_thread_holds_the_lock_is_sent_afterwards(cluster
 
 
 def test_client_that_was_idle_does_not_search_for_the_leader_again(client: Client, monkeypatch) -> None:
-    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", LONG)  # a late response would be another reason
+    monkeypatch.setattr("raftkv.client.pipeline.supervisor.SLOW_S", LONG)  # a late response would be another reason
     client.set("key", "")
     search = client._cluster.search
-    wait_until(lambda: search.trusted() is None, "the leader's last response is old")
+    wait_until(lambda: search.trusted(time.monotonic()) is None, "the leader's last response is old")
     asked_at = search.asked_at
     client.set("key", "")
     assert search.asked_at == asked_at

@@ -158,7 +158,7 @@ def test_write_that_was_given_up_no_longer_counts_as_pending(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Else the stream may be left for the missing response just when the last write is on it, which then goes out twice.
-    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", 60.0)
+    monkeypatch.setattr("raftkv.client.pipeline.supervisor.SLOW_S", 60.0)
     with Client(cluster.addresses, timeout=1) as client:
         with timeout_of(client):
             client.set("key", "0")
@@ -171,7 +171,7 @@ def test_write_that_was_given_up_no_longer_counts_as_pending(
 
 
 def test_late_copy_of_a_write_that_was_given_up_is_refused(cluster: FakeCluster, monkeypatch) -> None:
-    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", 60.0)  # else the later write may go out twice
+    monkeypatch.setattr("raftkv.client.pipeline.supervisor.SLOW_S", 60.0)  # else the later write may go out twice
     release, arrived = threading.Event(), threading.Event()
     with Client(cluster.addresses, timeout=1) as client:
         with timeout_of(client):
@@ -295,7 +295,7 @@ def test_write_fails_in_time_if_every_session_expires_at_once() -> None:
 @pytest.fixture
 def early_last_attempt(monkeypatch: pytest.MonkeyPatch) -> None:
     """If its refusal came after the timeout, the outcome would be unknown."""
-    monkeypatch.setattr("raftkv.client.pipeline.driver.SHORTEST_ATTEMPT_S", 0.8)
+    monkeypatch.setattr("raftkv.client.pipeline.supervisor.SHORTEST_ATTEMPT_S", 0.8)
 
 
 def failure_of_a_write(cluster: FakeCluster, *steps: Step, way: type[Client] = Client) -> Error:
@@ -506,7 +506,7 @@ def test_calls_that_time_out_do_not_disturb_the_others(cluster: FakeCluster, way
 
 def test_call_beside_a_slow_response_is_sent_without_a_tick(cluster, monkeypatch) -> None:
     monkeypatch.setattr("raftkv.client.pipeline.driver.LONG_TICK_S", 600.0)
-    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", 600.0)
+    monkeypatch.setattr("raftkv.client.pipeline.supervisor.SLOW_S", 600.0)
     with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "1")
         cluster.next_calls(wait_for(release := threading.Event()))

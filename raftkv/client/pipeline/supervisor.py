@@ -1,0 +1,325 @@
+"""Decides which connection carries a client's calls, and when to replace it. It has no I/O, threads or clock.
+
+    poll(now, is_silent)                 time has passed -> when to poll again
+    receive(connection, reply, now)      a response has arrived
+    on_end(connection, status, now)      a stream has ended
+    disconnect()                         close all connections; also repairs the state after an interrupt
+    connections, active, needs_search    what the driver has to do after each of these
+
+It reads and updates the search's knowledge of the members. Behind a load balancer, an address identifies no member, so
+only a response on a connection is evidence about that connection. docs/maintaining/architecture.md lists the states.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from raftkv.client.debug_log import loggable
+from raftkv.client.failures import CodeName, FailureKind, kind_of
+from raftkv.client.known_member import KnownMember
+from raftkv.client.pipeline.calls import PendingCall
+from raftkv.client.pipeline.connection import GREETING, Connection, ConnectionState
+from raftkv.client.pipeline.responses import CODE_NAMES
+from raftkv.client.pipeline.session import ClientSession
+from raftkv.client.race import ConnectionRace, TimeoutBackoff
+from raftkv.client.search import SHORTEST_ATTEMPT_S, Search, gave_up
+from raftkv.client.waiting import NEVER
+from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION, TOO_OLD
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
+from raftkv.wire.raft_pb2 import ClientReply
+
+SLOW_S: Final = 0.3
+"""A response is late if it takes this much longer than the last one. The client then asks which member leads."""
+_SERVING_S: Final = SLOW_S
+"""The client does not ask for this long after a successful response of the leader."""
+_SILENCE_S: Final = 2.0
+"""How long a connection may be silent before the client looks for another; at most a fifth of the timeout."""
+_BALANCED_STATUS_INTERVAL_S: Final = 0.4
+"""The pause between status calls through a load balancer while a response is late. Each call may reach a former leader
+that hangs, so it takes many within a lock's ttl. Slow statuses lengthen the pause, since handshakes add to the load."""
+_MEMBERS_INTERVAL_S: Final = 30.0
+"""How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
+members on the stream."""
+_UPGRADE_INTERVAL_S: Final = 0.5
+"""How often it asks while the cluster lacks operations. A new cluster has them after a moment."""
+_OLD_RELEASE_INTERVAL_S: Final = 5.0
+"""How often it asks a cluster of an earlier release, which may not be upgraded for months."""
+_ROUTE_RETRIES: Final = 3
+"""How often the client connects to its load balancer again before it searches for the leader. The greeting identifies
+the cluster and its leader, so this saves the search's TLS handshakes when all clients reconnect at once."""
+_NOT_LEADER: Final = "the node that responds is not known to lead the client's cluster"
+
+
+class Supervisor:
+    def __init__(self, session: ClientSession, search: Search, timeout: float) -> None:
+        self.connections: dict[Connection, None] = {}
+        """The driver opens a stream for each new one. It cancels the stream of a closed one, and removes it."""
+        self.active: Connection | None = None
+        """While it is set, all other connections are closed."""
+        self.race: ConnectionRace[Connection] | None = None
+        self.needs_search = False
+        """The last `poll` asks the driver to poll the search too."""
+        self.responded_at = self.status_due_at = 0.0
+        self.served_at: dict[tuple[str, int], float] | None = None
+        """Address and id of a leader -> the time of its last success for any client that shares this dict."""
+        self._session = session
+        self._search = search
+        self._timeout = timeout
+        self._silence_s = min(_SILENCE_S, timeout / 5)
+        self._backoff = TimeoutBackoff()
+        self._standby: Connection | None = None
+        self._route_retries_left = 0
+        self._has_hung = False
+        """The last connection was given up because it did not respond."""
+
+    def poll(self, now: float, is_silent: bool = False) -> float:
+        """`is_silent` is the result of `Connection.ping`, which the driver calls while a response is late."""
+        self.needs_search = False
+        if self.active is None:
+            return self._connect(now)
+        self._learn_features(self.active.leader)
+        if (late_at := self.late_at(now)) <= now:
+            self._check_late(self.active, is_silent, now)
+        if self.active and self._search.has_better_route(self.active.leader):
+            self._session.drain()
+            if self._session.is_drained:
+                self.reconnect("there is a better route to the leader")
+        self.needs_search |= self._session.awaits_etcd_api() or now > self.status_due_at
+        return late_at if 0 < late_at - now < SLOW_S / 2 else NEVER  # else a regular tick comes first
+
+    def why_late(self, call: PendingCall) -> tuple[CodeName, str]:
+        """Return the error for a call that has reached its deadline."""
+        failure = self._session.failure
+        if self.active and not call.was_sent and self._session.awaits_etcd_api():
+            return "FAILED_PRECONDITION", f"the cluster does not serve this yet, or a member {TOO_OLD}"
+        leader = self.active.leader if self.active else self._search.leader
+        if leader and (self.active or self.race) and (failure is None or self._session.awaited(0.0)[1] != NEVER):
+            return "DEADLINE_EXCEEDED", gave_up(f"{leader.address}: no response in time", self._timeout)
+        if failure is not None and not self._search.has_found_none:
+            code, text = failure
+            return code, gave_up(text, self._timeout)
+        return self._search.why_no_leader(self._timeout)
+
+    # ---- choosing a connection ---------------------------------------------------------------------------------------
+
+    def _connect(self, now: float) -> float:
+        session = self._session
+        if session.is_idle():
+            self._search.reset()
+            if self.race is None or now >= self.race.expires_at:
+                self._keep_only(None)
+            return NEVER
+        if now < session.retry_at:
+            return session.retry_at
+        if session.failure is not None and all(call.deadline < now + SHORTEST_ATTEMPT_S for call in session.calls()):
+            return NEVER
+        if (route := self._route_for_race(now)) is not None:
+            return self._run_race(route, now)
+        leader = self._search.trusted(now)
+        expected = leader or self._search.presumed_leader()
+        standby = self._standby if self._standby and self._standby.leader is expected else None
+        if expected and (standby is None or (leader and standby.state is ConnectionState.CLOSED)):
+            standby = self._open(expected, ConnectionState.STANDBY, now)
+        if leader and standby:
+            self._activate(standby)
+            return self.poll(now)
+        self._keep_only(standby)
+        self._standby = standby
+        self.needs_search = True
+        return NEVER
+
+    def _route_for_race(self, now: float) -> KnownMember | None:
+        """Return the route on which a race should begin or continue, or None if the client connects without one."""
+        leader = self._search.leader
+        if self._session.suspects_size_limit and not self._has_hung:
+            return None  # a proxy can name its limit only before the first response
+        if leader is not None and leader.may_be_balanced and (self._has_hung or leader.is_shared):
+            return leader
+        route = self._search.last_balanced_route()
+        if route is None or self.race:
+            return route
+        # The search's calls may go to a hung member too, and are too few to get past it in time.
+        is_search_stuck = now > max(self._session.retry_at, self._search.last_status_at(route)) + self._silence_s / 2
+        return route if leader is None and (self._route_retries_left or is_search_stuck) else None
+
+    def _run_race(self, route: KnownMember, now: float) -> float:
+        """Open connections through a load balancer until one responds. Returns when to poll again."""
+        if self.race is None or any(each.leader.address != route.address for each in self.race.candidates):
+            self._keep_only(None)
+            self.race = ConnectionRace()
+        elif now >= self.race.next_at:
+            self._route_retries_left = 0
+        response_s = route.response_s
+        if self._search.leader is None:  # all clients may be reconnecting, which makes handshakes slow
+            response_s += self._silence_s if self._route_retries_left else SLOW_S
+        self.needs_search = not (self._route_retries_left or self._search.is_route_confirmed(route, now))
+        return self.race.poll(partial(self._open, route, ConnectionState.RACING, now), response_s, now)
+
+    def _open(self, leader: KnownMember, state: ConnectionState, now: float) -> Connection:
+        if state is ConnectionState.RACING:
+            self._search.log.add(
+                "%s: checking whether a new connection leads to a member that responds", leader.address
+            )
+        may_greet = state is ConnectionState.RACING or not self._session.suspects_size_limit
+        connection = Connection(leader, state, now, needs_greeting=leader.may_be_balanced and may_greet)
+        self.connections[connection] = None
+        return connection
+
+    def _on_greeting(self, connection: Connection, reply: ClientReply, now: float) -> None:
+        """A candidate wins its race only if it leads to the current leader of the client's cluster."""
+        if reply.HasField("status"):
+            leader = self._search.follow_ping(connection.leader, reply.status, connection.opened_at, now)
+        else:  # from a node of 1.5.0 or earlier, whose cluster only a search can identify
+            leader = connection.leader if self._search.is_route_confirmed(connection.leader, now) else None
+        connection.leader = leader or connection.leader
+        if connection is self.active:  # it stays open, since a refusal proves that its calls had no effect
+            connection.is_misrouted = leader is None
+        elif leader is not None:
+            self._activate(connection)
+        else:
+            self._route_retries_left = 0
+            self.on_end(connection, RpcError(StatusCode.UNAVAILABLE, _NOT_LEADER), now)
+
+    def _activate(self, connection: Connection) -> None:
+        self._keep_only(connection)
+        connection.state = ConnectionState.ACTIVE
+        self.active = connection
+        self._has_hung = False
+        self._route_retries_left = _ROUTE_RETRIES
+        self._session.connect(connection.leader.address)
+        self._learn_features(connection.leader)
+        self._search.log.add("%s: sending calls on a new connection", connection.leader.address)
+
+    def _learn_features(self, leader: KnownMember) -> None:
+        """Tell the session which operations the cluster serves, and decide when to ask for that again."""
+        session = self._session
+        status = (self._search.leader or leader).status  # the search renews no status of a route that it has left
+        if status is not None and status.serves_requests:
+            session.state_version = status.state_version
+            session.etcd_api_enabled = True
+        interval_s = _MEMBERS_INTERVAL_S
+        if session.etcd_api_enabled and session.state_version < STATE_VERSION:
+            interval_s = _UPGRADE_INTERVAL_S if session.state_version < QUEUES_VERSION else _OLD_RELEASE_INTERVAL_S
+        self.status_due_at = self._search.asked_at + interval_s
+
+    # ---- supervising the active connection ---------------------------------------------------------------------------
+
+    def receive(self, connection: Connection, reply: ClientReply, now: float) -> bool:
+        """Process a response on an open connection. Returns whether it shows that the leader serves."""
+        if reply.id == GREETING.id:
+            self._on_greeting(connection, reply, now)
+        if reply.id == GREETING.id or connection is not self.active:
+            return False
+        if reply.members:
+            self._search.learn(reply.members)
+        if reply.code:
+            code = CODE_NAMES.get(reply.code, "UNKNOWN")
+            self._search.log.add("%s: request %d has failed with %s", connection.leader.address, reply.id, code)
+        self.responded_at = now
+        connection.silent_since = NEVER
+        is_ping = reply.id == self._session.ping_id  # it proves only that the member's process lives
+        if not is_ping:
+            self.on_response(connection, now, is_success=not reply.code)
+        if not self._session.receive(reply, now):
+            self._search.suspect(connection.leader)
+        if self._session.is_drained:
+            self.reconnect("a request was refused, or the route has changed")
+        return not (is_ping or reply.code)
+
+    def on_response(self, connection: Connection, now: float, *, is_success: bool) -> None:
+        """Record a response to a call. Exchanges, which bypass `receive`, report some of theirs here."""
+        leader = connection.leader
+        self._backoff.reset()
+        self._search.heard_from(leader, now)
+        if is_success and self.served_at is not None and not connection.is_misrouted:
+            self.served_at[leader.address, leader.id] = now
+        if is_success and leader.may_be_shared and self._session.response_s:
+            self._search.limit_distance(leader, self._session.response_s, now)
+
+    def late_at(self, now: float) -> float:
+        """When the response to the oldest request in flight becomes late."""
+        usual_s = max(self.active.leader.response_s if self.active else 0.0, self._session.response_s)
+        return now - self._session.waited(now) + SLOW_S + min(usual_s, self._timeout / 4)
+
+    def _check_late(self, connection: Connection, is_silent: bool, now: float) -> None:
+        """A response is late. Give the connection up, or ask for the members' status, or keep waiting."""
+        leader = connection.leader
+        waited_s = self._session.waited(now)
+        late_since = now - waited_s + SLOW_S
+        is_serving = now - (self.served_at or {}).get((leader.address, leader.id), -NEVER) < _SERVING_S
+        is_reachable = is_serving or self._search.last_alternative_at(leader) > late_since
+        if not is_silent:
+            connection.silent_since = NEVER
+        elif is_reachable or leader.may_be_shared:
+            connection.silent_since = min(connection.silent_since, now)
+        is_dead = is_reachable and now - connection.silent_since > self._ping_timeout_s(leader)
+
+        if connection.is_misrouted or self._search.leader not in (None, leader):
+            self._give_up(leader, "ABORTED", "no response, and another member leads now")
+        elif is_dead or waited_s > self._backoff.factor * self._timeout:
+            self._backoff.on_silence()
+            self._give_up(leader, "DEADLINE_EXCEEDED", "no response in time")
+        elif not (is_serving or leader.is_backing_off(now)):
+            pause_s = _BALANCED_STATUS_INTERVAL_S + min(4 * leader.response_s, _SILENCE_S)
+            has_status = self._search.last_status_at(leader) > max(late_since, now - pause_s)
+            self.needs_search = not (connection.is_balanced and has_status)
+
+    def _ping_timeout_s(self, leader: KnownMember) -> float:
+        seconds = self._silence_s + leader.response_s + self._session.upload_s()
+        if not leader.may_be_shared:  # else a slow status may mean that a proxy has tried a hung member first
+            seconds += leader.backoff_s
+        return self._backoff.factor * seconds
+
+    # ---- closing connections -----------------------------------------------------------------------------------------
+
+    def _give_up(self, leader: KnownMember, code: CodeName, reason: str) -> None:
+        self._has_hung = True
+        self._session.failure = code, f"{leader.address}: {reason}"
+        self.reconnect(reason)
+
+    def on_end(self, connection: Connection, status: RpcError, now: float) -> None:
+        is_candidate = connection.state is ConnectionState.RACING
+        connection.cancel()
+        if not (is_candidate or connection is self.active):
+            return
+        session = self._session
+        code = StatusCode.UNAVAILABLE if status.code is StatusCode.OK else status.code
+        # A server that stops cancels its streams. gRPC supplies no error text for this.
+        words = "the connection was ended" if code is StatusCode.CANCELLED else " ".join(status.details.split())
+        text = f"{connection.leader.address}: {words}"
+        if not session.is_idle():  # else no attempt has failed: a node ends the stream of an idle client
+            session.back_off(CODE_NAMES[code.value[0]], text, now)
+        # A load balancer may have chosen a member that has failed, which says nothing about the leader.
+        if not (is_candidate and code is StatusCode.UNAVAILABLE and self._search.trusted(now)):
+            self._search.suspect(connection.leader)
+        if is_candidate:  # any other code is a refusal, which the search explains
+            self._route_retries_left = max(self._route_retries_left - 1, 0) if code is StatusCode.UNAVAILABLE else 0
+        is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
+        if is_exhausted and kind_of(status.details) is FailureKind.MESSAGE_TOO_LARGE:
+            session.request_was_too_large(text)
+        elif kind_of(status.details) is FailureKind.STREAM_TOO_LARGE:
+            session.stream_was_cut(text)
+        elif code is StatusCode.INTERNAL:  # once the response has begun, nginx can only reset the stream
+            session.stream_was_cut()
+        # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server may
+        # have processed the others.
+        self.reconnect(loggable(status), was_refused=is_exhausted and status.had_no_effect)
+
+    def reconnect(self, reason: str, *, was_refused: bool = False) -> None:
+        """Disconnect, and log why. The next `poll` connects again if there are calls."""
+        self.disconnect(was_refused=was_refused)
+        pending = "retrying the pending calls" if self._session.has_unsent() else "no call is pending"
+        self._search.log.add("the connection has ended: %s; %s", reason, pending)
+
+    def disconnect(self, *, was_refused: bool = False) -> None:
+        self._session.disconnect(was_refused)
+        self._keep_only(None)
+
+    def _keep_only(self, kept: Connection | None) -> None:
+        """Close all other connections. The caller assigns the kept one its new role."""
+        for connection in self.connections:
+            if connection is not kept:
+                connection.cancel()
+        self.active = self.race = self._standby = None

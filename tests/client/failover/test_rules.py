@@ -1,0 +1,185 @@
+"""One test for each rule of failover, in virtual time. The load balancer makes the worst choices.
+
+Member 1 leads at first, and member 2 is its successor."""
+
+import pytest
+
+from raftkv.client.coordination.leases import TTL_S
+from tests.client.failover.network import BALANCED_ROUTES
+from tests.client.failover.process import simulated_process
+
+CALLS = "ServeClientStream"
+RENEWAL_S = TTL_S * 2 / 3 - 0.2
+"""A renewal has to succeed within this time, or the lock is lost."""
+
+
+@pytest.fixture(params=BALANCED_ROUTES)
+def process(request):
+    with simulated_process(request.param) as process:
+        yield process
+        assert process.failures == []
+
+
+def route(process, **choices):
+    """The next streams of each kind go to these members, and all further ones to the last of them."""
+    methods = {"status": "Status", "calls": CALLS, "watches": "Watch"}
+    for kind, ids in choices.items():
+        process.network.next_choices[methods[kind]] = ids + ids[-1:] * 1000
+
+
+def writes_within(process, client, seconds):
+    count = len(client.write_times)
+    client.start(client.write())
+    process.run(seconds)
+    return len(client.write_times) > count
+
+
+def connected(process, *, status, calls):
+    """Return a new client, whose search and whose calls the balancer has given to these members."""
+    route(process, status=[status], calls=[calls])
+    client = process.add_client()
+    assert writes_within(process, client, 1)
+    return client
+
+
+def hang_leader(process):
+    process.members[1].hang_disk_unreported()
+    process.run(2)
+
+
+def opened(process, method, since):
+    return [
+        each for each in process.network.streams if each.method == method and each.member and each.opened_at >= since
+    ]
+
+
+# ---- calls -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("found_by_neighbour", [2, 1], ids=["new-leader", "former-leader"])
+def test_success_of_a_neighbour_does_not_vouch_for_a_hung_leader(process, found_by_neighbour):
+    client = connected(process, status=1, calls=1)
+    hang_leader(process)
+    neighbour = connected(process, status=found_by_neighbour, calls=2)
+    neighbour.start(neighbour.keep_writing(pause_s=0.05))
+    route(process, status=[2])
+    assert writes_within(process, client, 2)
+
+
+def test_new_client_that_finds_the_leader_but_connects_to_the_former_one_leaves_it(process):
+    hang_leader(process)
+    route(process, status=[2], calls=[1, 2])
+    assert writes_within(process, process.add_client(), 2)
+
+
+def test_client_keeps_asking_while_the_former_leader_claims_to_lead(process):
+    client = connected(process, status=1, calls=1)
+    hang_leader(process)
+    route(process, status=[1] * 8 + [2], calls=[2])
+    assert writes_within(process, client, RENEWAL_S)
+
+
+def test_former_leader_gets_no_calls_once_the_client_knows_its_successor(process):
+    client = connected(process, status=1, calls=1)
+    hang_leader(process)
+    route(process, status=[2, 1], calls=[1])
+    assert not writes_within(process, client, 4)
+    route(process, status=[2], calls=[2])
+    process.run(2)
+    assert len(client.write_times) == 2
+    assert sum(stream.requests > 1 for stream in opened(process, CALLS, 0) if stream.member.id == 1) == 1
+
+
+def test_refusal_by_one_candidate_begins_no_search(process):
+    client = connected(process, status=1, calls=1)
+    hang_leader(process)
+    began = process.world.now
+    route(process, status=[2], calls=[1, 1, 2])
+    assert writes_within(process, client, 1)
+    assert len(opened(process, "Status", began)) == 1
+
+
+def test_race_gets_past_a_frozen_follower(process):
+    client = connected(process, status=1, calls=3)
+    process.members[3].freeze()
+    route(process, calls=[3] * 8 + [2])
+    assert writes_within(process, client, RENEWAL_S)
+    assert [stream.member.id for stream in opened(process, CALLS, 0) if not stream.is_over] == [2]
+
+
+@pytest.mark.parametrize("is_elected", [True, False])
+def test_race_gets_past_a_frozen_leader_that_receives_all_status_calls(process, is_elected):
+    client = connected(process, status=1, calls=3)
+    process.members[1].freeze()
+    process.run(2 if is_elected else 0.6)
+    route(process, status=[1], calls=[1 if is_elected else 3, 1, 1, 1, 1, 2])
+    assert writes_within(process, client, RENEWAL_S)
+
+
+def test_client_reconnects_to_its_balancer_without_a_search(process):
+    client = connected(process, status=1, calls=1)
+    process.members[1].kill()
+    process.run(2)
+    began = process.world.now
+    route(process, calls=[3])
+    assert writes_within(process, client, 0.1)
+    assert opened(process, "Status", began) == []
+
+
+def test_each_success_restores_the_short_timeout(process):
+    client = connected(process, status=1, calls=1)
+    for _ in range(3):
+        process.network.drop_connections()
+        assert writes_within(process, client, 3.5)
+
+
+# ---- watches ---------------------------------------------------------------------------------------------------------
+
+
+def watching(process, member):
+    route(process, watches=[member])
+    client = connected(process, status=1, calls=1)
+    client.start(client.watch())
+    client.start(client.keep_writing())
+    process.run(3)
+    return client
+
+
+@pytest.mark.parametrize("fault", ["partition", "hang_disk", "freeze"])
+def test_watch_resumes_although_the_balancer_keeps_choosing_the_failed_member(process, fault):
+    client = watching(process, 3)
+    getattr(process.members[3], fault)()
+    route(process, watches=[3] * 8 + [2])
+    process.run(15)
+    assert client.longest_watch_delay_s() < 10
+
+
+def test_member_that_responds_with_an_old_revision_does_not_lengthen_the_next_timeout(process):
+    client = watching(process, 3)
+    process.members[3].partition()
+    process.members[2].history_search_s = 1000
+    route(process, watches=[2, 1])
+    process.run(15)
+    _, second, third = opened(process, "Watch", 0)
+    assert third.opened_at - second.opened_at < 2.5
+    assert client.longest_watch_delay_s() < 10
+
+
+def test_member_that_searches_its_history_for_long_gets_more_time_at_each_attempt(process):
+    process.members[3].history_search_s = 7
+    client = watching(process, 3)
+    process.run(25)
+    assert client.longest_watch_delay_s() < 2 + 4 + 8
+
+
+def test_watch_begins_after_the_revision_has_fallen_below_one_that_a_member_missed(process):
+    client = connected(process, status=1, calls=1)
+    route(process, watches=[3])
+    client.start(client.watch())
+    process.members[3].partition()
+    process.members.revision += 1000
+    process.run(5)
+    process.members.revision -= 1000
+    route(process, watches=[2])
+    assert writes_within(process, client, 10)
+    assert client.longest_watch_delay_s() < 2
