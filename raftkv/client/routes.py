@@ -110,7 +110,8 @@ def watch_address(
     members: Sequence[KnownMember], leader: KnownMember | None, tried: set[str], *, of_leader: bool
 ) -> str:
     """Choose a random member for watches, or the leader. Avoids the addresses in `tried`, or clears that set."""
-    responding = [member.address for member in members if member.is_shared or not member.error]
+    in_use = leader.address if leader else None  # at a load balancer, one failed status call proves nothing
+    responding = [each.address for each in members if each.is_shared or each.address == in_use or not each.error]
     addresses = responding if responding and may_be_relayed(members, leader) else [member.address for member in members]
     if tried.issuperset(addresses):
         tried.clear()

@@ -10,7 +10,7 @@ import pytest
 from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
 from raftkv.cli.client import main
 from raftkv.client.internal import cluster_of
-from raftkv.client.pipeline import connection
+from raftkv.client.pipeline import supervisor
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
@@ -132,7 +132,7 @@ def test_write_waits_for_a_new_cluster_whose_first_leader_is_replaced(monkeypatc
 
 @slow_test
 def test_client_returns_to_the_direct_route(tmp_path, monkeypatch):
-    monkeypatch.setattr(connection, "_MEMBERS_INTERVAL_S", 0.2)
+    monkeypatch.setattr(supervisor, "_MEMBERS_INTERVAL_S", 0.2)
     with hidden_cluster(tmp_path) as hidden, Client(hidden.published[1], 60) as client:
         counts = [client.incr("count")]
         direct = hidden.proxy(2, at=hidden.advertised[2])

@@ -1,7 +1,8 @@
 """All mutants, and how to find one by its name.
 
-Mutants cover the algorithm, storage, replica, state, authorization and the client's session, and the rules for the
-states of a member and for founding a cluster. Other code has none: each patch has to follow every change of its code.
+Mutants cover the algorithm, storage, replica, state, authorization, the client's session and failover, and the rules
+for the states of a member and for founding a cluster. Other code has none: each patch has to follow every change of its
+code.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from tests.mutants.deadlines import DEADLINES
 from tests.mutants.durability import DURABILITY
 from tests.mutants.etcd import ETCD
 from tests.mutants.everyday_data import EVERYDAY_DATA
+from tests.mutants.failover import FAILOVER
 from tests.mutants.founding import FOUNDING
 from tests.mutants.incarnations import INCARNATIONS
 from tests.mutants.installing import INSTALLING
@@ -62,6 +64,7 @@ MUTANTS: Final = (
     *TIMEOUTS,
     *CLIENTS,
     *SESSION,
+    *FAILOVER,
     *EVERYDAY_DATA,
     *OPERATIONS,
     *DEADLINES,

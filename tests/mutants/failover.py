@@ -11,6 +11,7 @@ _MODULES = {
     "Search": "client/search.py",
     "ConnectionRace": "client/race.py",
     "TimeoutBackoff": "client/race.py",
+    "watch_address": "client/routes.py",
     "RemoteWatchHub": "client/watches/hub.py",
 }
 _RULES = "tests/client/failover/test_rules.py"
@@ -75,6 +76,7 @@ FAILOVER = [
     ),
     _mutant("silence does not lengthen the next timeout", "TimeoutBackoff.on_silence", "2 * self.factor", "1"),
     _mutant("a response lengthens a watch's next timeout", "RemoteWatchHub._is_current", "not is_stuck and ", ""),
+    _mutant("watches avoid the address that calls use", "watch_address", " or each.address == in_use", ""),
     _mutant("watches do not race", "RemoteWatchHub._connect", "(is_retry or member.is_shared)", "False"),
     _mutant(
         "a watch waits for a revision that a restore has undone",

@@ -112,11 +112,11 @@ class TraefikTcp(Traefik):
     beginning = "tcp:"
 
 
-def cluster_with_tls(directory, authority, has_own_sessions=False, **settings):
+def cluster_with_tls(directory, authority, has_own_sessions=False, programs=None, **settings):
     """Return a `hidden_cluster` with the certificates that the manual's configurations expect."""
     node = authority.issue("node", (*LOCAL, "member.raftkv", "kv.example.com"))
     tls = {"TLS_CERT": node.cert, "TLS_KEY": node.key, "TLS_CA": authority.ca, "PEER_TLS_NAME": "member.raftkv"}
-    return hidden_cluster(directory, tls | settings, {"ca": authority.ca}, has_own_sessions=has_own_sessions)
+    return hidden_cluster(directory, tls | settings, {"ca": authority.ca}, programs, has_own_sessions)
 
 
 @contextmanager

@@ -25,6 +25,7 @@ from tests.stack.proxies import (
 )
 from tests.support.certificates import Authority
 from tests.support.hidden_cluster import hidden_cluster
+from tests.support.hung_disks import hung_disk, node_with_hanging_disk
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT, run, wait_until
 
@@ -66,6 +67,10 @@ def hung_follower(cluster):
     return hung(with_role(cluster, "follower"))
 
 
+def hung_disk_of_leader(cluster):
+    return hung_disk(with_role(cluster, "leader"))
+
+
 def check_work_goes_on(clients, other_watchers=()):
     """`other_watchers` has the events of further watches of the first client's counter, from before the fault on."""
     await_writes(clients, 1 + TTL_S / WRITE_INTERVAL_S)  # by then, a lock that is not renewed is lost
@@ -77,7 +82,7 @@ def check_work_goes_on(clients, other_watchers=()):
     assert max(delays) < WATCH_DELAY_S
 
 
-@pytest.mark.parametrize("fault", [rolling_restart, killed_leader, hung_follower])
+@pytest.mark.parametrize("fault", [rolling_restart, killed_leader, hung_follower, hung_disk_of_leader])
 @pytest.mark.parametrize("kind", [Nginx, Haproxy, Traefik, TraefikTcp])
 def test_no_call_fails_no_lock_is_lost_and_watches_resume(kind, fault, tmp_path, tmp_path_factory):
     if not shutil.which("etcdctl"):
@@ -85,8 +90,10 @@ def test_no_call_fails_no_lock_is_lost_and_watches_resume(kind, fault, tmp_path,
     authority = Authority(tmp_path_factory.mktemp("authority"))
     # etcdctl does not check its member, so it relies on the proxy to end the watch. The manual has these limits.
     serves_etcdctl = kind is Haproxy or (kind is not Traefik and fault is not hung_follower)
+    programs = dict.fromkeys((1, 2, 3), node_with_hanging_disk()) if fault is hung_disk_of_leader else None
+    directory = tmp_path_factory.mktemp("cluster")
     with (
-        cluster_with_tls(tmp_path_factory.mktemp("cluster"), authority, has_own_sessions=True, **DEFAULTS) as cluster,
+        cluster_with_tls(directory, authority, has_own_sessions=True, programs=programs, **DEFAULTS) as cluster,
         as_in_manual(kind, cluster, authority, tmp_path) as proxy,
         busy_clients(CLIENTS, proxy.address, ca=authority.ca) as clients,
         ExitStack() as stack,

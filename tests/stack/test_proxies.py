@@ -26,6 +26,7 @@ from tests.stack.proxies import (
 from tests.support import strace
 from tests.support.certificates import Authority
 from tests.support.hidden_cluster import hidden_cluster
+from tests.support.hung_disks import hung_disk, node_with_hanging_disk
 from tests.support.long_tests import long_test
 from tests.support.processes import Cluster, free_addresses, run, wait_until
 from tests.support.releases import BEFORE_APPLY, LAST_RELEASE, program_of
@@ -159,9 +160,11 @@ def test_slow_disks_behind_a_proxy_cost_no_connection(tmp_path):
 
 
 @pytest.mark.parametrize("link", [{"round_trip": 1.0}, {"rate": 20_000}], ids=["distant", "thin"])
-def test_client_on_a_slow_link_gets_past_a_hung_member(tmp_path, link):
+@pytest.mark.parametrize("fault", [hung, hung_disk])
+def test_client_on_a_slow_link_gets_past_a_hung_member(tmp_path, link, fault):
+    programs = dict.fromkeys((1, 2, 3), node_with_hanging_disk()) if fault is hung_disk else None
     with (
-        hidden_cluster(tmp_path) as cluster,
+        hidden_cluster(tmp_path, programs=programs) as cluster,
         plain_nginx(tmp_path, *cluster.published.values()) as proxy,
         slow_link(proxy, **link) as address,
         Client(address, 60) as client,
@@ -169,7 +172,7 @@ def test_client_on_a_slow_link_gets_past_a_hung_member(tmp_path, link):
     ):
         changes = iter(watch)
         for member in 1, 3, 2:
-            with hung(cluster.nodes[member]):
+            with fault(cluster.nodes[member]):
                 client.set("key", value := os.urandom(100_000))
                 assert next(changes).value == value
 

@@ -32,6 +32,7 @@ import grpc
 from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.api.native.replies import reply_with_results, reply_with_values
 from raftkv.protocol.operations import Batch, SizeLimits, decode_batch, find_refused, without_operations
+from raftkv.protocol.relay import PING
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import EntryKind
 from raftkv.rpc.errors import RpcError
@@ -191,6 +192,8 @@ class FakeMember(RaftNodeServicer):
             stream.close()  # the client has gone
 
     def _take(self, request: ClientRequest, stream: FakeStream) -> ClientReply | None:
+        if request.call == PING:
+            return ClientReply(id=request.id, status=self.cluster.status_of(self))
         if request.batch and stream.is_broken:
             return refusal(request, grpc.StatusCode.FAILED_PRECONDITION, "an earlier write was not carried out")
         reply = self.cluster.next_step()(self, request, stream)

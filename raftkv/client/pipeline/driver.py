@@ -558,6 +558,8 @@ class Driver(ABC):
         self._update_streams()
         if self._connection and not self._session.etcd_api_enabled and self._search.trusted(now):
             self._breaker.why_open = ""  # a cluster without etcd's API can't respond to a probe
+        if self._connection and poll_at > now + LONG_TICK_S:
+            poll_at = NEVER  # the regular ticks are enough, and a busy process spaces them out
         return min(poll_at, self._search.poll()) if supervisor.needs_search else poll_at
 
     def _check_outage(self, now: float) -> None:

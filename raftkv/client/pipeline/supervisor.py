@@ -87,7 +87,7 @@ class Supervisor:
             if self._session.is_drained:
                 self.reconnect("there is a better route to the leader")
         self.needs_search |= self._session.awaits_etcd_api() or now > self.status_due_at
-        return late_at if 0 < late_at - now < SLOW_S / 2 else NEVER  # else a regular tick comes first
+        return late_at if late_at > now else NEVER
 
     def why_late(self, call: PendingCall) -> tuple[CodeName, str]:
         """Return the error for a call that has reached its deadline."""
