@@ -138,7 +138,7 @@ class Member:
         self.streams[stream] = server
         if not (self.is_running and server.is_running):
             stream.fail("connection refused")
-        elif self.reports_hang and stream.method == "ServeClientStream":
+        elif self.reports_hang and stream.method != "Status":
             stream.fail("the disk hangs")
 
     def receive(self, stream, data):

@@ -155,15 +155,17 @@ def test_watch_resumes_although_the_balancer_keeps_choosing_the_failed_member(pr
 
 
 def test_watch_takes_the_route_of_the_calls_although_a_status_call_has_failed_there(process):
-    client = connected(process, status=1, calls=3)
-    route(process, status=[1], calls=[3], watches=[2])
+    clients = [connected(process, status=1, calls=3) for _ in range(6)]
     process.members[1].freeze()
     process.run(0.6)
-    client.start(client.keep_writing())
+    for client in clients:
+        client.start(client.keep_writing())
     process.run(5)
-    client.start(client.watch())
-    process.run(5)
-    assert [stream.member for stream in process.network.streams if stream.method == "Watch"] == [process.members[2]]
+    route(process, watches=[2])
+    for client in clients:
+        client.start(client.watch())
+    process.run(3)
+    assert process.longest_watch_delay_s() < 1
 
 
 def test_member_that_responds_with_an_old_revision_does_not_lengthen_the_next_timeout(process):
