@@ -132,7 +132,8 @@ def unsafe_commands(text: str) -> list[str]:
 
 @quick_test
 def test_commands_can_be_pasted_into_zsh():
-    assert [(path.name, command) for path in PAGES for command in unsafe_commands(path.read_text("utf-8"))] == []
+    pages = [*PAGES, *ROOT.glob("*.md"), ROOT / "scripts/README.md"]
+    assert [(path.name, command) for path in pages for command in unsafe_commands(path.read_text("utf-8"))] == []
 
 
 @quick_test

@@ -30,10 +30,12 @@ def folder_of(page: str) -> str:
 
 def redirect_script(targets: dict[str, str]) -> str:
     """Return a script that follows a page's redirects. Only the browser sees a URL's fragment."""
-    return (
-        f"<script>{{ const targets = {json.dumps(targets)};"
-        ' const target = targets[location.hash] ?? targets[""]; if (target) location.replace(target); }</script>'
-    )
+    return f"""<script>{{
+  const targets = {json.dumps(targets)};
+  const page = targets[""];
+  if (location.hash in targets) location.replace(targets[location.hash]);
+  else if (page) location.replace(page.includes("#") ? page : page + location.hash);
+}}</script>"""
 
 
 def redirect_page(targets: dict[str, str]) -> str:

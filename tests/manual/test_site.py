@@ -31,7 +31,7 @@ def visit(site):
         ("operating/ssh/", "operating/setup/#ssh-access"),
         ("operating/quotas/#limits", "operating/sizing/#limits-of-quotas"),
         ("operating/tls/#nginx", "operating/proxies/#nginx"),
-        ("programming/faq/#can-i-cancel-a-request", "learning/faq/"),
+        ("programming/faq/#why-have-my-keys-disappeared", "learning/faq/#why-have-my-keys-disappeared"),
         ("#the-site", "maintaining/testing/#the-manuals-site"),
     ],
 )

@@ -29,7 +29,7 @@ def test_more_clients_log_in_together_than_could_each_get_a_hash():
 
 @slow_test
 def test_rotation_of_the_manual_repeats_no_job():
-    page = (ROOT / "docs/operating/users.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operating/users.md").read_text(encoding="utf-8").partition("## Enable authentication")[2]
     enable, add, remove = re.findall(r"^```text\n((?:USER|ROLE).*?)^```$", page, re.MULTILINE | re.DOTALL)
 
     def run(block):
