@@ -161,7 +161,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             state=program.state,
             ignored_force=program.ignored_force,
         )
-        with _explaining_search(start, node_log):
+        with _explaining_search(start, node_log, arguments.log_level):
             place = locate(start)
         node, server, notes = build_node(start, place, fail, _ReplayProgress(node_log))
     except CannotListen as error:
@@ -358,12 +358,12 @@ class _StopSignals:
 
 
 @contextmanager
-def _explaining_search(start: Start, node_log: TextLog) -> Iterator[None]:
-    """Say whom the node asks if the block takes long. Only on a terminal: programs expect that a failed start writes
-    a single line."""
+def _explaining_search(start: Start, node_log: TextLog, log_level: str) -> Iterator[None]:
+    """Say whom the node asks if the block takes long. Only on a terminal or at the debug level: programs expect that
+    a failed start writes a single line."""
     text = f"waits for the members at {', '.join(start.addresses)} to respond and name their leader"
     timer = threading.Timer(_QUIET_SEARCH_S, node_log.note, [text])
-    if sys.stderr.isatty():
+    if sys.stderr.isatty() or log_level == "debug":
         timer.start()
     try:
         yield
