@@ -152,10 +152,10 @@ class _GatedMethod:
             raise
 
     def refuse(self, call: AnyCall, failure: RpcError) -> Receiver:
-        """Raise the failure. Only ServeClient gets a response at a hung member, that of any member without a leader:
-        its clients take an error to mean that their write may have been applied."""
+        """End the call without serving it. Like `begin`, this raises RpcError, or responds and returns a receiver."""
         self._tally.count(call)
         if failure is DISK_HANGS and self._path == "/RaftNode/ServeClient":
+            # Respond as any member without a leader does: to these clients, an error means an unknown outcome.
             call.send(wire.ServeClientReply(success=False, leader_id=0).SerializeToString())
             call.finish()
             return DISCARD

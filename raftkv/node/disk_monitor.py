@@ -9,6 +9,7 @@ The writing thread holds the replica's lock, so nothing here takes that lock, or
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
@@ -44,11 +45,13 @@ class DiskMonitor:
         self,
         storage: LogStorage,
         replica_status: Callable[[], ReplicaStatus],
+        durable_index: Callable[[], int],
         membership: Callable[[], Membership],
         poll_timeout: float,
     ) -> None:
         self._storage = storage
         self._replica_status = replica_status
+        self._durable_index = durable_index
         self._membership = membership
         self._poll = status_poll.StatusPoll(poll_timeout)
         self._write = _Write(0)
@@ -68,7 +71,7 @@ class DiskMonitor:
     def describe(self) -> wire.DiskStatus:
         write_ms = int(1000 * self._write.seconds)
         return wire.DiskStatus(
-            sync_ms=max(write_ms, int(1000 * self._storage.sync_times.latest_s)),
+            sync_ms=max(write_ms, math.ceil(1000 * self._storage.sync_times.latest_s)),
             stalled_ms=write_ms if self.is_stalled else 0,
             is_hung=self.is_hung,
         )
@@ -114,12 +117,16 @@ class DiskMonitor:
                 return
 
     def _shows_progress(self, peer: wire.StatusReply, membership: Membership) -> bool:
-        """Whether another leader has committed entries that this member can't apply, and its disk is the reason."""
+        """Whether another leader has committed entries without this member, and this member's disk is the reason."""
         own = self._replica_status()
+        # In its own term, the member's acknowledgements may have helped to commit all that is on its disk.
+        own_index = self._durable_index() if peer.term == own.term else own.applied_index
+        # A peer reports no time if it has not synced yet, or runs 1.6.0. Its disk is probably like this member's.
+        peer_sync_s = peer.disk.sync_ms / 1000 or self._storage.sync_times.latest_s
         return (
             peer.cluster_id == membership.cluster_id
             and peer.leader_id not in (0, membership.me)
             and peer.term >= own.term
-            and peer.commit_index > own.applied_index
-            and self._write.seconds >= _SLOWER_THAN_PEER * peer.disk.sync_ms / 1000
+            and peer.commit_index > own_index
+            and self._write.seconds >= _SLOWER_THAN_PEER * peer_sync_s
         )

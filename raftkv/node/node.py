@@ -158,7 +158,13 @@ class NodeRuntime:
             state_replaced=lambda: self._checks.comparison.state_replaced(),
             wall_clocks=self._wall_clocks,
         )
-        self._disk = DiskMonitor(storage, self._replica.status, lambda: self.membership, 2 * self._config.peer_timeout)
+        self._disk = DiskMonitor(
+            storage,
+            self._replica.status,
+            lambda: self._replica.raft.log.durable_index,
+            lambda: self.membership,
+            2 * self._config.peer_timeout,
+        )
         self.status = self._disk.status
         self.deadline = self._replica.deadline
         self.lacks_space_for = self._replica.lacks_space_for

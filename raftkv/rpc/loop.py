@@ -203,6 +203,7 @@ class Loop:
             if substitute is not None:
                 self.wake()
                 substitute.join()
+                self.wake()  # `work` has yet to run for what the substitute has read
 
     def _read(self, now: float) -> None:
         ready = self._ready

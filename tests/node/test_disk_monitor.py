@@ -1,6 +1,7 @@
 """When a write is a stall, and when the member is hung, in virtual time. tests/processes/test_hung_disk.py has real
 nodes."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -20,7 +21,10 @@ class Member:
     def __init__(self):
         self.storage = SimpleNamespace(current_write=1, sync_times=SimpleNamespace(latest_s=0.002))
         membership = SimpleNamespace(me=1, addresses={1: "a:1", 2: "b:1"}, cluster_id=b"ours")
-        self.disk = DiskMonitor(self.storage, lambda: LEADER, lambda: membership, 1.0)
+        self.status = LEADER
+        self.disk = DiskMonitor(
+            self.storage, lambda: self.status, lambda: self.status.last_log_index - 1, lambda: membership, 1.0
+        )
         self.peer = dict(ADVANCED)
         self.now = 100.0
 
@@ -71,6 +75,24 @@ def test_member_among_slow_peers_is_hung_only_if_it_is_far_slower(member):
     member.run(59)
     assert not member.disk.status().is_hung
     member.run(2)
+    assert member.disk.status().is_hung
+
+
+def test_follower_is_not_hung_by_a_commit_that_it_has_acknowledged(member):
+    member.status = replace(LEADER, role="follower", term=4, leader_id=2, last_log_index=12, serving=False)
+    member.run(60)
+    assert not member.disk.status().is_hung
+    member.peer["commit_index"] = 12
+    member.run(1.2)
+    assert member.disk.status().is_hung
+
+
+def test_peer_that_reports_no_sync_time_counts_as_slow_if_this_member_has_been(member):
+    member.storage.sync_times.latest_s = 6.0
+    member.run(30)
+    assert not member.disk.status().is_hung
+    member.peer["disk"] = DiskStatus(sync_ms=1)
+    member.run(1.2)
     assert member.disk.status().is_hung
 
 

@@ -52,3 +52,22 @@ def test_one_substitute_reads_until_the_work_returns(loop, may_work):
         may_work.set()
         wait_until(lambda: reading_thread(loop).name == "own", "the loop reads again")
         assert not substitute.is_alive()
+
+
+def test_work_runs_again_for_what_the_substitute_has_read(loop, may_work):
+    has_worked = threading.Event()
+    is_blocked = threading.Event()
+
+    def block():
+        loop.work = has_worked.set
+        is_blocked.set()
+        may_work.wait()
+
+    may_work.clear()
+    loop.work = block
+    loop.wake()
+    assert is_blocked.wait(60)
+    loop.start_substitute()
+    assert reading_thread(loop).name == "substitute"
+    may_work.set()
+    assert has_worked.wait(60)
