@@ -110,7 +110,7 @@ class Server:
         self.traffic = Traffic(machine, limits.slow_request)
         self.holders = Holders(self.backend, self.traffic.clients)
         self.queues = Queues(self.backend, self.traffic.clients)
-        self.space = Space(self.backend, self.sorter)
+        self.space = Space(self.backend, self.sorter, self.read_locally)
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)

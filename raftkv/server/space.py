@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import logging
+import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from threading import BoundedSemaphore
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from raftkv.protocol.key_ranges import prefix_bounds, prefix_range, quoted
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
-from raftkv.server.failures import INTERNAL, SERVER_STOPPED, TOO_MANY_READS
+from raftkv.server.failures import INTERNAL, SERVER_STOPPED, TIMED_OUT, TOO_MANY_READS
 from raftkv.server.methods import Respond
 from raftkv.state.key_index import SortedKeys
 from raftkv.state.machine import StateMachine
 from raftkv.state.quotas.usage import measure
-from raftkv.state.sorting import Sorter
+from raftkv.state.sorting import ReadLocally, Sorter
 from raftkv.wire import raft_pb2 as wire
 
 log = logging.getLogger("raftkv")
@@ -29,22 +31,24 @@ _MAX_SCANS: Final = 32
 _TOO_MANY_SCANS: Final = TOO_MANY_READS.new(details=f"{_MAX_SCANS} calls of USAGE wait already: try again later")
 _FEW_KEYS: Final = 200
 """So many keys are added up under the replica's lock, so that the call does not wait behind long scans."""
+_KEYS_PER_COPY: Final = 20_000
+"""A scan takes a new copy of the index after so many keys. An old copy lacks the new keys and has deleted ones, so a
+busy queue or cache would look too small. But each copy has to wait for the replica's lock."""
+_SORTER_POLL_S: Final = 0.05
 _RELIEVED: Final = 0.8
 """A limit is logged again only after the size has fallen to this part of what it was."""
 
 
 class _Scan(NamedTuple):
-    """The keys that a response still lacks."""
+    """A response that has only the quotas so far."""
 
     response: wire.UsageResponse
-    keys: SortedKeys
-    prefix: bytes
-    caller: Caller
 
 
 class Space:
-    def __init__(self, backend: Backend, sorter: Sorter) -> None:
+    def __init__(self, backend: Backend, sorter: Sorter, read_locally: ReadLocally) -> None:
         self._sorter = sorter
+        self._read_locally = read_locally
         self._backend = backend
         self._machine = backend.host.state
         self._scanner = ThreadPoolExecutor(1, "usage")
@@ -59,14 +63,12 @@ class Space:
     def usage(self, request: wire.UsageRequest, caller: Caller, respond: Respond, serializable: bool = False) -> None:
         """A `Method`. Unless it is `serializable`, the response includes all writes that were acknowledged before."""
 
-        def go_on(outcome: wire.UsageResponse | _Scan | RpcError | None) -> None:
-            if outcome is None:
-                # Serializable: by now, this member's state has every write that was acknowledged before the call.
-                self._sorter.run_when_sorted(partial(self.usage, request, caller, respond, serializable=True))
-            elif not isinstance(outcome, _Scan):
+        def go_on(outcome: wire.UsageResponse | _Scan | RpcError) -> None:
+            if not isinstance(outcome, _Scan):
                 respond(outcome)
             elif self._free_scans.acquire(blocking=False):
-                self._scanner.submit(self._add_parts, outcome).add_done_callback(finish)
+                scan = partial(self._add_parts, outcome.response, request.prefix, caller, self._keys_without_lock)
+                self._scanner.submit(scan).add_done_callback(finish)
             else:
                 respond(_TOO_MANY_SCANS)
 
@@ -80,20 +82,37 @@ class Space:
 
         self._backend.read(partial(self._read, request, caller), caller, go_on, serializable)
 
-    def _read(
-        self, request: wire.UsageRequest, caller: Caller, machine: StateMachine
-    ) -> wire.UsageResponse | _Scan | None:
-        """Return the response, or the work for another thread, or None if the keys have to be sorted first."""
-        prefix, index = request.prefix, machine.index
-        response = self._with_quotas(prefix, caller)
+    def _read(self, request: wire.UsageRequest, caller: Caller, machine: StateMachine) -> wire.UsageResponse | _Scan:
+        response = self._with_quotas(request.prefix, caller)
         if request.only_quotas:
             return response
-        bounds = prefix_bounds(prefix)
-        if self._sorter.is_needed_by(machine, *bounds):
-            return None
-        if index.count(*bounds) <= _FEW_KEYS:
-            return self._add_parts(_Scan(response, index, prefix, caller))
-        return _Scan(response, index.frozen(*bounds), prefix, caller)
+        bounds = prefix_bounds(request.prefix)
+        if self._sorter.is_needed_by(machine, *bounds) or machine.index.count(*bounds) > _FEW_KEYS:
+            return _Scan(response)
+        return self._add_parts(response, request.prefix, caller, machine.index.keys)
+
+    def _keys_without_lock(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        while True:
+            last, count = start, 0
+            for last in islice(self._copy_index(start, end).keys(start, end), _KEYS_PER_COPY):
+                count += 1
+                yield last
+            if count < _KEYS_PER_COPY:
+                return
+            start = last + b"\0"
+
+    def _copy_index(self, start: bytes, end: bytes | None) -> SortedKeys:
+        """Wait until the keys of a range are sorted, and return a copy of the index. Raises RpcError."""
+
+        def copy_if_sorted(machine: StateMachine) -> SortedKeys | Literal[False]:
+            return False if self._sorter.is_needed_by(machine, start, end) else machine.index.frozen(start, end)
+
+        while (index := self._read_locally(copy_if_sorted)) is False:
+            self._sorter.hurry()
+            time.sleep(_SORTER_POLL_S)
+        if index is None:
+            raise TIMED_OUT.new()
+        return index
 
     def _with_quotas(self, prefix: bytes, caller: Caller) -> wire.UsageResponse:
         response, rights = wire.UsageResponse(), caller.renewed().rights
@@ -105,14 +124,19 @@ class Space:
                 quota.is_counting = each.uncounted_parts > 0
         return response
 
-    def _add_parts(self, scan: _Scan) -> wire.UsageResponse:
-        response, index, prefix, caller = scan
+    def _add_parts(
+        self,
+        response: wire.UsageResponse,
+        prefix: bytes,
+        caller: Caller,
+        keys_in: Callable[[bytes, bytes | None], Iterator[bytes]],
+    ) -> wire.UsageResponse:
         user = caller.renewed()
         readable = user.rights.readable_within(*prefix_bounds(prefix))
-        keys = chain.from_iterable(index.keys(start, end) for start, end in readable)
+        keys = chain.from_iterable(keys_in(start, end) for start, end in readable)
         total, parts = measure(keys, self._machine.find, prefix)
         if caller.renewed().auth.restricted_at != user.auth.restricted_at:
-            return self._add_parts(scan)  # it may have seen values that were written since
+            return self._add_parts(response, prefix, caller, keys_in)  # it may have seen keys that were written since
         response.keys, response.size = total.keys, total.size
         for part in parts:
             response.parts.add(name=part.name, keys=part.keys, size=part.size)

@@ -3,6 +3,7 @@
 The tests count the lines of Python that run, and the memory that is allocated, which reveals a copy made in C."""
 
 import sys
+import threading
 import tracemalloc
 from dataclasses import replace
 from functools import partial
@@ -34,9 +35,12 @@ NEWEST = {**EVENTS, "limit": 10, "sort_order": "DESCEND"}
 
 
 class Host(FakeHost):
+    lock = threading.RLock()
+
     def submit(self, item):
         if isinstance(item, LocalQuery):
-            item.caller.respond(Served(item.read(self.machine)))
+            with self.lock:
+                item.caller.respond(Served(item.read(self.machine)))
         else:
             super().submit(item)
 
@@ -180,8 +184,19 @@ def test_usage_waits_for_the_sorter_and_delays_no_other_request():
     node = Node(MANY)
     node.send(**call("Usage", wire.UsageRequest()))
     assert node.ask(get=[b"flags/a"]).values == [b"1"]
+    wait_until(lambda: node.server.sorter.has_waiting, "the scan waits")
     node.server.sort()
     assert [(part.name, part.keys) for part in node.usage_reply().parts] == [(b"events/", MANY), (b"flags/", 3)]
+
+
+def test_usage_counts_keys_that_have_replaced_others_while_it_waited():
+    node = Node(300)
+    with Host.lock:
+        node.send(**call("Usage", wire.UsageRequest(prefix=b"events/")))
+        node.machine.run(request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(**EVENTS)))
+        for number in range(250):
+            node.machine.write(b"events/new-%d" % number)
+    assert node.usage_reply().keys == 250
 
 
 @pytest.mark.parametrize("events", [30, 3000])
