@@ -201,8 +201,8 @@ class KeyIndex(SortedKeys):
         self._orders.clear()
 
     def changed_within(self, start: bytes, end: bytes | None) -> list[bytes]:
-        """The changed keys in a range. A read of the range has to insert them first."""
-        return _within(self.changed, start, end)
+        """The changed keys that a read of this range has to insert first."""
+        return [] if self._is_searched(start, end) else _within(self.changed, start, end)
 
     def _update(self, keys: list[bytes]) -> None:
         chunks, first, find, shared = self._chunks, self._first, self._find, self._shared
@@ -231,11 +231,18 @@ class KeyIndex(SortedKeys):
             if len(order.changed) > _MAX_NOTED:
                 del self._orders[bounds]  # it has not been read for long
 
+    def _is_searched(self, start: bytes, end: bytes | None) -> bool:
+        """Whether the latest search has included this range, and no key has changed since."""
+        if self._searched is None:
+            return False
+        first, last, changed = self._searched
+        return changed == len(self.changed) and first <= start and (last is None or (end is not None and end <= last))
+
     def _prepare(self, start: bytes, end: bytes | None) -> None:
         """Bring the index up to date for a range: insert its new keys, and remove the deleted ones."""
         if len(self.changed) <= _FEW:
             self.merge(_FEW)
-        elif self._searched != (start, end, len(self.changed)):
+        elif not self._is_searched(start, end):
             self.was_searched = True
             for some in in_pieces(self.changed, self._pause):  # they stay there: a second update changes nothing
                 self._update(_within(some, start, end))

@@ -221,6 +221,10 @@ class Store:
             self._all_keys_at, self._all_keys = self.revision, self._records.keys()
         return self._all_keys
 
+    def forget_all_keys(self) -> None:
+        """Free the list that `all_keys` keeps for its next caller."""
+        self._all_keys, self._all_keys_at = [], -1
+
     def copy_records(self) -> ShardedDict:
         """Copy the records of all keys, for a thread without the lock. This takes 20 ms for a million keys."""
         return self._records.copy()
@@ -237,7 +241,7 @@ class Store:
         self.history, self.leases = history, leases
         self.index = KeyIndex(records, self.find, self.pause)
         self._key_count, self.state_bytes, self.revision = len(records), state_bytes, revision
-        self._all_keys, self._all_keys_at = [], -1
+        self.forget_all_keys()
         self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
         self.delays = DeadlineIndex()
         for part in records.parts:

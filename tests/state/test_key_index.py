@@ -103,7 +103,7 @@ def test_merge_sorts_in_so_many_keys():
 def test_repeated_lookup_of_a_range_searches_again_only_after_a_change():
     keys, pauses = {b"%06d" % n for n in range(10_000)}, []
     index = KeyIndex(keys, lambda key: b"record" if key in keys else None, lambda: pauses.append(1))
-    assert [index.count(b"a", b"b") for _ in range(3)] == [0, 0, 0]
+    assert [index.count(b"a", b"b"), index.count(b"a", b"b"), index.count(b"a1", b"a2")] == [0, 0, 0]
     assert len(pauses) == 10
     for count, merged in enumerate([0, 1, 0], 1):  # after the merge, as many keys have changed as at the last search
         if merged:
@@ -111,3 +111,5 @@ def test_repeated_lookup_of_a_range_searches_again_only_after_a_change():
         keys.add(b"a%d" % count)
         index.changed.append(b"a%d" % count)
         assert index.count(b"a", b"b") == count
+    wider = [(b"000010", b"000020"), (b"000005", b"000020"), (b"000005", b"000030"), (b"000005", None)]
+    assert [index.count(*bounds) for bounds in wider] == [10, 15, 25, 9998]

@@ -33,6 +33,7 @@ def find_keys(sorter: Sorter, prefix: bytes, machine: StateMachine) -> KeyList:
         # calls of `get` would wait for the sorter too.
         sorter.hurry()
         return KeyList(partial(keys_with_prefix, machine.all_keys(), prefix), takes_long=True)
+    machine.forget_all_keys()
     if machine.index.count(start, end) > _SHORT_KEYS:
         frozen = machine.index.frozen(start, end)
         return KeyList(lambda: list(frozen.keys(start, end)), takes_long=True)

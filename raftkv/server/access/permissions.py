@@ -94,7 +94,7 @@ class ReadLease:
 
 @dataclass(slots=True)
 class WriteLease:
-    """Renews or revokes a lease, and so decides when its keys are deleted. Or attaches a key to the lease: as in etcd,
+    """Renews a lease, and so decides when its keys are deleted. Or attaches a key to the lease: as in etcd,
     this needs the right to revoke the lease."""
 
     lease: int

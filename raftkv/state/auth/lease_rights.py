@@ -14,7 +14,7 @@ from typing import Final
 Allows = Callable[[bytes, bytes], bool]
 """`may_read` or `may_write` of a `Rights`. Its results never change, since new rights are a new object."""
 
-_MAX_CHECKS: Final = 16
+_MAX_CHECKS: Final = 32
 """The most checks that are kept for a lease. Each costs time when a key is attached."""
 
 
@@ -41,12 +41,14 @@ class LeaseRights:
         check = self._checks.get(allows)
         if check is not None and check.covered_earlier_keys and check.covers_later_keys:
             return True
-        if len(self._checks) >= _MAX_CHECKS:
-            self._checks.clear()
         # The check is registered before the keys are copied. So a key that is being attached is either in the copy, or
         # `note_attached` finds the check.
         check = self._checks[allows] = _Check()
         check.covered_earlier_keys = allows_all(allows, copy_keys())
+        if not check.covered_earlier_keys:
+            self._checks.pop(allows, None)
+        elif len(kept := list(self._checks)) > _MAX_CHECKS:
+            self._checks.pop(kept[0], None)
         return check.covered_earlier_keys
 
     def note_attached(self, key: bytes) -> None:

@@ -98,7 +98,10 @@ class Leases(dict[int, LeaseRecord]):
         lease = self.get(id)
         if lease is None or len(lease.keys) <= _FEW_KEYS:
             return allows_all(allows, self.keys_of(id))
-        return self._rights.setdefault(id, LeaseRights()).cover(allows, lambda: self.keys_of(id))
+        rights = self._rights.setdefault(id, LeaseRights())
+        if id not in self:  # another thread has just ended it
+            self._rights.pop(id, None)
+        return rights.cover(allows, lambda: self.keys_of(id))
 
     def attach(self, lease: int, key: bytes) -> None:
         found = self._own(lease)

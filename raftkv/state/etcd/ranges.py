@@ -151,7 +151,10 @@ def keys_to_read(store: Store | RangeCopy, request: RangeRequest) -> int:
 
 def takes_long(store: Store, *requests: RangeRequest) -> bool:
     """Whether another thread should read these ranges, from a copy."""
-    return sum(keys_to_read(store, request) for request in requests if request.range_end) > _MAX_KEYS_AT_ONCE
+    ranges = [request for request in requests if request.range_end]
+    if len(ranges) > 1:
+        store.index.count(*bounds_of_all(ranges))  # searches the unsorted keys once, instead of once for each range
+    return sum(keys_to_read(store, request) for request in ranges) > _MAX_KEYS_AT_ONCE
 
 
 def may_return_many(request: RangeRequest) -> bool:
@@ -168,9 +171,9 @@ def copy_ranges(store: Store, *requests: RangeRequest, is_one_of_many: bool = Fa
     """Copy what the requests need. The caller holds the replica's lock. `is_one_of_many`: save memory, not time."""
     index = store.index.frozen(*bounds_of_all(requests))
     records: ShardedDict | dict[bytes, bytes | None]
-    counts = [_keys_to_copy(store, request) for request in requests]
-    count = sum(counts)
-    if count * (2 if is_one_of_many else _COPY_ALL_FROM) > len(store):
+    most = [_most_keys(store, request) for request in requests]
+    counts = [_keys_to_copy(store, request, bound) for request, bound in zip(requests, most, strict=True)]
+    if sum(counts) * (2 if is_one_of_many else _COPY_ALL_FROM) > len(store):
         records = store.copy_records()
     else:
         keys: list[bytes] = []
@@ -179,10 +182,11 @@ def copy_ranges(store: Store, *requests: RangeRequest, is_one_of_many: bool = Fa
         records = {key: store.find(key) for some in in_pieces(keys, store.pause) for key in some}
     is_past = any(request.revision for request in requests)
     history = store.history.copy() if is_past else store.history  # only reads of old revisions use it
-    return RangeCopy(store.revision, history, index, records.get, count)
+    return RangeCopy(store.revision, history, index, records.get, sum(most))
 
 
-def _keys_to_copy(store: Store, request: RangeRequest) -> int:
+def _most_keys(store: Store, request: RangeRequest) -> int:
+    """How many of the current keys a request may read. This does not depend on the indexes of the history."""
     if not request.range_end:
         return 1
     if request.count_only:
@@ -191,17 +195,23 @@ def _keys_to_copy(store: Store, request: RangeRequest) -> int:
     if not _stops_at_limit(request):
         return count
     # A page ends within these keys: at most one for each change did not exist at its revision.
-    enough = min(count, keys_to_read(store, request))
-    # Usually few of these changes concern the page's own keys, so a much shorter run of keys has the whole page.
+    return min(count, keys_to_read(store, request))
+
+
+def _keys_to_copy(store: Store, request: RangeRequest, most: int) -> int:
+    """Lower the result of `_most_keys` for a page of an old revision. Usually few of the later changes concern the
+    page's own keys, so this tries ever longer runs of keys until one has enough unchanged ones."""
+    if not _stops_at_limit(request):
+        return most
     tried = 2 * request.limit
-    while 2 * tried < enough:
+    while 2 * tried < most:
         keys = [*islice(_keys_of(store, request), tried)]
         lowest, highest = sorted([keys[0], keys[-1]])
         changed = store.history.most_changed_keys(from_etcd(request.revision), lowest, highest + b"\0")
         if tried - changed >= request.limit:
             return tried
         tried = 2 * max(tried, changed)
-    return enough
+    return most
 
 
 def _stops_at_limit(request: RangeRequest) -> bool:

@@ -148,4 +148,5 @@ def test_copy_for_an_old_page_grows_only_with_the_changes_of_its_own_keys(is_ind
         for request, keys in (forwards, old[at : at + 5]), (backwards, old[at - 1 : at - 6 : -1]):
             copy = copy_ranges(machine, request)
             assert [(kv.key, kv.value) for kv in read_range(copy, request).kvs] == [(key, b"old") for key in keys]
-            assert copy.key_count < 900 or not is_indexed
+            assert copy.find(old[1500]) is None or not is_indexed
+        assert copy_ranges(machine, forwards).key_count == 9005, "a transaction's limit must not depend on the index"
