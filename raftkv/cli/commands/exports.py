@@ -81,7 +81,8 @@ def _export_current(client: Client, prefix: bytes, progress: Callable[[int], Non
             if (seconds := seconds_left[entry.lease]) is not None:
                 lines.append(_line(entry.key, entry.value, max(seconds, 1) if entry.lease else 0))
             elif entry.key in former_ttls:
-                lines.append(_line(entry.key, entry.value, former_ttls[entry.key]))
+                seconds = former_ttls[entry.key] - 1  # the history rounds up, whereas a lease's time is rounded down
+                lines.append(_line(entry.key, entry.value, max(seconds, 1)))
         if lines:
             yield JsonLines(b"\n".join(lines))
         count += len(page)
