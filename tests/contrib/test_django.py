@@ -11,6 +11,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from datetime import timedelta
+from functools import partialmethod
 from uuid import uuid4
 
 import django
@@ -205,7 +206,11 @@ def session(url, prefix, save):
         yield session
 
 
-def test_save_does_not_undo_a_simultaneous_logout(session, save):
+@pytest.mark.parametrize("is_traced", [False, True])
+def test_save_does_not_undo_a_simultaneous_logout(session, save, is_traced, monkeypatch):
+    if is_traced:  # like a tracer's wrapper, this gives a new object at each access
+        monkeypatch.setattr(Cache, "set", partialmethod(Cache.set))
+
     class LogsOutWhenPickled:
         def __reduce__(self):
             sessions.SessionStore(session.session_key).flush()

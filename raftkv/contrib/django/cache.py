@@ -135,7 +135,7 @@ class Cache(BaseCache):
             self._drop_refused(key, version, error)
 
     @_in_outage()
-    def replace(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+    def set_if_exists(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Set the key atomically if it exists, and return whether it did. A refused value raises the error."""
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return self.delete(key, version)

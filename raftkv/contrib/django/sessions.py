@@ -35,18 +35,21 @@ class SessionStore(cache.SessionStore):
         if must_create or not self._can_replace():
             super().save(must_create)
         else:
-            self._replace()
+            self._replace(self.cache_key, self._get_session(), self.get_expiry_age())
 
     async def asave(self, must_create: bool = False) -> None:
         if must_create or not self._can_replace():
             await super().asave(must_create)
         else:
-            await sync_to_async(self._replace)()
+            arguments = await self.acache_key(), await self._aget_session(), await self.aget_expiry_age()
+            await sync_to_async(self._replace)(*arguments)
 
     def _can_replace(self) -> bool:
-        """Other backends lack `replace`, and a subclass with its own `set` may store values in another format."""
-        return self.session_key is not None and getattr(type(self._cache), "set", None) is Cache.set
+        """Other backends have no conditional write, and a subclass with its own `set` may store values in another
+        format. Tracing libraries wrap methods in place, so this compares classes and not methods."""
+        owner = next((each for each in type(self._cache).__mro__ if "set" in vars(each)), None)
+        return self.session_key is not None and owner is Cache
 
-    def _replace(self) -> None:
-        if not self._cache.replace(self.cache_key, self._get_session(), self.get_expiry_age()):
+    def _replace(self, key: str, data: Any, seconds: int) -> None:
+        if not self._cache.set_if_exists(key, data, seconds):
             raise UpdateError
