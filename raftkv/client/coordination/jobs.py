@@ -203,7 +203,8 @@ class _JobTicket(Ticket):
             self._undo = None
         backoff, doubt = Backoff(), None
         while self._has_key:
-            shared, follow_up = follow_up, None
+            shared = follow_up
+            follow_up = None
             try:
                 if self.is_void():
                     self._lose()

@@ -10,19 +10,22 @@ returns to the queue, and a finished one is acknowledged.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from types import AsyncGeneratorType, GeneratorType
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from raftkv.client.arguments import check_function
+from raftkv.client.arguments import Seconds, check_function
 from raftkv.client.coordination.holding import closing
 from raftkv.client.coordination.jobs import LOG, AsyncJob, Job, Jobs
 from raftkv.client.coordination.tickets import Stop, checked_stop
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.portal import Portal
+from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.versions import DEADLINES_VERSION
 
 V = TypeVar("V")
@@ -35,6 +38,58 @@ _AWAITABLE: Final = (
 )
 _GENERATOR: Final = "the handler returns a generator, whose code would never run: pass a function without `yield`"
 _FUTURE: Final = "the handler returns a future, so the job may not be done yet: let the handler wait for its result"
+_NOT_RELEASED: Final = "the handler's call of `release` has had no effect: with asyncio, write `await job.release()`"
+
+
+class _LoopJob(AsyncJob[V]):
+    """A job that the loop settles, unless its handler does."""
+
+    _has_release_call = False
+
+    def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> Coroutine[Any, Any, None]:
+        """This is no coroutine function, so that it notices a call that the handler forgets to await."""
+        self._has_release_call = True
+        return super().release(delay, count_attempt=count_attempt)
+
+    async def _end_block(self, has_failed: bool) -> None:
+        """A handler's own `with job` must not bypass the delay."""
+        await (self.retry_later() if has_failed else super()._end_block(has_failed))
+
+    async def retry_later(self) -> None:
+        if not self._is_settled:
+            await self.release(_RETRY_DELAYS_S[min(self.attempts, len(_RETRY_DELAYS_S)) - 1])
+
+    def start(self) -> None:
+        self._ticket.mark_started()
+
+    def accept(self, result: object) -> Exception | None:
+        """Mark the job as finished with the handler's result, or return why it has failed. Raises WrongType if the
+        result shows that the handler cannot be used."""
+        if result is not None:
+            self._check_result(result)
+        if not self._is_settled:
+            if self._has_release_call:
+                return RuntimeError(_NOT_RELEASED)
+            self._ticket.mark_finished()
+        return None
+
+    def _check_result(self, result: object) -> None:
+        is_generator = isinstance(result, GeneratorType | AsyncGeneratorType)
+        if is_generator or inspect.isawaitable(result):
+            if inspect.iscoroutine(result):
+                result.close()  # else Python warns that it was never awaited
+            self._ticket.mark_unstarted()
+            raise WrongType(_GENERATOR if is_generator else _AWAITABLE)
+        if isinstance(result, Future) and not self._is_settled:  # its work has begun, so the attempt counts
+            raise WrongType(_FUTURE)
+
+    async def acknowledge(self, follow_up: Callable[[], Coroutine[Any, Any, None]] | None) -> None:
+        if not self._is_settled:
+            self._is_settled = True
+            await closing(self.holder(), self._ticket.ack(follow_up))
+
+    def close_ticket(self) -> None:
+        self._ticket.close()
 
 
 class WorkLoop(Generic[V]):
@@ -45,8 +100,9 @@ class WorkLoop(Generic[V]):
         self._store = jobs.renewer.store
         self._stop = checked_stop(stop)
         self._through_outages = through_outages
-        self._current: AsyncJob[V] | None = None
-        self._next: AsyncJob[V] | None = None
+        self._is_cancelled = False
+        self._current: _LoopJob[V] | None = None
+        self._next: _LoopJob[V] | None = None
         """The job that is being taken, or has been taken and not started."""
 
     def run_blocking(self, handler: Callable[[Job[V]], object], portal: Portal) -> None:
@@ -54,17 +110,19 @@ class WorkLoop(Generic[V]):
         _check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             raise WrongType(_AWAITABLE)
+        callers_error = sys.exc_info()[1]
         try:
             while job := portal.call(self._take()):
                 blocking = Job(portal, job)
                 try:
-                    job._ticket.mark_started()
+                    job.start()
                     result = handler(blocking)
                 except Exception as error:
-                    portal.call(self._retry(job, error))
+                    if _hides_interrupt(error, callers_error):
+                        raise KeyboardInterrupt from error
+                    portal.call(self._settle(job, error))
                 else:
-                    self._accept(job, result)
-                    portal.call(self._acknowledge(job))
+                    portal.call(self._settle(job, job.accept(result)))
             self._close_tickets()
         finally:
             self._close_tickets()  # twice: interrupts.py, rule 3
@@ -75,16 +133,7 @@ class WorkLoop(Generic[V]):
         _check_handler(handler)
         try:
             while job := await self._take():
-                try:
-                    job._ticket.mark_started()
-                    result = handler(job)
-                    while inspect.isawaitable(result):
-                        result = await result
-                except Exception as error:
-                    await self._retry(job, error)
-                else:
-                    self._accept(job, result)
-                    await self._acknowledge(job)
+                await self._settle(job, await self._call_in_task(handler, job))
             self._close_tickets()
         except BaseException as error:
             self._close_tickets()
@@ -93,10 +142,41 @@ class WorkLoop(Generic[V]):
             raise
         await self._await_cleanup()
 
+    async def _call_in_task(self, handler: Callable[[AsyncJob[V]], object], job: _LoopJob[V]) -> BaseException | None:
+        """Run the handler, and return why the job has failed. In a task of its own, the handler can neither swallow
+        the loop's cancellation, nor end the loop by awaiting something that was cancelled."""
+
+        async def call() -> BaseException | None:
+            if outcome is not None and outcome.cancelled():  # before the job has started
+                return None
+            try:
+                job.start()
+                result = handler(job)
+                while inspect.isawaitable(result):
+                    result = await result
+            except BaseException as error:  # a task that raises SystemExit would stop the whole event loop
+                return error
+            return None if self._is_cancelled else job.accept(result)
+
+        outcome: asyncio.Future[BaseException | None] | None = None  # an eager task starts at once
+        task = asyncio.create_task(call())
+        outcome = asyncio.shield(task)
+        try:
+            failure = await outcome
+        except asyncio.CancelledError:
+            self._is_cancelled = True
+            task.cancel()
+            if isinstance(failure := await task, Exception):  # the job stays held while the handler cleans up
+                _log_failure(job, failure)
+            raise
+        if failure is None or isinstance(failure, Exception | asyncio.CancelledError):
+            return failure
+        raise failure
+
     def _is_stopped(self) -> bool:
         return self._stop is not None and self._stop.is_set()
 
-    async def _take(self) -> AsyncJob[V] | None:
+    async def _take(self) -> _LoopJob[V] | None:
         """Return the job that came with the last acknowledgement, or wait for one. Returns None after `stop`."""
         self._current = None
         while not self._is_stopped():
@@ -113,64 +193,61 @@ class WorkLoop(Generic[V]):
         with suppress(Error):  # if the cause persists, `_take` waits or raises it
             await self._new_job().take(None, blocking=False, timeout=None)
 
-    def _new_job(self) -> AsyncJob[V]:
-        self._next = self._jobs.new_job(None, self._through_outages)
+    def _new_job(self) -> _LoopJob[V]:
+        self._store.renew()  # else the job's lease would count as that of a parent process
+        self._next = _LoopJob(self._jobs, None, self._through_outages)
         return self._next
 
-    def _accept(self, job: AsyncJob[V], result: object) -> None:
-        """Mark the job as finished. Raises WrongType if the handler's result shows that its work has not been done."""
-        if result is not None and (reason := _why_unfinished(result)):
-            if inspect.iscoroutine(result):
-                result.close()  # else Python warns that it was never awaited
-            job._ticket.mark_unstarted()
-            raise WrongType(reason)
-        if not job._is_settled:
-            job._ticket.mark_finished()
-
-    async def _acknowledge(self, job: AsyncJob[V]) -> None:
-        if job._is_settled:
-            return
-        job._is_settled = True
-        is_emulated = self._store._driver.state_version < DEADLINES_VERSION  # by old_nodes.py, in several requests
-        takes_next = not (self._jobs.seems_empty or is_emulated or self._is_stopped())
+    async def _settle(self, job: _LoopJob[V], failure: BaseException | None) -> None:
+        """Acknowledge or retry the job. Logs its loss or an outage, and raises any other error."""
         try:
-            await closing(job.holder(), job._ticket.ack(self._take_if_free if takes_next else None))
+            if failure is None:
+                await job.acknowledge(self._take_if_free if self._should_take_next() else None)
+            else:
+                _log_failure(job, failure)
+                await job.retry_later()
         except Error as error:
-            self._tolerate(error, job, "is done, but may run again")
+            if not (isinstance(error, NotHeld) or self._store.outage.is_transient(error)):
+                raise
+            consequence = "is done, but may run again" if failure is None else "returns without a delay"
+            LOG.warning("raftkv: job %r of the queue %s %s: %s", job.id, quoted(job.queue), consequence, error)
 
-    async def _retry(self, job: AsyncJob[V], failure: Exception) -> None:
-        text = "raftkv: job %r of the queue %r has failed in attempt %d"
-        LOG.error(text, job.id, job.queue, job.attempts, exc_info=failure)
-        if not job._is_settled:
-            try:
-                await job.release(_RETRY_DELAYS_S[min(job.attempts, len(_RETRY_DELAYS_S)) - 1])
-            except Error as error:
-                self._tolerate(error, job, "returns without a delay")
-
-    def _tolerate(self, error: Error, job: AsyncJob[V], consequence: str) -> None:
-        """Log the loss of a job or an outage, and raise any other error."""
-        if not (isinstance(error, NotHeld) or self._store.outage.is_transient(error)):
-            raise error
-        LOG.warning("raftkv: job %r of the queue %r %s: %s", job.id, job.queue, consequence, error)
+    def _should_take_next(self) -> bool:
+        is_emulated = self._store._driver.state_version < DEADLINES_VERSION  # by old_nodes.py, in several requests
+        return not (self._jobs.seems_empty or is_emulated or self._is_stopped())
 
     def _close_tickets(self) -> None:
         for job in self._current, self._next:
             if job is not None:
-                job._ticket.close()
+                job.close_ticket()
 
     async def _await_cleanup(self) -> None:
         await self._jobs.renewer.await_revocations(_CLEANUP_S + self._store.cluster.search.distance_s)
 
 
-def _check_handler(handler: object) -> None:
+def _check_handler(handler: Callable[..., object]) -> None:
     check_function("handler", handler)
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise WrongType(_GENERATOR)
+    if inspect.isfunction(handler) or inspect.ismethod(handler):  # other callables may lack a signature
+        try:
+            inspect.signature(handler, follow_wrapped=False).bind("job")
+        except (TypeError, ValueError) as error:
+            raise WrongType(f"the handler must take the job as its only argument: {error}") from None
 
 
-def _why_unfinished(result: object) -> str | None:
-    if inspect.isawaitable(result):
-        return _AWAITABLE
-    if isinstance(result, GeneratorType | AsyncGeneratorType):
-        return _GENERATOR
-    return _FUTURE if isinstance(result, Future) else None
+def _hides_interrupt(error: BaseException | None, callers_error: BaseException | None) -> bool:
+    """Whether the error was raised while the handler cleaned up after Ctrl-C. The chain of contexts continues with
+    the error that the caller of `work` is handling, which does not count."""
+    seen = {id(callers_error)}
+    while error is not None and id(error) not in seen:
+        if isinstance(error, KeyboardInterrupt):
+            return True
+        seen.add(id(error))
+        error = error.__context__
+    return False
+
+
+def _log_failure(job: AsyncJob[Any], failure: BaseException) -> None:
+    text = "raftkv: job %r of the queue %s has failed in attempt %d"
+    LOG.error(text, job.id, quoted(job.queue), job.attempts, exc_info=failure)

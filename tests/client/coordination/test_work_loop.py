@@ -148,7 +148,7 @@ def test_failing_job_is_logged_delayed_and_set_aside(work, queue, caplog):
 
 def test_retry_delay_doubles_up_to_a_minute(queue, monkeypatch):
     delays, release = [], AsyncJob.release
-    monkeypatch.setattr(AsyncJob, "release", lambda job, delay: delays.append(delay) or release(job))
+    monkeypatch.setattr(AsyncJob, "release", lambda job, delay, **_: delays.append(delay) or release(job))
     handler = Handler(9, lambda _: 1 / 0)
     queue.work(handler, stop=handler.stop)
     assert delays == [1, 2, 4, 8, 16, 32, 60, 60, 60]
@@ -185,18 +185,82 @@ async def async_generator(job):
     yield
 
 
-@pytest.mark.parametrize("handler", [None, coroutine, lambda job: coroutine(job), generator, async_generator])
+@pytest.mark.parametrize(
+    "handler", [None, lambda: None, coroutine, lambda job: coroutine(job), generator, async_generator]
+)
 def test_blocking_loop_refuses_a_handler_that_it_cannot_run(queue, handler):
     with pytest.raises(WrongType, match="handler"):
         queue.work(handler)
     assert remaining(queue) == [(0, 0), (1, 0), (2, 0)]
 
 
-@pytest.mark.parametrize("action", [generator, async_generator, lambda _: Future()])
-def test_job_is_not_acknowledged_if_the_handler_returns_unfinished_work(work, queue, action):
+@pytest.mark.parametrize(("action", "attempts"), [(generator, 0), (async_generator, 0), (lambda _: Future(), 1)])
+def test_job_is_not_acknowledged_if_the_handler_returns_unfinished_work(work, queue, action, attempts):
     with pytest.raises(WrongType, match="the handler returns a"):
         work(Handler(3, action))
-    assert remaining(queue) == [(0, 0), (1, 0), (2, 0)]
+    assert remaining(queue) == [(0, attempts), (1, 0), (2, 0)]
+
+
+@pytest.fixture
+def long_delay(monkeypatch):
+    monkeypatch.setattr(work_loop, "_RETRY_DELAYS_S", (600,))
+
+
+def test_failure_in_a_with_block_is_delayed_too(queue, long_delay):
+    def fail(job):
+        with job:
+            raise ValueError
+
+    handler = Handler(3, fail)
+    queue.work(handler, stop=handler.stop)
+    assert queue.stats().delayed == 3
+
+
+async def forget_await(job):
+    job.release(60).close()
+
+
+async def await_cancelled_task(job):
+    task = asyncio.create_task(coroutine(job))
+    task.cancel()
+    await task
+
+
+@pytest.mark.parametrize("action", [forget_await, await_cancelled_task])
+async def test_mistake_with_asyncio_fails_only_the_job(addresses, name, queue, long_delay, action):
+    handler = Handler(3, action)
+    async with AsyncClient(addresses) as client:
+        await client.queue(name).work(handler, stop=handler.stop)
+    assert queue.stats().delayed == 3
+
+
+@pytest.mark.parametrize("cleanup", [lambda: None, lambda: 1 / 0], ids=["returns", "raises"])
+async def test_handler_cannot_swallow_a_cancellation(addresses, name, queue, cleanup):
+    async def handle(job):
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        cleanup()
+
+    handler = Handler(3, handle)
+    async with AsyncClient(addresses) as client:
+        task = asyncio.create_task(client.queue(name).work(handler, stop=handler.stop))
+        with pytest.raises(asyncio.CancelledError):
+            await task
+    assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
+
+
+def test_failing_cleanup_does_not_hide_ctrl_c(queue):
+    def handle(job):
+        try:
+            raise KeyboardInterrupt
+        finally:
+            raise OSError
+
+    handler = Handler(3, handle)
+    with pytest.raises(KeyboardInterrupt):
+        queue.work(handler, stop=handler.stop)
+    assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
 
 
 def test_job_that_arrives_after_stop_keeps_its_attempt(work, queue, intercept):
@@ -219,9 +283,16 @@ def test_interrupted_handler_uses_an_attempt(work, queue):
     assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
 
 
-async def test_cancellation_while_the_request_is_in_flight_costs_no_attempt(addresses, name, queue):
-    async def handle(job):
+@pytest.mark.parametrize("is_in_flight", [False, True])
+async def test_cancellation_between_jobs_costs_no_attempt(addresses, name, queue, intercept, is_in_flight):
+    def cancel():
         asyncio.get_running_loop().call_soon(task.cancel)
+
+    async def handle(job):
+        if is_in_flight:
+            intercept(cancel, Code.TAKE_JOB)
+        else:
+            cancel()
 
     async with AsyncClient(addresses) as client:
         task = asyncio.create_task(client.queue(name).work(handle))
