@@ -175,7 +175,8 @@ def figures(view: ExaminedCluster) -> Iterator[str]:
     """A line for each member that measures its links. The figures of a link to a silent member are out of date."""
     for member in view.responding:
         if links := [f"to {peer.id}: {link}" for peer in view.responding if (link := _link(member, peer.id))]:
-            yield "; ".join([f"member {member.id}: sync {_ms(_Histogram(member, _SYNCS).mean)}", *links])
+            sync = "stalled" if member.is_stalled else _ms(_Histogram(member, _SYNCS).mean)
+            yield "; ".join([f"member {member.id}: sync {sync}", *links])
 
 
 def _ms(seconds: float) -> str:

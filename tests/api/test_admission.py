@@ -229,6 +229,16 @@ def test_member_without_data_is_alive_but_not_ready(members, state):
         assert [*map(status_of, ["/livez", "/health?serializable=true", "/readyz", "/health"])] == [200, 200, 503, 503]
 
 
+@pytest.mark.parametrize("members", ["users"], indirect=True)
+def test_hung_member_fails_readiness_without_waiting_for_its_replica(members):
+    connection = http.client.HTTPConnection(members.addresses[1], timeout=30)
+    with closing(connection), in_state(members, State.HUNG):
+        connection.request("GET", "/readyz")
+        assert connection.getresponse().read().decode().count(failures.DISK_HANGS.details) == 3
+        connection.request("GET", "/livez")
+        assert connection.getresponse().status == 200, "it depends only on the replica, which responds here"
+
+
 @slow_test
 def test_wiped_member_shows_its_data_only_after_its_repair_and_then_also_without_a_leader():
     def errors(token):

@@ -16,9 +16,9 @@ from raftkv.api.etcd_names import alarm_name
 from raftkv.api.http.activity_metrics import HealthChecks
 from raftkv.api.http.session import Handle, HttpRequest, Response
 from raftkv.rpc.errors import RpcError
-from raftkv.server.failures import NOT_FOR_LEARNERS
+from raftkv.server.failures import DISK_HANGS, NOT_FOR_LEARNERS
 from raftkv.server.server import Server
-from raftkv.server.states import Kind
+from raftkv.server.states import Kind, State
 from raftkv.server.steps import Steps, run_steps
 from raftkv.state.etcd.requests import is_corrupt
 
@@ -67,12 +67,13 @@ class Probes:
     def _run_probe(self, names: Sequence[str], request: HttpRequest, response: Response) -> Steps[None]:
         options = parse_qs(request.query, keep_blank_values=True)
         lines, has_failed = "", False
+        probe = request.path.split("/")[1]
         for name in [name for name in names if name not in options.get("exclude", [])]:
             try:
-                problem = yield from self._check(name)
+                problem = yield from self._check(probe, name)
             except RpcError as error:
                 problem = error.details
-            self._results.add(request.path.split("/")[1], name, not problem)
+            self._results.add(probe, name, not problem)
             lines += f"[-]{name} failed: {problem}\n" if problem else f"[+]{name} ok\n"
             has_failed = has_failed or bool(problem)
         if has_failed:
@@ -80,11 +81,13 @@ class Probes:
         else:
             response.respond(200, f"{lines}ok\n".encode() if "verbose" in options else b"ok", _TEXT)
 
-    def _check(self, name: str) -> Steps[str]:
+    def _check(self, probe: str, name: str) -> Steps[str]:
         """Return or raise the problem, if there is one."""
         status = self._host.status()
         if name == "non_learner":
             return "" if status.has_vote else NOT_FOR_LEARNERS.details
+        if probe == "readyz" and self._admission.state is State.HUNG:  # each read would wait for its timeout
+            return DISK_HANGS.details
         is_local = name != "linearizable_read"
         if not is_local:
             # Not as a linearizable read: as in etcd, a learner passes this check, and fails `non_learner`.
