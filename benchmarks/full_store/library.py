@@ -137,7 +137,6 @@ _SMALL: Final[dict[str, Call]] = {
     "range: the oldest ten": lambda shop: shop.client.range(prefix="shop/events/", limit=10),
     "range: the newest ten": lambda shop: shop.client.range(prefix="shop/events/", limit=10, descending=True),
     "range: the newest ten at an earlier revision": _old_page,
-    "range: ten keys, before the last 5% of all writes": _page_before_many_changes,
     "usage: three keys": lambda shop: shop.client.usage("shop/flags/"),
     "quotas": lambda shop: shop.client.quotas(),
     "set_quota: an existing one": lambda shop: shop.admin.set_quota("shop/", (1 << 30) + next(shop.numbers)),
@@ -191,6 +190,7 @@ _SMALL: Final[dict[str, Call]] = {
 }
 _LARGE: Final[dict[str, Call]] = {
     "keys: all events": lambda shop: shop.client.keys("shop/events/"),
+    "range: ten keys, before the last 5% of all writes": _page_before_many_changes,
     "Queue.failed: len": lambda shop: len(shop.backlog.failed),
     "usage: all keys": lambda shop: shop.client.usage(),
     "set_quota: a new one": lambda shop: (shop.admin.set_quota("new/", "1MiB"), shop.admin.set_quota("new/", None)),
