@@ -104,7 +104,7 @@ _SMALL: Final[dict[str, Call]] = {
     "Cache.get": lambda shop: _cache(shop).get("a"),
     "Cache.has_key": lambda shop: _cache(shop).has_key("a"),
     "Cache.touch": lambda shop: _cache(shop).touch("a"),
-    "Cache.replace": lambda shop: _cache(shop).replace("a", 1),
+    "Cache.set_if_exists": lambda shop: _cache(shop).set_if_exists("a", 1),
     "Cache.incr": lambda shop: (_cache(shop).set("a", 1), _cache(shop).incr("a")),
     "Cache.add, Cache.delete": lambda shop: (_cache(shop).add("b", 1), _cache(shop).delete("b")),
     "Cache.get_many": lambda shop: _cache(shop).get_many(["a", "b"]),
