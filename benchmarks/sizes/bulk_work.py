@@ -1,8 +1,8 @@
 """Measures what bulk work costs, and how long other clients wait for it.
 
-`leases`, `watches` and `delete` use one node, so that it has a core to itself. `export` and `clear` use three.
+`leases`, `watches` and `delete` use one node by default, so that it has a core to itself. The others use three.
 
-python -m benchmarks.sizes.bulk_work [--keys N] [WORK ...]
+python -m benchmarks.sizes.bulk_work [--keys N] [--nodes N] [WORK ...]
 """
 
 from __future__ import annotations
@@ -104,12 +104,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("work", nargs="*", help=f"{', '.join(known)} (default: all)")
     parser.add_argument("--keys", type=int, default=1_000_000, help="export and clear use a twentieth of them")
+    parser.add_argument("--nodes", type=int, default=1, help="for leases, watches and delete")
     arguments = parser.parse_args()
     chosen = set(arguments.work or known)
     if unknown := chosen - set(known):
         parser.error(f"{min(unknown)} is none of {', '.join(known)}")
     if works := [work for name, work in _ON_FULL_STORE.items() if name in chosen]:
-        with tempfile.TemporaryDirectory() as directory, StandaloneCluster(Path(directory), 1) as cluster:
+        with tempfile.TemporaryDirectory() as directory, StandaloneCluster(Path(directory), arguments.nodes) as cluster:
             cluster.start()
             with cluster.client(timeout=_TIMEOUT_S) as client:
                 _fill(client, _PREFIX, arguments.keys, 3600)

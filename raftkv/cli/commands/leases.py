@@ -23,7 +23,7 @@ LEASE GRANT seconds -- program ...
 LEASE KEEPALIVE id    keep a lease alive until Ctrl-C
 LEASE REVOKE id       revoke a lease, and delete its keys
 LEASE TTL id          print the seconds until it expires
-LEASE LIST            list all leases"""
+LEASE LIST            list all leases, including one for each key with a ttl"""
 _OTHER_NAMES: Final = {"KEEP-ALIVE": "KEEPALIVE", "TIMETOLIVE": "TTL"}
 """etcdctl's names of the actions."""
 _RETRY_PAUSE_S: Final = 1.0

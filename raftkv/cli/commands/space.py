@@ -6,7 +6,6 @@ import sys
 
 from raftkv.cli.responses import notify, shown_keys
 from raftkv.cli.words import UsageError, to_text
-from raftkv.client.arguments import warn_if_pattern
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.internal import cluster_of, run_on_store
@@ -72,9 +71,7 @@ def delete_prefix(client: Client, prefix: bytes = b"", all: bool = False) -> int
 
     with counting("keys deleted") as progress:
         deleted = run_on_store(client, delete_in_steps, prefix, report, progress)
-    if not deleted:
-        warn_if_pattern(prefix)
-    elif _is_compacted(client, prefix, revision):
+    if deleted and _is_compacted(client, prefix, revision):
         notify(f"warning: revision {revision} is compacted already, so only an earlier backup has the keys")
     return deleted
 

@@ -15,7 +15,7 @@ from typing import Any, Final, TextIO, TypeVar
 
 from raftkv.cli.arguments import program_name
 from raftkv.cli.commands.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
-from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, Value, has_reader
+from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, Value, has_reader, notify
 from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, note, parse
 from raftkv.cli.shell.lab_cluster import LabCluster, find_lab
 from raftkv.cli.startup import INTERRUPTED
@@ -103,7 +103,9 @@ class Shell:
         except Error as error:
             self._fail(error, line, request)
         except KeyboardInterrupt as interruption:
-            if not isinstance(value, Iterator | Held):  # otherwise Ctrl-C is the usual way to end the command
+            if isinstance(value, Iterator) and request is not None and request.command.name == "EXPORT":
+                notify("warning: the export was interrupted, so its output is incomplete")
+            elif not isinstance(value, Iterator | Held):  # otherwise Ctrl-C is the usual way to end the command
                 by = "a signal" if interruption.args and interruption.args != (INTERRUPTED,) else "Ctrl-C"
                 self._fail(_interrupted(request, interruption.__cause__, by), line, request)
             raise

@@ -2,6 +2,7 @@
 
 import json
 import random
+import signal
 
 import pytest
 
@@ -154,3 +155,11 @@ def test_key_with_a_time_to_live_is_exported_although_it_changes_meanwhile(run, 
     wait_until(lambda: not client.exists("expires"), "the key has expired")
     lines = [json.loads(line) for page in pages for line in page.splitlines()]
     assert lines == [{"key": key, "value": "old", "ttl": pytest.approx(4700, abs=300)} for key in "bd"]
+
+
+def test_interrupted_export_says_that_it_is_incomplete(run, client, monkeypatch):
+    client.set("k", "")
+    monkeypatch.setattr("raftkv.cli.shell.runner.Shell._print_each", lambda *_: signal.raise_signal(signal.SIGINT))
+    done = run("export")
+    assert done.status == 130
+    assert b"its output is incomplete" in done.errors

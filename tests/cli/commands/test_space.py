@@ -32,3 +32,10 @@ def test_quota_warns_of_a_change_that_is_probably_a_mistake(run, size, warning):
     done = run(stdin=f"QUOTA w/ 1MiB --evict\nQUOTA w/ {size}\nQUOTA w/ none".encode())
     assert (done.status, done.out, done.errors.count(b"\n")) == (0, b"OK\n" * 3, 1)
     assert warning in done.errors
+
+
+@pytest.mark.parametrize(("line", "hint"), [("DELPREFIX a/*", b"DELPREFIX takes"), ("CANCEL q --all", b"Queue.clear")])
+def test_guessed_bulk_deletion_gets_a_hint(run, line, hint):
+    done = run("-c", line)
+    assert done.out == b"0\n"
+    assert hint in done.errors
