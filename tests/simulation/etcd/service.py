@@ -130,6 +130,7 @@ class Service:
         assert member.replica is not None
         self.name = member.name
         self.is_over = False
+        self.monitor = SimpleNamespace(describe_disk=lambda: None)  # the detection of hung disks is not simulated
         self._member = member
         self._replica = member.replica
         self._connections = connections
