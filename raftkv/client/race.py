@@ -25,7 +25,7 @@ _MAX_FACTOR: Final = 32
 
 class TimeoutBackoff:
     """The factor for a connection's timeouts. Silence doubles it, since the member or the link may only have been slow.
-    A member that refuses, or shows that it is out of date, has responded in time, and does not change it."""
+    A refusal does not change it, nor does a first response that shows the member to be out of date."""
 
     factor = 1
 

@@ -204,15 +204,15 @@ class Search:
             return None
         return route if all(member.error or member.address == route.address for member in self.members) else None
 
-    def follow_ping(self, route: KnownMember, reply: StatusReply, opened_at: float, now: float) -> KnownMember | None:
-        """Use the status from a ping on a new connection in place of a round. Returns the leader, or None unless the
+    def follow_status(self, route: KnownMember, reply: StatusReply, opened_at: float, now: float) -> KnownMember | None:
+        """Use the status from a new connection on this route, and end the round. Returns the leader, or None unless the
         status is that of a current leader of the client's cluster."""
         entry = next((member for member in self.members if member.address == route.address), None)
         if entry is None or entry.status is None or not (reply.cluster_id and self._is_ours(reply)):
             return None
         if reply.role != "leader" or reply.term < self._leader_term:
             return None
-        # The member that has relayed the ping is unknown, but it follows this leader.
+        # The member that has relayed the call is unknown, but it follows this leader.
         entry.status = status = copy(entry.status)
         status.leader_id = reply.id
         status.term = reply.term
@@ -553,6 +553,8 @@ class Search:
                     reply, failure = None, OTHER_CLUSTER
                     avoid(member.address)
                 if reply is not None and member.route is not Route.DIRECT and (why := relay_failure(member.id, reply)):
+                    if is_search and self.identity is not None:  # the relay may have reached the leader's successor
+                        self.follow_status(member, reply, asked_at, monotonic())
                     reply, failure = None, why
                 member.failure = NO_FAILURE if reply is not None else failure
                 if member.error and member.relay is not None:

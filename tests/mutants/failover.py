@@ -37,7 +37,7 @@ FAILOVER = [
     ),
     _mutant(
         "a watch waits longer each time that it lands on a partitioned member",
-        *("RemoteWatchHub._serve", "if is_lagging or ", "if "),
+        *("RemoteWatchHub._accept_member", "if self._skips_left and", "if False and"),
     ),
     _mutant(
         "only the candidates of a race identify their member",
@@ -63,7 +63,7 @@ FAILOVER = [
     _mutant("a success leaves the timeout long", "Supervisor.on_response", "self._backoff.reset()", "pass"),
     _mutant("the losers of a race stay open", "Driver._update_streams", "connection.stream.cancel()", "pass"),
     _mutant("a race opens a single connection", "ConnectionRace.poll", "now >= self.next_at", "not self.candidates"),
-    _mutant("a former leader wins a race", "Search.follow_ping", " or reply.term < self._leader_term", ""),
+    _mutant("a former leader wins a race", "Search.follow_status", " or reply.term < self._leader_term", ""),
     _mutant(
         "a search follows the former leader that a balancer has chosen",
         *("Search._take_status", "elif member.is_shared and", "elif False and"),
@@ -75,11 +75,11 @@ FAILOVER = [
         *("Connection.ping", " and self._progress == before", "", "tests/stack/test_proxy_rules.py"),
     ),
     _mutant("silence does not lengthen the next timeout", "TimeoutBackoff.on_silence", "2 * self.factor", "1"),
-    _mutant("a response lengthens a watch's next timeout", "RemoteWatchHub._is_current", "not is_stuck and ", ""),
     _mutant("watches avoid the address that calls use", "watch_address", " or each.address == in_use", ""),
     _mutant("watches do not race", "RemoteWatchHub._connect", "(is_retry or member.is_shared)", "False"),
+    _mutant("watches never settle for a slow member", "RemoteWatchHub._accept_member", "self._skips_left -= 1", "pass"),
+    _mutant("races go on without a leader", "Supervisor._route_for_race", "status_at < self._search.asked_at and ", ""),
     _mutant(
-        "a watch waits for a revision that a restore has undone",
-        *("RemoteWatchHub.read", "min(self._missed_revision, response.header.revision)", "self._missed_revision"),
+        "a relayed status of a new leader is ignored", "Search.ask", "if is_search and self.id", "if False and self.id"
     ),
 ]

@@ -90,6 +90,7 @@ def test_no_call_fails_no_lock_is_lost_and_watches_resume(kind, fault, tmp_path,
     authority = Authority(tmp_path_factory.mktemp("authority"))
     # etcdctl does not check its member, so it relies on the proxy to end the watch. The manual has these limits.
     serves_etcdctl = kind is Haproxy or (kind is not Traefik and fault is not hung_follower)
+    serves_etcdctl &= fault is not hung_disk_of_leader  # it exits when its member reports that it has no leader
     programs = dict.fromkeys((1, 2, 3), node_with_hanging_disk()) if fault is hung_disk_of_leader else None
     directory = tmp_path_factory.mktemp("cluster")
     with (

@@ -1,4 +1,4 @@
-"""A connection for a client's calls. The supervisor decides its state, and the driver does its I/O."""
+"""A connection for a client's calls. The supervisor decides its state. Only the driver uses its stream and `ping`."""
 
 from __future__ import annotations
 
@@ -47,6 +47,7 @@ class Connection:
     """`Stream.progress` at the last ping."""
 
     def cancel(self) -> None:
+        """Mark it as closed, so that the driver cancels its stream."""
         self.state = ConnectionState.CLOSED
 
     @property

@@ -328,6 +328,9 @@ class ClientSession:
         """Whether no call waits, and no response is due."""
         return not ((self._stream and self._stream.in_flight) or self.has_unsent())
 
+    def awaits_response(self) -> bool:
+        return self._stream is not None and bool(self._stream.in_flight)
+
     def has_unsent(self) -> bool:
         return any(self._queues) and any([*map(self._first, (WRITE, READ, METHOD))])
 

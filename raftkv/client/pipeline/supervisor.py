@@ -71,6 +71,7 @@ class Supervisor:
         self._backoff = TimeoutBackoff()
         self._standby: Connection | None = None
         self._route_retries_left = 0
+        """How many more races may fail before a search begins. Silence or a refusal uses up all of them."""
         self._has_hung = False
         """The last connection was given up because it did not respond."""
 
@@ -95,7 +96,7 @@ class Supervisor:
         if self.active and not call.was_sent and self._session.awaits_etcd_api():
             return "FAILED_PRECONDITION", f"the cluster does not serve this yet, or a member {TOO_OLD}"
         leader = self.active.leader if self.active else self._search.leader
-        if leader and (self.active or self.race) and (failure is None or self._session.awaited(0.0)[1] != NEVER):
+        if leader and (self.active or self.race) and (failure is None or self._session.awaits_response()):
             return "DEADLINE_EXCEEDED", gave_up(f"{leader.address}: no response in time", self._timeout)
         if failure is not None and not self._search.has_found_none:
             code, text = failure
@@ -141,7 +142,9 @@ class Supervisor:
         if route is None or self.race:
             return route
         # The search's calls may go to a hung member too, and are too few to get past it in time.
-        is_search_stuck = now > max(self._session.retry_at, self._search.last_status_at(route)) + self._silence_s / 2
+        status_at = self._search.last_status_at(route)
+        waited_s = now - max(self._session.retry_at, status_at)
+        is_search_stuck = status_at < self._search.asked_at and waited_s > self._silence_s / 2
         return route if leader is None and (self._route_retries_left or is_search_stuck) else None
 
     def _run_race(self, route: KnownMember, now: float) -> float:
@@ -170,7 +173,7 @@ class Supervisor:
     def _on_greeting(self, connection: Connection, reply: ClientReply, now: float) -> None:
         """A candidate wins its race only if it leads to the current leader of the client's cluster."""
         if reply.HasField("status"):
-            leader = self._search.follow_ping(connection.leader, reply.status, connection.opened_at, now)
+            leader = self._search.follow_status(connection.leader, reply.status, connection.opened_at, now)
         else:  # from a node of 1.5.0 or earlier, whose cluster only a search can identify
             leader = connection.leader if self._search.is_route_confirmed(connection.leader, now) else None
         connection.leader = leader or connection.leader

@@ -44,6 +44,9 @@ _STEPS: Final = 8
 """To check a member, the hub asks for its progress every `_STEP_S` seconds. After this many requests in a row without
 progress, it switches to another member. It counts requests instead of time, because the event loop may have been
 blocked meanwhile."""
+_MAX_SKIPS: Final = 12
+"""A load balancer may choose the member that has just failed a check. If it still lags, the hub connects again at once,
+but only so often until it has reached another member: there may be no other."""
 _RETRIES_PER_STEP: Final = 32
 """So many watches that wait at a member's limit are asked for again in each step."""
 _IDLE_S: Final = 30.0
@@ -131,8 +134,8 @@ class RemoteWatchHub:
         """The cluster's id in etcd's API; 0: not known yet."""
         self._backoff = TimeoutBackoff()
         """It multiplies `_STEPS`, because a member may need long to search its history."""
-        self._heard_revision: int | None = None
-        """The member's revision, if it has responded since this was last set to None."""
+        self._is_heard = False
+        """The member has responded since this was last set to False."""
         self._has_moved = False
         """The member has created a watch or sent events since this was last set to False."""
         self._news = Signal()
@@ -140,10 +143,13 @@ class RemoteWatchHub:
         self._is_closed = False
         self._confirmed_at = 0.0
         """When the last successful check began (clock.now)."""
-        self._doubts_cluster = False
-        """A member's response did not fit what the hub knows of the cluster, which may have been replaced."""
-        self._missed_revision = 0
-        """The revision that the last failed check has waited for. A member that still lacks it is left at once."""
+        self._saw_foreign_cluster = False
+        """A member of another cluster has responded on the last connection."""
+        self._member_id = 0
+        """The member that has served the watches last."""
+        self._missed_revisions: dict[int, int] = {}
+        """A member's id -> the revision for which a check has waited in vain."""
+        self._skips_left = 0
         self._has_reported_outage = False
         self.worker = store.cluster.worker
         client_ended = WeakMethod(self._client_ended)  # else `at_end` would keep a client alive that is never closed
@@ -171,7 +177,6 @@ class RemoteWatchHub:
         if self._has_reported_outage:
             self._has_reported_outage = False
             outage.end()
-        self._missed_revision = min(self._missed_revision, response.header.revision)  # a restore lowers the revision
         before = self.cluster_id
         self.cluster_id = response.header.cluster_id
         if before not in (0, self.cluster_id):
@@ -258,12 +263,12 @@ class RemoteWatchHub:
                 of_leader = self._prefers_leader or any(watcher.needs_leader for watcher in self._watchers.values())
                 address = watch_address(search.members, search.leader, tried, of_leader=of_leader)
                 tried.add(address)
-                self._doubts_cluster = False
+                self._saw_foreign_cluster = False
                 if has_served := await self._serve(address, is_retry):
                     tried = {address}
                     pauses = Backoff()
-                needs_leader = self._doubts_cluster or (self._prefers_leader and not has_served)
-                if self._store.cluster.access.login is not None and not (has_served or self._doubts_cluster):
+                needs_leader = self._saw_foreign_cluster or (self._prefers_leader and not has_served)
+                if self._store.cluster.access.login is not None and not (has_served or self._saw_foreign_cluster):
                     await self._check_login()
                 elif self._watchers and (needs_leader or may_be_relayed(search.members, search.leader)):
                     # This waits for a leader, and logs an outage. If all clients reconnect, their renewals go first.
@@ -336,10 +341,11 @@ class RemoteWatchHub:
         try:
             while True:
                 for response in await stream.receive():
-                    is_lagging = response.created and response.header.revision < self._missed_revision
-                    if is_lagging or response.header.cluster_id != self.cluster_id:
-                        self._doubts_cluster = True
-                        raise StreamEnded("the member still lags, or belongs to another cluster")
+                    if not has_served:
+                        self._accept_member(response.header)
+                    if response.header.cluster_id != self.cluster_id:
+                        self._saw_foreign_cluster = True
+                        return False
                     self._take(response, address)
                     has_served = True
                 self._news.set()
@@ -352,6 +358,15 @@ class RemoteWatchHub:
                 check.cancel()
             stream.cancel()
 
+    def _accept_member(self, header: rpc.ResponseHeader) -> None:
+        """Check the first response of a connection. Raises StreamEnded if the member is known to lag."""
+        if self._skips_left and header.revision < self._missed_revisions.get(header.member_id, 0):
+            self._skips_left -= 1
+            raise StreamEnded("the member still lags behind the leader")
+        if header.member_id != self._member_id:
+            self._member_id = header.member_id
+            self._skips_left = _MAX_SKIPS
+
     def _create(self, stream: MemberStream, watcher: RemoteWatcher) -> None:
         stream.send(watcher.request())
         self._asked.append(watcher.id)
@@ -362,7 +377,7 @@ class RemoteWatchHub:
                 self._create(stream, watcher)
 
     def _take(self, response: rpc.WatchResponse, address: str) -> None:
-        self._heard_revision = response.header.revision
+        self._is_heard = True
         id = response.watch_id
         if response.created and self._asked:
             id = self._asked.popleft()  # a response that refuses the watch does not have its id
@@ -447,28 +462,23 @@ class RemoteWatchHub:
         asking = spawn(self._revision_now())
         search = self._store.cluster.search
         steps = revision = 0
-        reported: set[int | None] = set()
         try:
             while steps < self._backoff.factor * _STEPS + search.distance_s // _STEP_S and self._watchers:
-                self._heard_revision = None
-                self._has_moved = False
+                self._is_heard = self._has_moved = False
                 self._retry_at_limit(stream)
                 stream.send(_PROGRESS)
                 await sleep(_STEP_S)
-                reported.add(self._heard_revision)
-                is_heard = self._heard_revision is not None
                 if not asking.ended.is_set():  # the read may have to wait for a new leader
-                    steps = 0 if is_heard else steps + 1
+                    steps = 0 if self._is_heard else steps + 1
                     continue
                 revision = await asking.result()
-                if is_heard and all(watcher.next_revision > revision for watcher in self._watchers.values()):
+                if self._is_heard and all(watcher.next_revision > revision for watcher in self._watchers.values()):
                     for watcher in self._watchers.values() if revision else ():
                         watcher.confirmed_at = self._confirmed_at = began
                     return True
                 steps = 0 if self._has_moved else steps + 1
-            self._missed_revision = max(self._missed_revision, revision) if self._watchers else 0
-            is_stuck = len(reported) == 1 and None not in reported  # it responds, so more time would not help
-            if not is_stuck and any(watcher.is_created for watcher in self._watchers.values()):
+            if any(watcher.is_created for watcher in self._watchers.values()):
+                self._missed_revisions[self._member_id] = revision
                 self._backoff.on_silence()
             return not self._watchers
         finally:

@@ -19,7 +19,7 @@ from raftkv.client.failures import CONNECTION_REFUSED, NO_FAILURE, OTHER_CLUSTER
 from raftkv.client.known_member import KnownMember
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline import driver
-from raftkv.client.pipeline.driver import Driver
+from raftkv.client.pipeline.supervisor import Supervisor
 from tests.client.timeouts import timeout_of
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
@@ -214,7 +214,9 @@ def test_waiter_does_not_lead_its_client_to_a_foreign_cluster(lone, monkeypatch,
 @pytest.mark.parametrize("code", ["CANCELLED", "FAILED_PRECONDITION"])
 def test_waiter_goes_on_if_the_leader_stops_or_is_deposed_just_before_a_timeout(monkeypatch, code):
     timeouts = []
-    monkeypatch.setattr(Driver, "_why_late", lambda *_: timeouts.append(code) or (code, "the last attempt has failed"))
+    monkeypatch.setattr(
+        Supervisor, "why_late", lambda *_: timeouts.append(code) or (code, "the last attempt has failed")
+    )
     with ThreadPoolExecutor() as threads, Client(free_addresses(1), 0.05) as client:
         schedule = threads.submit(client.every, "schedule", 1, print)
         wait_until(lambda: len(timeouts) > 2 or schedule.done(), "calls have timed out", 30)

@@ -23,6 +23,8 @@ class Members:
         self.term = 1
         self.revision = 1
         self.commit_s = 0.005
+        self.pings_have_status = True
+        """False for nodes up to 1.5.0."""
         self.changes = {}
         """Key -> the revisions at which it was written."""
 
@@ -117,7 +119,8 @@ class Member:
         self.world.after(HUNG_AFTER_S, report)
 
     def recover(self):
-        self.is_in_quorum = True
+        self.is_running = self.is_in_quorum = True
+        self.is_frozen = self.reports_hang = False
         self.term = self.cluster.term
         self.follow(self.cluster.leader.id)
         for key in self.cluster.changes:
@@ -167,14 +170,16 @@ class Member:
 
     def _serve_call(self, stream, request):
         if request.call == PING:
-            stream.respond(wire.ClientReply(id=request.id, status=self.status()))
+            stream.respond(
+                wire.ClientReply(id=request.id, status=self.status() if self.cluster.pings_have_status else None)
+            )
         elif self.leader_id != self.id:
             code = StatusCode.FAILED_PRECONDITION.value[0]
             stream.respond(wire.ClientReply(id=request.id, code=code, details="not the leader"))
         elif request.batch:
             self.world.after(self.cluster.commit_s, self._write, stream, request)
         elif self is self.cluster.leader:
-            header = _header(self.cluster.revision)
+            header = self._header(self.cluster.revision)
             is_renewal = request.call == "LeaseKeepAlive"
             result = (
                 rpc.LeaseKeepAliveResponse(header=header, TTL=10) if is_renewal else rpc.RangeResponse(header=header)
@@ -199,7 +204,7 @@ class Member:
                     self._send_events(stream, watch)
 
     def _serve_watch(self, stream, request):
-        header = _header(self.revision)
+        header = self._header(self.revision)
         watch = request.create_request
         if request.HasField("progress_request"):
             if stream in self._watches and self._watches[stream].start_revision <= self.revision + 1:
@@ -216,8 +221,9 @@ class Member:
         if revisions := [revision for revision in changes if watch.start_revision <= revision <= self.revision]:
             watch.start_revision = revisions[-1] + 1
             events = [Event(kv=KeyValue(key=watch.key, mod_revision=revision)) for revision in revisions]
-            stream.respond(rpc.WatchResponse(header=_header(self.revision), watch_id=watch.watch_id, events=events))
+            stream.respond(
+                rpc.WatchResponse(header=self._header(self.revision), watch_id=watch.watch_id, events=events)
+            )
 
-
-def _header(revision):
-    return rpc.ResponseHeader(cluster_id=etcd_id_of(CLUSTER_ID), revision=revision)
+    def _header(self, revision):
+        return rpc.ResponseHeader(cluster_id=etcd_id_of(CLUSTER_ID), member_id=self.id, revision=revision)

@@ -1,6 +1,5 @@
 """Real clients in one simulated process. Only their clock, their threads and their streams are replaced."""
 
-import math
 from contextlib import contextmanager
 from functools import partial
 
@@ -50,7 +49,7 @@ class Process:
         self.run(4.0 + 8 * self.network.round_trip_s + self.rng.uniform(0.0, 2.0))
 
     def longest_watch_delay_s(self):
-        return max(client.longest_watch_delay_s() for client in self.clients)
+        return max(client.longest_watch_delay_s() for client in self.clients if client.id)
 
 
 class WorkingClient(RemoteWatcher):
@@ -113,7 +112,7 @@ class WorkingClient(RemoteWatcher):
         """The longest time from a write's response to its event, or until now if the event is missing."""
         now = self._process.world.now
         delays = [self._received_at.get(revision, now) - at for revision, at in self._acknowledged_at.items()]
-        return max(delays, default=-math.inf)
+        return max(delays)
 
 
 @contextmanager

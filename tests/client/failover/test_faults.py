@@ -16,17 +16,34 @@ FAULTS = Member.kill, Member.restart, Member.freeze, Member.partition, Member.ha
 SEEDS = [0, *(pytest.param(seed, marks=slow_test) for seed in range(1, 20 if LONG else 2))]
 
 
+def check_work_goes_on(process, seconds):
+    revision = process.members.revision
+    process.run(seconds)
+    assert process.failures == []
+    assert process.members.revision > revision
+    assert process.longest_watch_delay_s() < WATCH_DELAY_S
+
+
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("victim", [1, 3], ids=["leader", "follower"])
+@pytest.mark.parametrize("victim", [1, pytest.param(3, marks=slow_test)], ids=["leader", "follower"])
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("route", ROUTES)
 def test_no_call_fails_no_lease_is_lost_and_watches_resume(route, fault, victim, seed):
     with simulated_process(route, seed) as process:
         process.start_clients(CLIENTS)
         fault(process.members[victim])
-        process.run(15)
-        assert process.failures == []
-        assert process.longest_watch_delay_s() < WATCH_DELAY_S
+        check_work_goes_on(process, 15)
+        process.members[victim].recover()
+        check_work_goes_on(process, 2)
+
+
+@pytest.mark.parametrize("fault", [Member.kill, Member.freeze])
+def test_clients_find_the_next_leader_behind_a_proxy_if_pings_have_no_status(fault):
+    with simulated_process("grpc-proxy") as process:
+        process.members.pings_have_status = False
+        process.start_clients(CLIENTS)
+        fault(process.members[1])
+        check_work_goes_on(process, 15)
 
 
 @pytest.mark.parametrize("route", ROUTES)
@@ -34,9 +51,7 @@ def test_clients_replace_connections_that_a_firewall_has_dropped(route):
     with simulated_process(route) as process:
         process.start_clients(CLIENTS)
         process.network.drop_connections()
-        process.run(15)
-        assert process.failures == []
-        assert process.longest_watch_delay_s() < WATCH_DELAY_S
+        check_work_goes_on(process, 15)
 
 
 def slow_disks(process):

@@ -126,6 +126,24 @@ def test_client_reconnects_to_its_balancer_without_a_search(process):
     assert opened(process, "Status", began) == []
 
 
+def test_client_does_not_race_while_the_members_respond_that_none_leads(process):
+    client = connected(process, status=1, calls=1)
+    for member in process.members.all:
+        member.follow(0)
+    assert not writes_within(process, client, 1)
+    began = process.world.now
+    process.run(8)
+    assert opened(process, CALLS, began) == []
+
+
+def test_client_follows_a_successor_that_responds_to_a_relayed_call_for_the_former_leader(process):
+    client = connected(process, status=3, calls=1)
+    hang_leader(process)
+    process.network.round_trip_s = 0.12  # a second round begins before the first response, and asks for the relay
+    route(process, status=[1, 2, 1], calls=[2])
+    assert writes_within(process, client, 3)
+
+
 def test_each_success_restores_the_short_timeout(process):
     client = connected(process, status=1, calls=1)
     for _ in range(3):
@@ -168,15 +186,19 @@ def test_watch_takes_the_route_of_the_calls_although_a_status_call_has_failed_th
     assert process.longest_watch_delay_s() < 1
 
 
-def test_member_that_responds_with_an_old_revision_does_not_lengthen_the_next_timeout(process):
-    client = watching(process, 3)
-    process.members[3].partition()
-    process.members[2].history_search_s = 1000
-    route(process, watches=[2, 1])
+@pytest.mark.parametrize("pause_s", [0.5, 6])
+@pytest.mark.parametrize("reachable", [[3], [2, 3]])
+def test_watch_reconnects_rarely_if_all_reachable_members_are_slow(process, reachable, pause_s):
+    process.members[2].lag_s = process.members[3].lag_s = 5
+    route(process, watches=reachable * 500)
+    client = connected(process, status=1, calls=1)
+    client.start(client.watch())
+    client.start(client.keep_writing(pause_s))
     process.run(15)
-    _, second, third = opened(process, "Watch", 0)
-    assert third.opened_at - second.opened_at < 2.5
-    assert client.longest_watch_delay_s() < 10
+    began = process.world.now
+    process.run(40)
+    assert len(opened(process, "Watch", began)) <= 10
+    assert client.longest_watch_delay_s() < 6
 
 
 def test_member_that_searches_its_history_for_long_gets_more_time_at_each_attempt(process):
@@ -194,6 +216,6 @@ def test_watch_begins_after_the_revision_has_fallen_below_one_that_a_member_miss
     process.members.revision += 1000
     process.run(5)
     process.members.revision -= 1000
-    route(process, watches=[2])
+    process.members[3].recover()
     assert writes_within(process, client, 10)
-    assert client.longest_watch_delay_s() < 2
+    assert client.longest_watch_delay_s() < 5
