@@ -20,14 +20,14 @@ def test_a_program_whose_python_lacks_the_dependencies_says_so_in_one_line(untou
     assert_one_line(done, 1, f"is not installed for {sys.executable}: to install all that it needs, run ")
     command = shlex.split(done.stderr.partition(", run ")[2])
     assert command == [sys.executable, "-m", "pip", "install", "-e", str(untouched)]
-    assert done.stderr.startswith(f"{name}: the package g")
+    assert done.stderr.startswith(f"{name}: the package protobuf ")
 
 
 @pytest.mark.parametrize("module", ["raftkv", "raftkv.admin"])
 def test_a_module_names_its_own_command_if_dependencies_are_missing(untouched: Path, module: str) -> None:
     done = run([sys.executable, "-S", "-m", module], untouched)
     assert_one_line(done, 1, " -m pip install -e ")
-    assert done.stderr.startswith(f"python -m {module}: the package g")
+    assert done.stderr.startswith(f"python -m {module}: the package protobuf ")
 
 
 @slow_test
