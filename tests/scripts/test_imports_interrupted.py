@@ -112,7 +112,8 @@ def test_installed_command_names_a_missing_package_in_one_line(command: str, pac
     (tmp_path / name).write_text(f"import sys\nfrom raftkv.{module} import main\nsys.exit(main())\n")
     (tmp_path / "sitecustomize.py").write_text(f"import sys\nsys.modules[{package!r}] = None\n")
     done = run([sys.executable, name, *words], tmp_path, 60, env={**os.environ, "PYTHONPATH": f"{tmp_path}:{ROOT}"})
-    assert_one_line(done, 1, f"{name}: the package {package}")
+    at_pypi = "protobuf" if package == "google" else package
+    assert_one_line(done, 1, f"{name}: the package {at_pypi}")
 
 
 @pytest.mark.parametrize(
