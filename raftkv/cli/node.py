@@ -28,7 +28,7 @@ from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, def
 from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.cli.daemon.check import check_start, identity_at_start
 from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
-from raftkv.cli.daemon.process import CAN_RESTART, raise_file_limit, restart, share_freed_memory
+from raftkv.cli.daemon.process import CAN_RESTART, restart, share_freed_memory
 from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_package, require_packages_of_node
@@ -53,6 +53,7 @@ from raftkv.protocol.founding import AWAITS_INIT
 from raftkv.protocol.packages import refuse_fallbacks
 from raftkv.raft.log import InvariantBroken
 from raftkv.rpc.sockets.listening import CannotListen
+from raftkv.rpc.sockets.system import raise_descriptor_limit
 from raftkv.storage.data_directory import files_of, read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.interface import Identity, StorageError
@@ -150,7 +151,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log, program.owns_process)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
-        raise_file_limit()
+        raise_descriptor_limit()
         share_freed_memory()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         members = members and _as_known(members, known, directory)

@@ -30,12 +30,13 @@ def open_files(pid: int) -> int:
 def test_a_node_raises_its_limit_of_file_descriptors(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, is_forked=False)  # so that it inherits the limit
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard - 1, hard))
+    usable = min(hard, 1 << 20)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (usable - 1, hard))
     try:
         cluster.start()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    assert resource.prlimit(cluster[1].pid, resource.RLIMIT_NOFILE) == (hard, hard)
+    assert resource.prlimit(cluster[1].pid, resource.RLIMIT_NOFILE) == (usable, hard)
 
 
 @pytest.mark.builtin_transport  # grpcio does not close idle connections

@@ -13,16 +13,6 @@ CAN_RESTART: Final = sys.platform != "win32"
 _M_ARENA_MAX: Final = -8
 
 
-def raise_file_limit() -> None:
-    """Raise the limit on file descriptors to the highest allowed value, since each connection needs one."""
-    if sys.platform != "win32":
-        import resource
-
-        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-
-
 def share_freed_memory() -> None:
     """Let all threads allocate from one arena of glibc. By default each has its own, which reuses only what was
     allocated there: values that one thread has loaded from a snapshot and another overwrites would take their memory
