@@ -18,7 +18,7 @@ from contextlib import suppress
 from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final
 
-from raftkv.rpc.sockets.system import kept_open, select_ready
+from raftkv.rpc.sockets.system import select_ready, shutdown_deferring_close
 
 DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
 """The flag for a `send` that must not block. Windows has none, and macOS ignores it: they get a `PolledSocket`."""
@@ -147,8 +147,7 @@ class PolledSocket:
         return self._own().send(data)
 
     def shutdown(self, how: int) -> None:
-        with kept_open(self._socket):
-            self._own().shutdown(how)
+        shutdown_deferring_close(self._own(), how)
 
     def _own(self) -> socket.socket:
         if os.getpid() != self._process:

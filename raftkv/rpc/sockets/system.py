@@ -15,7 +15,7 @@ import socket
 import sys
 import weakref
 from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from raftkv.rpc.clock import monotonic
@@ -133,19 +133,21 @@ def select_ready(descriptors: Collection[int], seconds: float, to_write: bool) -
         return [*dict(select_for(seconds))]
 
 
-def kept_open(connected: Any) -> AbstractContextManager[object]:
-    """Defer another thread's `close` of a socket until the end of the block. Winsock forbids closing a socket during
-    another call on it, and a shutdown wakes the very thread that closes it."""
+def shutdown_deferring_close(connected: Any, how: int) -> None:
+    """Call a socket's `shutdown`, and defer another thread's `close` until it returns. Winsock forbids closing a socket
+    during another call on it, and a shutdown wakes the very thread that closes it."""
     if sys.platform == "win32" and isinstance(connected, socket.socket):
-        return connected.makefile("rb", buffering=0)  # Python closes a socket only after its last file object
-    return nullcontext()
+        with connected.makefile("rb", buffering=0):  # Python closes a socket only after its last file object
+            connected.shutdown(how)
+    else:
+        connected.shutdown(how)
 
 
 def shut_down(connected: Any, how: int = socket.SHUT_RDWR) -> None:
     """End the receiving side of a connection, or both sides, and wake the threads that wait for it. Windows does not
     wake them until the peer reacts, so there they check at short intervals."""
-    with suppress(OSError), kept_open(connected):  # it may no longer be connected
-        connected.shutdown(how)
+    with suppress(OSError):  # it may no longer be connected
+        shutdown_deferring_close(connected, how)
         if sys.platform == "win32":
             _shut_down[connected.fileno()] = weakref.ref(connected)
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import DONT_WAIT, release_if_held
-from raftkv.rpc.sockets.system import kept_open, shut_down
+from raftkv.rpc.sockets.system import shut_down, shutdown_deferring_close
 from raftkv.rpc.tls.names import Certificate, common_name
 
 _AT_ONCE: Final = 1 << 16
@@ -124,8 +124,7 @@ class SecureSocket:
                 self._announce_end()
             finally:
                 self._lock.release()
-        with kept_open(self._socket):
-            self._socket.shutdown(how)
+        shutdown_deferring_close(self._socket, how)
 
     def release_lock(self) -> None:
         """For a thread that a signal handler's exception has taken out of another method."""
