@@ -135,10 +135,7 @@ class ReplicaLock(Generic[Input]):
         must not wait for the disk. No input is missed, because the holder checks the queue after it has released the
         lock, and the timer checks it before it sleeps."""
         self._queue.append(item)
-        if self._stopping:
-            self._try_run()  # the timer may have ended, so this thread has to process the queue itself
-        elif not self._lock.locked():
-            self._wake.set()
+        self._try_run(delegates=True)
 
     def finish(self, last_worker: Callable[[], InputProcessor[Input]]) -> None:
         """Stop the timer, wait for the end of the current round, and let another worker process all later inputs.
@@ -164,9 +161,10 @@ class ReplicaLock(Generic[Input]):
         self._queue.extendleft(reversed(others))
         return taken
 
-    def _try_run(self) -> None:
-        """Process the queue if no other thread does. Safe from any thread; never waits for the lock."""
-        if self.is_timer_only and not self._stopping:
+    def _try_run(self, delegates: bool = False) -> None:
+        """Process the queue if no other thread does, or wake the timer to do so if this thread `delegates`. Safe from
+        any thread; never waits for the lock."""
+        if (delegates or self.is_timer_only) and not self._stopping:  # the timer of a stopping node may have ended
             if not self._lock.locked():
                 self._wake.set()
             return
