@@ -44,8 +44,7 @@ def _is_healthy(member: Member, leader: Leader, voter: int) -> bool:
         leader.rounds.has_responded_since(voter, since)
         and progress.failed_at < leader.healthy_since.get(voter, since)
         and progress.match_index >= leader.reviewed_index
-        and progress.own_delay < too_slow
-        and not progress.has_resigned
+        and progress.can_lead(too_slow)
     )
 
 

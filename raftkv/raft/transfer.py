@@ -246,7 +246,7 @@ def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
     }
     lags = seconds >= _NOTICEABLE_SYNC and is_quorum(member.configuration.voters, faster)
     stall = member.config.election_timeout / 2
-    willing = [p for p in faster if not (voters[p].has_resigned or voters[p].backlog or voters[p].own_delay >= stall)]
+    willing = [peer for peer in faster if voters[peer].can_lead(stall) and not voters[peer].backlog]
     if disk.compared(lags, member.current_term, member.now) and willing:
         with suppress(TransferRefused):
             begin_transfer(member, leader, min(willing, key=lambda peer: (-_priority_of(leader, peer), faster[peer])))

@@ -5,6 +5,7 @@ from tests.mutants.mutant import one_change
 _TESTS = "tests/raft/test_priority.py"
 _REVIEW = "raft/priority.py", "review_priorities"
 _HEALTHY = "raft/priority.py", "_is_healthy"
+_CAN_LEAD = "raft/tracker/progress.py", "Progress.can_lead"
 _TRANSFER = "raft/priority.py", "_transfer_to_preferred"
 _FOLLOW = "raft/replication.py", "_follow"
 _EARLY = "raft/elections.py", "_start_election_early"
@@ -23,8 +24,8 @@ PRIORITIES = [
         ("a silent voter is healthy", _HEALTHY, "leader.rounds.has_responded_since(voter, since)", "True"),
         ("failed calls are ignored", _HEALTHY, "progress.failed_at < leader.healthy_since.get(voter, since)", "True"),
         ("a lagging voter is healthy", _HEALTHY, "progress.match_index >= leader.reviewed_index", "True"),
-        ("a slow voter is healthy", _HEALTHY, "progress.own_delay < too_slow", "True"),
-        ("a resigned leader returns at once", _HEALTHY, "not progress.has_resigned", "True"),
+        ("a slow voter is healthy", _CAN_LEAD, "self.own_delay < delay_limit", "True"),
+        ("a resigned leader returns at once", _CAN_LEAD, "not self.has_resigned", "True"),
         ("attempts do not back off", _TRANSFER, "attempts + 1", "0"),
         ("a short leadership ends the back-off", _FOLLOW, "_LASTING_TIMEOUTS", "0"),
         ("the back-off never ends", _FOLLOW, "member.priority_attempts.pop(request.sender, 0)", "pass"),

@@ -38,8 +38,7 @@ class OwnDelays:
 
     def add_sync(self, delay: Delay) -> None:
         self._syncs.append(delay)
-        if delay.seconds >= self._shortest_stall:
-            self._stalls.append(delay)
+        self.add_pause(delay)
 
     def add_pause(self, delay: Delay) -> None:
         if delay.seconds >= self._shortest_stall:

@@ -100,6 +100,10 @@ class Progress:
         """Whether entries should not wait for the follower's replies, because these take long."""
         return NEAR_SECONDS < self.last_response_time < math.inf
 
+    def can_lead(self, delay_limit: float) -> bool:
+        """Whether the follower would keep the leadership: it has not resigned, and its delays are below the limit."""
+        return not self.has_resigned and self.own_delay < delay_limit
+
     def can_send(self, config: Config) -> bool:
         """Whether a request with entries may be sent now."""
         if self.state is ProgressState.PROBE:
