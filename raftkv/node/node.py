@@ -407,11 +407,8 @@ class NodeRuntime:
         if self._messages.is_enabled:
             self._messages.received(inputs)
         more = self._run_replica(inputs, now)
-        while raft.is_sync_deferred:
-            if reads := self._replica_lock.take(is_read):
-                with SentTogether():
-                    self._replica.serve_reads(reads, self.now())
-            more = self._run_replica([], self.now())
+        if raft.is_sync_deferred:
+            more = self._replica.finish_deferred_sync(self._serve_queued_reads, self._run_replica, self.now)
         self._replica_lock.is_timer_only = raft.disk_speed.is_slow and isinstance(raft.role, Leader)
         self._receiver.committed(raft.log.committed_index, self._listener.run_in_background)
         peers.follow_configuration()
@@ -421,6 +418,11 @@ class NodeRuntime:
             peers.keep_connected()
             self._messages.tick(now)
         return more or self._pause_at != first_pause  # a heartbeat during a pause may have committed entries
+
+    def _serve_queued_reads(self) -> None:
+        if reads := self._replica_lock.take(is_read):
+            with SentTogether():
+                self._replica.serve_reads(reads, self.now())
 
     def _run_replica(self, inputs: list[Input], now: float) -> bool:
         """Let the replica carry out one Ready, send its responses, and notify the watches."""

@@ -257,6 +257,20 @@ class Replica:
             except core.NotLeaderError as error:
                 respond_not_leader(item, error.leader_id)
 
+    def finish_deferred_sync(
+        self,
+        serve_queued_reads: Callable[[], None],
+        run_round: Callable[[list[Input], float], bool],
+        clock: Callable[[], float],
+    ) -> bool:
+        """Run rounds without inputs while `raft.is_sync_deferred`, and serve reads before each. The first two arguments
+        are the caller's wrappers of `serve_reads` and `run_round`. Returns the result of the last round."""
+        is_more = True
+        while self.raft.is_sync_deferred:
+            serve_queued_reads()
+            is_more = run_round([], clock())
+        return is_more
+
     def serve_reads(self, queries: Iterable[Input], now: float) -> None:
         """Process inputs for which `is_read` is true, and serve those that need no further round. Call this while
         `raft.is_sync_deferred`, so that the reads that have arrived during the last round do not wait for the sync."""

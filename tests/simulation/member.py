@@ -559,14 +559,9 @@ class Member:
             self._inbox.append(inputs.pop())  # it arrives during the round
         self._latency = 0.0
         self._in_round = True
-        more = self._run_replica(inputs)
-        while self.replica.raft.is_sync_deferred:  # as in `NodeRuntime.run_round`
-            world.count("storage", "deferred syncs")
-            self.cross(Boundary.APPLY)
-            reads = [item for item in self._inbox if is_read(item)]
-            self._inbox = [item for item in self._inbox if not is_read(item)]
-            self.replica.serve_reads(reads, self._time_in_round())
-            more = self._run_replica([])
+        more = self._run_replica(inputs, self._time_in_round())
+        if self.replica.raft.is_sync_deferred:
+            more = self.replica.finish_deferred_sync(self._serve_queued_reads, self._run_replica, self._time_in_round)
         assert self._snapshots is not None
         self._snapshots.committed(self.replica.raft.committed_index)
         self._remember_cluster()
@@ -581,10 +576,18 @@ class Member:
         lateness = self._plan.timer_lateness * self._rng.random()
         self._schedule(self.clock.true_time(self.replica.deadline()) + lateness)
 
-    def _run_replica(self, inputs: list[Input]) -> bool:
+    def _serve_queued_reads(self) -> None:
+        assert self.replica is not None
+        self._world.count("storage", "deferred syncs")
+        self.cross(Boundary.APPLY)
+        reads = [item for item in self._inbox if is_read(item)]
+        self._inbox = [item for item in self._inbox if not is_read(item)]
+        self.replica.serve_reads(reads, self._time_in_round())
+
+    def _run_replica(self, inputs: list[Input], now: float) -> bool:
         assert self.replica is not None
         self._apply_latency = self.log_sync = 0.0
-        more = self.replica.run_round(inputs, self._time_in_round())
+        more = self.replica.run_round(inputs, now)
         self.replica.raft.carried_out(self._time_in_round(), self.log_sync)
         if (backlog := self.replica.raft.backlog).size:
             backlog.applied_in(self._apply_latency * self._plan.clock_rates[self.id])
