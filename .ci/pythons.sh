@@ -1,7 +1,7 @@
 # The versions of Python that .ci/run tests, and where it gets them. Needs scripts/internal/lib.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-oldest_version=$(sed -n 's/^requires-python = ">=\(.*\)"$/\1/p' "$root/pyproject.toml")
+oldest_version=$(oldest_python_version)
 image_version=$(sed -n 's/^ARG PYTHON=//p' "$root/deploy/Dockerfile")
 newest_version=3.15
 

@@ -13,7 +13,6 @@
 case "${1:-}" in -h | --help) show_help && exit ;; esac
 cd -- "$root"
 [ -x .venv/bin/uv ] || ensure_environment ci
-oldest=$(sed -n 's/^requires-python = ">=\(.*\)"$/\1/p' pyproject.toml)
 exec .venv/bin/uv pip compile pyproject.toml scripts/internal/constraints.in --extra ci --extra bench \
-    --universal --python-version "$oldest" --no-annotate --custom-compile-command "scripts/$program" \
+    --universal --python-version "$(oldest_python_version)" --no-annotate --custom-compile-command "scripts/$program" \
     --quiet --output-file constraints.txt "$@"

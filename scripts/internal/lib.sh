@@ -27,6 +27,11 @@ show_help() {
     sed -n '2,/^$/s/^# \{0,1\}//p' "$0"
 }
 
+# Prints the oldest version of Python that the package supports.
+oldest_python_version() {
+    sed -n 's/^requires-python = ">=\(.*\)"$/\1/p' "$root/pyproject.toml"
+}
+
 # find_python OLDEST NEWEST: prints a Python with a version (310, 312) in this range, or nothing. $PYTHON comes first.
 find_python() {
     local name
