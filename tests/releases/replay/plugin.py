@@ -29,7 +29,7 @@ def released_machine(request, tmp_path_factory):
 @pytest.fixture(scope="module", autouse=True)
 def logs_to_replay(request):
     """Record a file's logs. After its last test, replay those of the clusters and machines that its tests share."""
-    released = request.getfixturevalue("released_machine") if request.node.nodeid.startswith(FOLDERS) else None
+    released = _machine_for(request)
     if released is None:
         yield []
         return
@@ -41,13 +41,17 @@ def logs_to_replay(request):
 @pytest.fixture(autouse=True)
 def replay_logs_of_test(request, logs_to_replay):
     """Replay the logs that a test has begun. This runs after `monkeypatch` has restored the state machine's code."""
-    released = request.getfixturevalue("released_machine") if request.node.nodeid.startswith(FOLDERS) else None
+    released = _machine_for(request)
     shared = len(logs_to_replay)
     yield
     try:
         _replay(logs_to_replay[shared:], released)
     finally:
         del logs_to_replay[shared:]  # including those that the replay itself has recorded
+
+
+def _machine_for(request):
+    return request.getfixturevalue("released_machine") if request.node.nodeid.startswith(FOLDERS) else None
 
 
 def _replay(logs, released):
