@@ -132,7 +132,8 @@ KINDS = {
     **{tier: f"@{tier}_test" for tier in TIERS},
     **{f"{tier}_alone": f"@{tier}_test\n@pytest.mark.alone" for tier in TIERS[1:]},
 }
-FILES = [f"tests/{folder}/test_{folder}_{n}.py" for folder in ("raft", "storage", "new", "hosts") for n in range(4)]
+FOLDERS = "raft", "storage", "client", "new", "hosts"
+FILES = [f"tests/{folder}/test_{folder}_{n}.py" for folder in FOLDERS for n in range(4)]
 FILES += ["tests/test_packaging.py"]
 TESTS = [f"{file}::test_{kind}" for file in FILES for kind in KINDS if "packaging" not in file or "alone" not in kind]
 WITHOUT_HOSTS = [test for test in TESTS if "hosts" not in test]
@@ -187,11 +188,37 @@ def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine,
 
 
 @pytest.mark.parametrize("version", ["3.10", "3.15"])
-def test_a_release_runs_the_usual_tests_once_on_another_python(machine, selected, version):
+def test_all_parts_run_the_usual_tests_once_on_another_python(machine, selected, version):
     assert machine.run("--all").status == 0
     usual, long = selected(machine, version), selected(machine, f"{version} long")
     assert {*usual, *long} == {test for test in WITHOUT_HOSTS if "::test_long" not in test or "packaging" in test}
     assert {*usual.values(), *long.values()} == {1}
+
+
+@pytest.mark.parametrize("version", ["3.10", "3.15"])
+def test_a_release_runs_only_the_clients_slow_tests_on_another_python(machine, selected, version):
+    assert machine.run("--release").status == 0
+    usual, long = selected(machine, version), selected(machine, f"{version} long")
+    expected = "packaging|client.*::test_slow|::test_(unmarked|quick|merge)"
+    assert {*usual, *long} == {test for test in WITHOUT_HOSTS if re.search(expected, test)}
+    assert {*usual.values(), *long.values()} == {1}
+
+
+def test_a_release_begins_with_the_compiled_form_and_omits_nothing_on_the_python_of_the_image(machine):
+    def commands(option):
+        (machine.home / "commands").write_text("")
+        assert machine.run(option, RAFTKV_SEED="1").status == 0
+        return [line for line in machine.commands() if line.startswith("3.13 ")]
+
+    release = commands("--release")
+    assert next(line for line in release if re.search(r"test\w*\.sh", line)) == "3.13 test_compiled.sh"
+    assert sorted(release) == sorted(commands("--all"))
+
+
+@pytest.mark.parametrize("failing", ["-m not", "-m alone", "tests/client"])
+def test_each_command_fails_the_short_part_of_another_python(machine, failing):
+    done = machine.run("oldest_short", failing=failing)
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: short tests on Python 3.10")
 
 
 def test_a_merge_repeats_its_seeds_and_the_weekly_run_draws_new_ones_that_can_be_replayed(machine):
@@ -217,7 +244,8 @@ def test_the_weekly_workflow_and_the_help_have_all_parts(machine):
     assert [
         f"{name}-{n + 1}" if last else name for name, last in listed for n in range(int(last or 1))
     ] == weekly_parts()
-    assert re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M) == ["merge", *names]
+    defined = re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M)
+    assert sorted(defined) == sorted(["merge", *names, "newest_short", "oldest_short"])
 
 
 @pytest.mark.parametrize("failing", ["-m not", "-m alone"])
