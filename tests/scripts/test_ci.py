@@ -283,7 +283,7 @@ def test_one_weekly_job_runs_the_checks_of_a_merge_with_the_newest_versions(mach
 
 def test_wheels_are_built_up_to_the_newest_python():
     [newest] = re.findall(r"newest_version=3\.(\d+)", (ROOT / ".ci/pythons.sh").read_text())
-    [built] = re.findall(r"CIBW_BUILD: (.*)", (WORKFLOWS / "wheels.yml").read_text())
+    [built] = re.findall(r"CIBW_BUILD: (.*)", (WORKFLOWS / "release.yml").read_text())
     assert [minor for minor in range(10, int(newest) + 1) if not fnmatch(f"cp3{minor}-macosx_arm64", built)] == []
 
 

@@ -1,0 +1,149 @@
+# Builds the packages. On a tag, it creates the release with them, and publishes the image if the repository's variable
+# PUBLISH_IMAGE is `true`. On a branch, it only keeps the packages as artifacts.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: release-${{ github.ref }}
+
+jobs:
+  source:
+    name: source package and plain wheel
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: pipx run build
+      - name: The package and the changelog have the tag's version
+        if: github.ref_type == 'tag'
+        run: |
+          ls "dist/raftkv-${GITHUB_REF_NAME#v}.tar.gz"
+          grep --fixed-strings --line-regexp "## ${GITHUB_REF_NAME#v}" CHANGELOG.md
+      - uses: actions/upload-artifact@v7
+        with:
+          name: source
+          path: dist/
+
+  compiled:
+    name: compiled wheels on ${{ matrix.os }}
+    needs: source
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: source
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: python -m pip install cibuildwheel==4.4.0
+      # Building from the source package also shows that it is complete.
+      - run: python -m cibuildwheel --output-dir wheels raftkv-*.tar.gz
+        env:
+          CIBW_BUILD: cp31[0-5]-*
+          CIBW_SKIP: "*-musllinux_*"
+          CIBW_ENVIRONMENT: RAFTKV_COMPILE=yes
+          CIBW_TEST_COMMAND: >-
+            raftkv --version | grep compiled &&
+            python -c "import raftkv; node = raftkv.RaftNode(1, ['127.0.0.1:2379'], 'data'); client = node.client();
+            client.set('k', 'v'); assert client.get('k') == b'v'; node.close()"
+      - uses: actions/upload-artifact@v7
+        with:
+          name: compiled-${{ matrix.os }}
+          path: wheels/*.whl
+
+  release:
+    needs: [source, compiled]
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          merge-multiple: true
+      - name: Create the release, unless an earlier run has published it
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          [ "$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft)" != false ] || exit 0
+          sha256sum raftkv-* >SHA256SUMS
+          tree=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
+          gh release create "$GITHUB_REF_NAME" raftkv-* SHA256SUMS --verify-tag --title "raftkv ${GITHUB_REF_NAME#v}" \
+            --notes "Read [the changelog]($tree/CHANGELOG.md) before you [upgrade]($tree/docs/operating/upgrading.md)."
+
+  # Each architecture has its own runner, since the compiler is far slower under emulation.
+  image:
+    name: image for ${{ matrix.architecture }}
+    needs: release
+    if: vars.PUBLISH_IMAGE == 'true'
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    permissions:
+      contents: read
+      packages: write
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { architecture: amd64, os: ubuntu-24.04 }
+          - { architecture: arm64, os: ubuntu-24.04-arm }
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Build the image
+        run: |
+          docker build -f deploy/Dockerfile -t raftkv \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
+            --label "org.opencontainers.image.revision=$GITHUB_SHA" .
+      - name: A node is compiled, and stores a key
+        timeout-minutes: 3
+        run: |
+          docker run --rm raftkv --version | grep compiled
+          docker run --detach --name node -e RAFTKV_ID=1 -e RAFTKV_MEMBERS=127.0.0.1:50051 raftkv
+          trap 'docker logs node' EXIT
+          docker exec node python -c "import raftkv; client = raftkv.Client('127.0.0.1:50051', timeout=60)
+          client.set('k', 'v'); assert client.get('k') == b'v'"
+          docker exec node raftkv-node --health
+      - name: Push the image
+        env:
+          ARCHITECTURE: ${{ matrix.architecture }}
+          TOKEN: ${{ github.token }}
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-$ARCHITECTURE
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          docker tag raftkv "$image"
+          docker push "$image"
+
+  # There is no tag `latest`: a restart of a member must not upgrade it.
+  manifest:
+    name: one tag for both architectures
+    needs: image
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      packages: write
+    steps:
+      - name: Create the version's tag, unless an earlier run has published it
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          docker buildx imagetools inspect "$image" ||
+            docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
