@@ -93,6 +93,11 @@ def run_on_store(
     return client._portal.call(function(client._store, *arguments, **options))
 
 
+def put_if_exists(client: Client, key: bytes, value: bytes, ttl: float | None) -> bool:
+    """Like `transaction(Exists(key), Put(key, value, ttl=ttl))`, but with one commit instead of two."""
+    return client._portal.call(client._store.put_if_exists(key, value, ttl))
+
+
 def async_twin(blocking: Blocking[T]) -> T:
     """The `AsyncQueue` of a `Queue`, for example. With it, `run_on_store` can make many calls at once."""
     return blocking._twin

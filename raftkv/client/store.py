@@ -36,7 +36,7 @@ from raftkv.client.errors import (
 from raftkv.client.failures import received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
-from raftkv.client.keys.transactions import puts_in
+from raftkv.client.keys.transactions import Exists, Put, puts_in, transaction_request
 from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.tasks import Scheduler, Signal, Task, current_scheduler
@@ -166,6 +166,33 @@ class RemoteStore:
             written = [op for op, each in pairs if each.response_txn.succeeded or not each.HasField("response_txn")]
             await self._revoke_unused(leases - {put.lease for put in puts_in(written)}, deadline)
         return response
+
+    async def put_if_exists(self, key: bytes, value: bytes, ttl: Seconds | None) -> bool:
+        """Overwrite a key and its time to live in one commit, and return whether the key exists.
+
+        Writes are applied in order, so the transaction can share a request with the grant of its lease. That does not
+        suit all transactions: the leader must know the leases of one that uses the reserve (server/oversized.py)."""
+        request, timed = transaction_request(Exists(key), Put(key, value, ttl=ttl), ())
+        if ttl is None or (seconds := checked_ttl(ttl)) > MAX_TTL_S:
+            return (await self.transact_with_ttls(request, timed)).succeeded
+        lease = rpc.LeaseGrantRequest(ID=new_lease_id(), TTL=seconds)
+        request.success[0].request_put.lease = lease.ID
+        grant = self.new_call(*request_operation(RequestKind.LEASE_GRANT, lease, ENDS_WITH_KEYS)[:4])
+        self.renew()
+        try:
+            self._driver.for_caller().enqueue(grant)
+            outcome = await self._write(request_operation(RequestKind.TXN, request), grant.deadline)
+        except NotApplied:
+            with suppress(OutcomeUnknown):
+                await self.finish(grant)  # if it was refused, its error names the cause
+            await self._revoke_unused([lease.ID], grant.deadline)
+            raise
+        except BaseException:
+            self.abandon(grant)
+            raise
+        if not outcome.is_done:
+            await self._revoke_unused([lease.ID], grant.deadline)
+        return outcome.is_done
 
     async def _attach_leases(self, puts: Sequence[tuple[rpc.PutRequest, Seconds]], deadline: float) -> set[int]:
         """Grant a lease for each time to live, and enter it into the puts. Returns the ids."""

@@ -27,7 +27,7 @@ from django.test import override_settings
 from django.utils import timezone
 from django.views.debug import ExceptionReporter
 
-from raftkv import Error
+from raftkv import Error, OutcomeUnknown
 from raftkv.contrib.django import Cache, sessions
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.testing import RaftCluster
@@ -259,6 +259,27 @@ def test_save_fails_in_an_outage(save, ignores, error):
         session.clear()  # so that it is not loaded
         with pytest.raises(error):
             save(session)
+
+
+def test_ignored_outage_that_begins_during_a_save_is_no_logout(session, save, monkeypatch):
+    def fail(*_):
+        raise OutcomeUnknown("the leader is gone", "UNAVAILABLE")
+
+    monkeypatch.setattr("raftkv.contrib.django.cache.put_if_exists", fail)
+    with override_settings(CACHES={"default": {**settings.CACHES["default"], "OPTIONS": {"IGNORE_EXCEPTIONS": True}}}):
+        changed = sessions.SessionStore(session.session_key)
+        changed["user"] = "ben"
+        save(changed)
+    assert SessionStore(session.session_key)["user"] == "ann"
+
+
+def test_save_takes_one_log_entry(session, save, client):
+    def entries_of_a_save():
+        before = max(each.last_log_index for each in client.status())
+        save(session)
+        return max(each.last_log_index for each in client.status()) - before
+
+    assert any(entries_of_a_save() == 1 for _ in range(20)), "the leader also writes entries of its own"
 
 
 def test_outage_logs_nobody_out():

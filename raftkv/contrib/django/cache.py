@@ -13,7 +13,8 @@ from typing import Any, Final, TypeVar, cast
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from raftkv import Client, Error, Exists, NotApplied, Put
+from raftkv import Client, Error, NotApplied
+from raftkv.client.internal import put_if_exists
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
@@ -136,11 +137,15 @@ class Cache(BaseCache):
 
     @_in_outage()
     def set_if_exists(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        """Set the key atomically if it exists, and return whether it did. A refused value raises the error."""
+        """Set the key atomically if it exists, and return whether it did. A refused value raises the error.
+
+        With IGNORE_EXCEPTIONS, an outage has the same effect as on a `get` followed by a `set`: a key that cannot be
+        read counts as missing, and a write that fails is skipped, which returns None."""
+        if self._ignores_outages and not self.has_key(key, version):
+            return False
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return self.delete(key, version)
-        name = self._key(key, version)
-        return bool(self._client.transaction(Exists(name), Put(name, _pickled(value), ttl=ttl and math.ceil(ttl))))
+        return put_if_exists(self._client, self._key(key, version), _pickled(value), ttl)
 
     def _drop_refused(self, key: Any, version: int | None, error: NotApplied) -> None:
         """A value that does not fit is not cached, and the old one is outdated. Raises any other error."""

@@ -51,5 +51,5 @@ class SessionStore(cache.SessionStore):
         return self.session_key is not None and owner is Cache
 
     def _replace(self, key: str, data: Any, seconds: int) -> None:
-        if not self._cache.set_if_exists(key, data, seconds):
+        if self._cache.set_if_exists(key, data, seconds) is False:  # None: IGNORE_EXCEPTIONS has skipped the write
             raise UpdateError

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown, Put
+from raftkv.client.internal import put_if_exists
 from raftkv.protocol import errors
 from raftkv.protocol.errors import ERRORS
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -162,6 +163,26 @@ def test_transaction_with_a_time_to_live_takes_no_longer_than_its_timeout(cluste
         with pytest.raises(NotApplied):
             client.transaction(then=Put("key", "2", ttl=5))
     assert max(time_left) <= 0
+
+
+def test_put_if_exists_replaces_the_time_to_live(client):
+    client.set("session", "old", ttl=60)
+    assert put_if_exists(client, b"session", b"new", 600) is True
+    assert client.get("session") == b"new"
+    assert 500 < client.ttl("session") <= 600
+    assert put_if_exists(client, b"session", b"new", None) is True
+    assert client.entry("session").lease == 0
+
+
+def test_put_if_exists_leaves_no_lease_if_it_writes_nothing(client, call):
+    client.set("kept", "old")
+    before = {*call("leases")}
+    assert put_if_exists(client, b"missing", b"new", 600) is False
+    for size in 2 << 20, 20 << 20:
+        with pytest.raises(NotApplied):
+            put_if_exists(client, b"kept", bytes(size), 600)
+    assert client.get_many(["missing", "kept"]) == [None, b"old"]
+    assert {*call("leases")} <= before
 
 
 # ---- calls with less time than others --------------------------------------------------------------------------------
