@@ -20,10 +20,18 @@ from raftkv.server.backend import Backend
 from raftkv.server.failures import TOO_MANY_READS
 from raftkv.server.host import RunInBackground
 from raftkv.server.methods import Pending, Respond
-from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, may_return_many, takes_long
+from raftkv.state.etcd.ranges import (
+    RangeCopy,
+    bounds_of_all,
+    copy_ranges,
+    copy_unsorted,
+    may_return_many,
+    may_scan,
+    takes_long,
+)
 from raftkv.state.etcd.responses import LargeResponse
 from raftkv.state.machine import StateMachine
-from raftkv.state.sorting import Sorter
+from raftkv.state.sorting import Sorter, is_unsorted
 from raftkv.state.store import Store
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
@@ -120,6 +128,7 @@ class RangeRead(Pending):
         self.needs_budget = False
         self._reads = reads
         self._ranges = ranges
+        self._may_scan = len(ranges) == 1 and may_scan(ranges[0])
         self._read = read
         self._caller = caller
         self._revision = 0
@@ -136,11 +145,16 @@ class RangeRead(Pending):
         self._reads.backend.read(self._copy, self._caller, self._go_on_in_turn, True)
 
     def _read_if_quick(self, machine: StateMachine) -> object:
-        if self._needs_sorter(machine):
+        if self._may_scan:
+            if self._reads.sorter.should_scan(machine, *bounds_of_all(self._ranges)):
+                return _Wait.FOR_TURN
+        elif self._needs_sorter(machine):
             return _Wait.FOR_SORTER
         return _Wait.FOR_TURN if takes_long(machine, *self._ranges) else self._read_from(machine)
 
     def _copy(self, machine: StateMachine) -> object:
+        if self._may_scan and is_unsorted(machine, *bounds_of_all(self._ranges)):
+            return copy_unsorted(machine)
         return _Wait.FOR_SORTER if self._needs_sorter(machine) else copy_ranges(machine, *self._ranges)
 
     def _needs_sorter(self, machine: StateMachine) -> bool:

@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 import logging
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from threading import BoundedSemaphore
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.protocol.key_ranges import prefix_bounds, prefix_range, quoted
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
-from raftkv.server.failures import INTERNAL, SERVER_STOPPED, TIMED_OUT, TOO_MANY_READS
+from raftkv.server.failures import INTERNAL, SERVER_STOPPED, TOO_MANY_READS
 from raftkv.server.methods import Respond
+from raftkv.state.auth.rights import Rights
 from raftkv.state.key_index import SortedKeys
 from raftkv.state.machine import StateMachine
+from raftkv.state.pauses import let_others_run
 from raftkv.state.quotas.usage import measure
-from raftkv.state.sorting import ReadLocally, Sorter
+from raftkv.state.sorting import ReadLocally, Sorter, is_unsorted
 from raftkv.wire import raft_pb2 as wire
 
 log = logging.getLogger("raftkv")
@@ -34,15 +35,28 @@ _FEW_KEYS: Final = 200
 _KEYS_PER_COPY: Final = 20_000
 """A scan takes a new copy of the index after so many keys. An old copy lacks the new keys and has deleted ones, so a
 busy queue or cache would look too small. But each copy has to wait for the replica's lock."""
-_SORTER_POLL_S: Final = 0.05
+_SCANNED_PER_LOOKUP: Final = 4
+"""Finding a key's record through the index takes as long as passing over so many records."""
 _RELIEVED: Final = 0.8
 """A limit is logged again only after the size has fallen to this part of what it was."""
+
+_Items = Iterator[tuple[bytes, bytes]]
+"""Keys and their records."""
 
 
 class _Scan(NamedTuple):
     """A response that has only the quotas so far."""
 
     response: wire.UsageResponse
+
+
+def _copy_index(machine: StateMachine, start: bytes, end: bytes | None) -> SortedKeys | None:
+    """Returns None if a pass over all records finds those of the range sooner than the index does."""
+    if is_unsorted(machine, start, end):
+        return None
+    if machine.index.count(start, end) > max(_KEYS_PER_COPY, len(machine) // _SCANNED_PER_LOOKUP):
+        return None
+    return machine.index.frozen(start, end)
 
 
 class Space:
@@ -67,7 +81,7 @@ class Space:
             if not isinstance(outcome, _Scan):
                 respond(outcome)
             elif self._free_scans.acquire(blocking=False):
-                scan = partial(self._add_parts, outcome.response, request.prefix, caller, self._keys_without_lock)
+                scan = partial(self._add_parts, outcome.response, request.prefix, caller, self._items_without_lock)
                 self._scanner.submit(scan).add_done_callback(finish)
             else:
                 respond(_TOO_MANY_SCANS)
@@ -87,32 +101,40 @@ class Space:
         if request.only_quotas:
             return response
         bounds = prefix_bounds(request.prefix)
-        if self._sorter.is_needed_by(machine, *bounds) or machine.index.count(*bounds) > _FEW_KEYS:
+        if self._sorter.should_scan(machine, *bounds) or machine.index.count(*bounds) > _FEW_KEYS:
             return _Scan(response)
-        return self._add_parts(response, request.prefix, caller, machine.index.keys)
+        return self._add_parts(response, request.prefix, caller, self._items_under_lock)
 
-    def _keys_without_lock(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
-        while True:
-            last, count = start, 0
-            for last in islice(self._copy_index(start, end).keys(start, end), _KEYS_PER_COPY):
-                count += 1
-                yield last
-            if count < _KEYS_PER_COPY:
-                return
-            start = last + b"\0"
+    def _items_under_lock(self, prefix: bytes, rights: Rights) -> _Items:
+        for start, end in rights.readable_within(*prefix_bounds(prefix)):
+            yield from self._with_records(self._machine.index.keys(start, end))
 
-    def _copy_index(self, start: bytes, end: bytes | None) -> SortedKeys:
-        """Wait until the keys of a range are sorted, and return a copy of the index. Raises RpcError."""
+    def _items_without_lock(self, prefix: bytes, rights: Rights) -> _Items:
+        for first, end in rights.readable_within(*prefix_bounds(prefix)):
+            start = first
+            while True:
+                index = self._read_locally(partial(_copy_index, start=start, end=end))
+                if index is None:
+                    yield from self._scan_from(start, prefix, rights)
+                    return
+                keys = list(islice(index.keys(start, end), _KEYS_PER_COPY))
+                yield from self._with_records(keys)
+                if len(keys) < _KEYS_PER_COPY:
+                    break
+                start = keys[-1] + b"\0"
 
-        def copy_if_sorted(machine: StateMachine) -> SortedKeys | Literal[False]:
-            return False if self._sorter.is_needed_by(machine, start, end) else machine.index.frozen(start, end)
+    def _with_records(self, keys: Iterable[bytes]) -> _Items:
+        find = self._machine.find
+        return ((key, record) for key in keys if (record := find(key)))
 
-        while (index := self._read_locally(copy_if_sorted)) is False:
-            self._sorter.hurry()
-            time.sleep(_SORTER_POLL_S)
-        if index is None:
-            raise TIMED_OUT.new()
-        return index
+    def _scan_from(self, start: bytes, prefix: bytes, rights: Rights) -> _Items:
+        """Find all readable keys with the prefix from `start` on, without the index."""
+        may_read_all = rights.may_read(*prefix_range(prefix))
+        for records in self._machine.copy_parts():
+            for key, record in records.items():
+                if key.startswith(prefix) and key >= start and (may_read_all or rights.may_read(key)):
+                    yield key, record
+            let_others_run()
 
     def _with_quotas(self, prefix: bytes, caller: Caller) -> wire.UsageResponse:
         response, rights = wire.UsageResponse(), caller.renewed().rights
@@ -129,14 +151,12 @@ class Space:
         response: wire.UsageResponse,
         prefix: bytes,
         caller: Caller,
-        keys_in: Callable[[bytes, bytes | None], Iterator[bytes]],
+        items_of: Callable[[bytes, Rights], _Items],
     ) -> wire.UsageResponse:
         user = caller.renewed()
-        readable = user.rights.readable_within(*prefix_bounds(prefix))
-        keys = chain.from_iterable(keys_in(start, end) for start, end in readable)
-        total, parts = measure(keys, self._machine.find, prefix)
+        total, parts = measure(items_of(prefix, user.rights), prefix)
         if caller.renewed().auth.restricted_at != user.auth.restricted_at:
-            return self._add_parts(response, prefix, caller, keys_in)  # it may have seen keys that were written since
+            return self._add_parts(response, prefix, caller, items_of)  # it may have seen keys that were written since
         response.keys, response.size = total.keys, total.size
         for part in parts:
             response.parts.add(name=part.name, keys=part.keys, size=part.size)

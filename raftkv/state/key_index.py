@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterable, Iterator
+from heapq import merge
 from itertools import chain
 from typing import Final
 
@@ -124,6 +125,32 @@ def _with_pauses(chunks: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
     for chunk in chunks:
         yield chunk
         let_others_run()
+
+
+class UnsortedKeys(SortedKeys):
+    """Takes the place of a copy of the index while that is not sorted. The first lookup of a range scans all keys."""
+
+    __slots__ = ("_found", "_parts")
+
+    def __init__(self, parts: list[dict[bytes, bytes]]) -> None:
+        """`parts` is a copy of the store's records."""
+        super().__init__([[]], [b""])
+        self._parts = parts
+        self._found: dict[tuple[bytes, bytes | None], list[list[bytes]]] = {}
+
+    def keys(self, start: bytes, end: bytes | None, descending: bool = False) -> Iterator[bytes]:
+        """Meant for the first few keys: the iteration does not pause."""
+        runs = [sorted(keys, reverse=descending) for keys in _with_pauses(iter(self._scan(start, end)))]
+        return iter(merge(*runs, reverse=descending))
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        return sum(map(len, self._scan(start, end)))
+
+    def _scan(self, start: bytes, end: bytes | None) -> list[list[bytes]]:
+        if (start, end) not in self._found:
+            found = [_within(keys, start, end) for keys in _with_pauses(map(list, self._parts))]
+            self._found[start, end] = [keys for keys in found if keys]
+        return self._found[start, end]
 
 
 class KeyIndex(SortedKeys):

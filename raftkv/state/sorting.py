@@ -32,6 +32,8 @@ _MANY: Final = 100_000
 """If more keys than this have changed, each read of a range waits until they are merged: to search them would hold the
 lock for 10 ms or more."""
 _RECENTLY_S: Final = 60.0
+_SCANS_PER_SORT: Final = 10
+"""Sorting all keys takes at least as long as so many scans of them."""
 
 
 class ReadLocally(Protocol):
@@ -40,8 +42,14 @@ class ReadLocally(Protocol):
         if the replica has not responded in time."""
 
 
+def is_unsorted(machine: StateMachine, start: bytes, end: bytes | None) -> bool:
+    """Whether it would hold the replica's lock for too long to bring the index up to date for this range."""
+    changed = len(machine.index.changed)
+    return changed > _MANY or (changed > _MAX_WHILE_READ and len(machine.index.changed_within(start, end)) > PIECE)
+
+
 class Sorter:
-    """Only one thread may call its methods, except `run_when_sorted`, `hurry` and `is_needed_by`."""
+    """Only one thread may call its methods, except `run_when_sorted`, `hurry`, `is_needed_by` and `should_scan`."""
 
     def __init__(self, machine: StateMachine, read_locally: ReadLocally) -> None:
         self._machine = machine
@@ -49,6 +57,8 @@ class Sorter:
         self._waiting: deque[Callable[[], object]] = deque()
         self._revision = -1
         self._last_read = -_RECENTLY_S
+        self._occasional_reads = 0
+        """The calls of `should_scan` since the sorter has stopped keeping the keys sorted."""
         self._sorting: Iterator[None] | None = None
         """The rest of `_sort_all` while it runs."""
 
@@ -59,8 +69,18 @@ class Sorter:
     def is_needed_by(self, machine: StateMachine, start: bytes, end: bytes | None) -> bool:
         """Whether a reader of this range has to wait (`run_when_sorted`). The caller holds the replica's lock."""
         self._last_read = time.monotonic()
-        changed = len(machine.index.changed)
-        return changed > _MANY or (changed > _MAX_WHILE_READ and len(machine.index.changed_within(start, end)) > PIECE)
+        self._occasional_reads = 0
+        return is_unsorted(machine, start, end)
+
+    def should_scan(self, machine: StateMachine, start: bytes, end: bytes | None) -> bool:
+        """Like `is_needed_by`, for a reader that scans all keys instead of waiting. A few such reads do not start the
+        sorter, which would slow down a bulk load more than their scans do."""
+        if time.monotonic() - self._last_read >= _RECENTLY_S and self._occasional_reads < _SCANS_PER_SORT:
+            self._occasional_reads += 1
+            return is_unsorted(machine, start, end)
+        if is_needed := self.is_needed_by(machine, start, end):
+            self.hurry()
+        return is_needed
 
     def run_when_sorted(self, task: Callable[[], object]) -> None:
         """Call `task` once the changed keys are merged. Safe from any thread."""

@@ -177,16 +177,58 @@ def test_long_list_has_one_revision_and_delays_no_short_one(events):
     assert node.ask(keys=b"events/l").values == [b"events/later"]
     node.background.pop()()
     assert node.reply().values == [b"events/%06d" % n for n in range(events)]
-    assert node.server.sorter.has_waiting == (events == MANY)
 
 
-def test_usage_waits_for_the_sorter_and_delays_no_other_request():
+@pytest.mark.parametrize("fields", [{"keys": b"events/"}, REQUESTS["count"]], ids=["keys", "count"])
+def test_only_repeated_scans_start_the_sorter(fields):
+    node = Node(MANY)
+    for _ in range(3):
+        node.send(**fields)
+    node.server.sort()
+    assert len(node.machine.index.changed) >= MANY
+    for _ in range(10):
+        node.send(**fields)
+    node.machine.write(b"other")  # an idle node sorts anyway
+    node.server.sort()
+    assert not node.machine.index.changed
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{**EVENTS, "count_only": True}, {**EVENTS, "limit": 16, "keys_only": True}, {**NEWEST, "keys_only": True}],
+    ids=["count", "oldest", "newest"],
+)
+def test_count_and_first_keys_have_one_revision_and_do_not_wait_for_the_sorter(nodes, fields):
+    def response_in(reply):
+        response = rpc.RangeResponse.FromString(reply.results[0].response)
+        response.ClearField("header")
+        return response
+
+    request = call("Range", rpc.RangeRequest(**fields))
+    node = Node(MANY)
+    node.send(**request)
+    node.machine.write(b"events/")
+    node.machine.write(b"events/later")
+    node.background.pop()()
+    assert response_in(node.reply()) == response_in(nodes[1].ask(**request))
+
+
+def test_usage_does_not_wait_for_the_sorter():
     node = Node(MANY)
     node.send(**call("Usage", wire.UsageRequest()))
-    assert node.ask(get=[b"flags/a"]).values == [b"1"]
-    wait_until(lambda: node.server.sorter.has_waiting, "the scan waits")
-    node.server.sort()
     assert [(part.name, part.keys) for part in node.usage_reply().parts] == [(b"events/", MANY), (b"flags/", 3)]
+
+
+def test_usage_that_turns_from_the_index_to_a_scan_counts_each_readable_key_once():
+    node = Node(MANY, [b"events/00000", b"events/01", b"flags/b"])
+    node.send(**call("Usage", wire.UsageRequest()))
+    assert node.usage_reply().keys == 10 + 10_000 + 1
+
+
+def test_usage_continues_with_a_new_copy_of_the_index(nodes, monkeypatch):
+    monkeypatch.setattr("raftkv.server.space._KEYS_PER_COPY", 300)
+    nodes[1].send(**call("Usage", wire.UsageRequest(prefix=b"events/001")))
+    assert nodes[1].usage_reply().keys == 1000
 
 
 def test_usage_counts_keys_that_have_replaced_others_while_it_waited():

@@ -28,10 +28,9 @@ class KeyList(NamedTuple):
 def find_keys(sorter: Sorter, prefix: bytes, machine: StateMachine) -> KeyList:
     """Find the keys with a prefix. The caller holds the replica's lock."""
     start, end = prefix_bounds(prefix)
-    if sorter.is_needed_by(machine, start, end):
+    if sorter.should_scan(machine, start, end):
         # Searching all keys is much faster than sorting them. And a client has only a few reads in flight, so its
         # calls of `get` would wait for the sorter too.
-        sorter.hurry()
         return KeyList(partial(keys_with_prefix, machine.all_keys(), prefix), takes_long=True)
     machine.forget_all_keys()
     if machine.index.count(start, end) > _SHORT_KEYS:

@@ -20,7 +20,7 @@ from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.creation_order import CreationOrder
 from raftkv.state.etcd.key_values import KVS, KeyValues, encoded_key_value
 from raftkv.state.history import History
-from raftkv.state.key_index import SortedKeys
+from raftkv.state.key_index import SortedKeys, UnsortedKeys
 from raftkv.state.pauses import in_pieces
 from raftkv.state.record import (
     VALUE_AT,
@@ -47,6 +47,8 @@ _MAX_KEYS_AT_ONCE: Final = 1000
 """Another thread reads a range with more keys than this. For fewer, the thread switch would take longer than the
 read."""
 _SORTED_BYTES: Final = 1024
+_MAX_SCANNED_LIMIT: Final = 16
+"""A view's truth value and `popitem` ask for so many keys."""
 _COPY_ALL_FROM: Final = 20
 """If the range has more than one in 20 keys of the store, copying all records is faster than finding those of the
 range."""
@@ -183,6 +185,19 @@ def copy_ranges(store: Store, *requests: RangeRequest, is_one_of_many: bool = Fa
     is_past = any(request.revision for request in requests)
     history = store.history.copy() if is_past else store.history  # only reads of old revisions use it
     return RangeCopy(store.revision, history, index, records.get, sum(most))
+
+
+def may_scan(request: RangeRequest) -> bool:
+    """Whether a scan of all keys may serve the request while the index is not sorted. It must only count keys or name
+    the first few. Other reads often continue page by page, and each page would need a scan."""
+    names_few = request.keys_only and _stops_at_limit(request) and request.limit <= _MAX_SCANNED_LIMIT
+    return bool(request.range_end) and not request.revision and (request.count_only or names_few)
+
+
+def copy_unsorted(store: Store) -> RangeCopy:
+    """Like `copy_ranges`, for a request that `may_scan`. It does not use the index."""
+    records = store.copy_records()
+    return RangeCopy(store.revision, store.history, UnsortedKeys(records.parts), records.get, _MAX_SCANNED_LIMIT)
 
 
 def _most_keys(store: Store, request: RangeRequest) -> int:

@@ -7,15 +7,22 @@ lock. Each key counts at most once, but keys that change meanwhile are not all s
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from heapq import nsmallest
-from itertools import groupby
 from typing import Final, NamedTuple
 
+from raftkv.state.pauses import let_others_run
 from raftkv.state.record import size_of
 
 MAX_PARTS: Final = 100
 _SEPARATOR: Final = re.compile(rb"[/:]")
+_TABLES: Final = 251
+"""One dict with millions of names would stop all threads while it grows, and when it is freed."""
+_SIZE_UNIT: Final = 1 << 32
+"""The size of a part and its number of keys share one integer, which the garbage collector need not visit."""
+_AT_ONCE: Final = 1000
+"""Other threads run after so many keys or names."""
 
 
 class Share(NamedTuple):
@@ -24,28 +31,32 @@ class Share(NamedTuple):
     size: int
 
 
-def measure(keys: Iterable[bytes], find: Callable[[bytes], bytes | None], prefix: bytes) -> tuple[Share, list[Share]]:
-    """Return the total and its largest parts. `keys` are sorted and have the prefix. `find` returns a key's record, or
-    None if the key has been deleted since."""
-    total_keys = total_size = 0
-
-    def name_of(key: bytes) -> bytes:
+def measure(items: Iterable[tuple[bytes, bytes]], prefix: bytes) -> tuple[Share, list[Share]]:
+    """Return the total and its largest parts. `items` are the keys with the prefix and their records, in any order."""
+    tables: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
+    keys = total = 0
+    for key, record in items:
         separator = _SEPARATOR.search(key, len(prefix))
-        return key[: separator.end()] if separator else key
+        name = key[: separator.end()] if separator else key
+        size = size_of(key, record)
+        sums = tables[hash(name) % _TABLES]
+        sums[name] = sums.get(name, 0) + size * _SIZE_UNIT + 1
+        keys += 1
+        total += size
+        if not keys % _AT_ONCE:
+            let_others_run()
+    largest = nsmallest(MAX_PARTS, _drain(tables))
+    return Share(prefix, keys, total), [Share(name, count, -negated) for negated, name, count in largest]
 
-    def parts() -> Iterator[tuple[int, bytes, int]]:
-        """Yield the negated size, the name and the number of keys of each part."""
-        nonlocal total_keys, total_size
-        for name, group in groupby(keys, name_of):
-            count = size = 0
-            for key in group:
-                if record := find(key):
-                    count += 1
-                    size += size_of(key, record)
-            if count:
-                total_keys += count
-                total_size += size
-                yield -size, name, count
 
-    largest = nsmallest(MAX_PARTS, parts())
-    return Share(prefix, total_keys, total_size), [Share(name, count, -negated) for negated, name, count in largest]
+def _drain(tables: dict[int, dict[bytes, int]]) -> Iterator[tuple[int, bytes, int]]:
+    """Yield the negated size, the name and the number of keys of each part, and free the tables one by one."""
+    names = 0
+    while tables:
+        _, sums = tables.popitem()
+        for name, both in sums.items():
+            size, count = divmod(both, _SIZE_UNIT)
+            yield -size, name, count
+            names += 1
+            if not names % _AT_ONCE:
+                let_others_run()
