@@ -117,6 +117,8 @@ NO_FAILURE: Final = MemberFailure(Cause.NONE, "")
 NOT_ASKED: Final = MemberFailure(Cause.NOT_ASKED, "not asked yet")
 CONNECTION_REFUSED: Final = MemberFailure(Cause.CONNECTION_REFUSED, "connection refused")
 OTHER_CLUSTER: Final = MemberFailure(Cause.OTHER_CLUSTER, "belongs to another cluster")
+IF_REPLACED: Final = "if the cluster was recreated or restored from a backup, restart this program"
+"""The advice for OTHER_CLUSTER, if no member of the client's own cluster responds."""
 TIMED_OUT: Final = MemberFailure(Cause.OTHER, StatusCode.DEADLINE_EXCEEDED.name)
 _NOT_A_NODE: Final = MemberFailure(Cause.NOT_A_NODE, "not a raftkv node")
 _CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")

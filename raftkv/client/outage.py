@@ -73,7 +73,7 @@ class Outage:
             return
         if all(member.other_origin != self._cluster.search.origin for member in others):
             text = f"{others[0].address} {OTHER_CLUSTER} now, which is not known to be a restored copy"
-            raise NotApplied(f"{text}: to use it, create a new client", "FAILED_PRECONDITION")
+            raise NotApplied(f"{text}: to use it, restart this program or create a new client", "FAILED_PRECONDITION")
         if not self._is_restored:
             _LOG.warning("raftkv: the cluster was restored from a backup; following the restored one")
         self._is_restored = True

@@ -7,6 +7,7 @@ No error quotes the URL or a part of it, since any part of a mistyped one may be
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -38,8 +39,9 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
     """Return the addresses, if any, and the other arguments of `Client` that the URL has. Raises WrongValue."""
     login, _, rest = url.strip()[len(_SCHEME) :].rpartition("@")
     places, _, query = rest.partition("?")
+    places = _without_database(places.rstrip("/"))
     # A login without a host is more likely a mistake than meant for the default address.
-    hosts = places.rstrip("/").split(",") if places.rstrip("/") or (login and "profile=" not in query) else []
+    hosts = places.split(",") if places or (login and "profile=" not in query) else []
     options = [option.partition("=")[::2] for option in query.split("&") if option]
     try:
         addresses = [address for place in hosts for address in parse_members([place]).values()]
@@ -59,12 +61,23 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
             raise WrongValue(f"the option {name} of the URL must be {expected}") from None
     if login:
         user, has_password, password = login.partition(":")
+        if not user:
+            raise WrongValue("the URL has a password but no user: write raftkv://user:password@host:port")
         arguments["user"] = unquote(user)
         if has_password:
             if "password" in arguments:
                 raise WrongValue("the URL has both a password and the option password_file: leave one out")
             arguments["password"] = unquote(password, errors="surrogateescape")
     return addresses, arguments
+
+
+def _without_database(places: str) -> str:
+    """Remove the /0 with which a URL of Redis ends. Other numbers are refused, since they would not separate keys."""
+    found = re.fullmatch(r"(.*)/([0-9]+)", places)
+    if found and found[2].strip("0"):
+        advice = "raftkv has no numbered databases, so give each application its own key prefix"
+        raise WrongValue(f"remove the number at the end of the URL: {advice}")
+    return found[1] if found else places
 
 
 def _members(text: str) -> list[str]:

@@ -18,6 +18,8 @@ SECRET = "s3cret"
     ("url", "addresses", "arguments"),
     [
         ("raftkv://a:1", ["a:1"], {}),
+        ("raftkv://a:1/0", ["a:1"], {}),
+        ("raftkv://a:1,b:2/0/?ca=/certs/1", ["a:1", "b:2"], {"ca": "/certs/1"}),
         ("raftkv://a:1?members=b:2,[::1]:3&tls=1", ["a:1", "b:2", "[::1]:3"], {"tls": True}),
         ("raftkv://a:1/?members=b%3A2%2Cc%3A3&members=d:4&members=", ["a:1", "b:2", "c:3", "d:4"], {}),
         ("raftkv://?members=kv-{0..1}:3", ["kv-0:3", "kv-1:3"], {}),
@@ -50,7 +52,10 @@ def test_client_logs_in_with_a_url_from_an_argument_or_the_environment(monkeypat
     [
         (f"raftkv://ann:{SECRET}", "must have the form"),
         (f"raftkv://ann:{SECRET}@host", "must have the form"),
-        (f"raftkv://ann:{SECRET}@host:1/0", "without a path"),
+        (f"raftkv://ann:{SECRET}@host:1/shop", "without a path"),
+        (f"raftkv://ann:{SECRET}@host:1/10", "no numbered databases"),
+        (f"raftkv://ann:{SECRET}@/0", "must have the form"),
+        (f"raftkv://:{SECRET}@host:1/0", "a password but no user"),
         (f"raftkv://host:1?password={SECRET}", "unknown option"),
         (f"raftkv://host:1?members=b:2;{SECRET}:3", "commas between"),
         (f"raftkv://host:1?members=b:2?ca={SECRET}", "write & in place of a second"),
