@@ -3,6 +3,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: kv-backup
+  annotations:
+    argocd.argoproj.io/ignore-healthcheck: "true" # the claim may be pending until the first backup
 spec:
   accessModes: [ReadWriteOnce]
   resources:

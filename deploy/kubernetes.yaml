@@ -1,5 +1,7 @@
 # Three nodes, in any namespace. Once they run, rename RAFTKV_MEMBERS to RAFTKV_JOIN, so that pods which have lost their
 # volumes never start a new, empty cluster.
+# Apply a later change only while all pods are ready: a rollout does not wait for a pod that is already down.
+# If you enable TLS, add `appProtocol: tls` to the services' ports named grpc, which Istio takes for plain text.
 apiVersion: v1
 kind: Service
 metadata:
@@ -56,6 +58,7 @@ spec:
   serviceName: kv
   replicas: 3
   podManagementPolicy: Parallel # a node alone never becomes ready
+  minReadySeconds: 35 # DNS caches keep the former address of a replaced pod for up to 30 s
   selector:
     matchLabels: { app: raftkv }
   template:
@@ -72,6 +75,16 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      # A spread constraint for zones would make the scheduler ignore the one for hosts on nodes without a zone label.
+      # A required rule would strand a pod whose volume is in another member's zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: { app: raftkv }
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -1,4 +1,4 @@
-"""Runs kube-apiserver and kube-controller-manager. They listen on 127.0.0.1 only, and call nothing else."""
+"""Runs the servers of Kubernetes' control plane. They listen on 127.0.0.1 only, and call nothing else."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ from raftkv.local.process import text_from
 
 APISERVER: Final = "kube-apiserver"
 CONTROLLER_MANAGER: Final = "kube-controller-manager"
+SCHEDULER: Final = "kube-scheduler"
 
 
 class ControlPlane:
-    """A context manager that kills both servers at its end."""
+    """A context manager that kills all servers at its end."""
 
     def __init__(self, programs: Path, directory: Path, members: Sequence[str]) -> None:
         self._programs, self._directory = programs, directory
@@ -58,6 +59,7 @@ class ControlPlane:
                 "root-ca-file": cert,
                 "flex-volume-plugin-dir": directory / "plugins",  # it creates this directory, by default below /usr
             },
+            SCHEDULER: {"kubeconfig": kubeconfig, "secure-port": 0, "leader-elect": "false"},
         }
 
     def __enter__(self) -> ControlPlane:
@@ -75,6 +77,9 @@ class ControlPlane:
     def start_apiserver(self) -> None:
         self._start(APISERVER)
         self.wait_for(lambda: self.api.is_ok("/readyz"), "kube-apiserver is ready")
+
+    def start_scheduler(self) -> None:
+        self._start(SCHEDULER)
 
     def restart_apiserver(self) -> None:
         """kill -9, start again, and wait until it has read all objects into its cache."""

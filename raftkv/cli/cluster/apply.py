@@ -18,12 +18,13 @@ from shlex import quote
 from typing import Final
 
 from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, ssh_options
+from raftkv.cli.cluster.editing.next_steps import rollout_command
 from raftkv.cli.cluster.folder import AT_ONCE, Description, exposed_keys, file_errors, locked, read_description
 from raftkv.cli.cluster.rollout.loop import Rollout
 from raftkv.cli.cluster.rollout.package import read_package
 from raftkv.cli.cluster.rollout.site import Options, SshSite
 from raftkv.cli.program import Failed, exit_status, print_result
-from raftkv.client.access.layout import ADMIN, DESCRIPTION, KUBERNETES
+from raftkv.client.access.layout import ADMIN, DESCRIPTION
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
 from raftkv.doctor.diagnosis import diagnose
@@ -117,7 +118,7 @@ def _suggestion(directory: Path) -> str:
 def _check_folder(arguments: argparse.Namespace, cluster: Description) -> None:
     setup = f"raftkv setup {quote(str(arguments.dir))}"
     if cluster.form == "kubernetes":
-        raise WrongUsage(f"for Kubernetes, run: kubectl apply -f {quote(str(arguments.dir / KUBERNETES))}")
+        raise WrongUsage(f"for Kubernetes, run `{setup}`, and then: {rollout_command(arguments.dir, cluster)}")
     if cluster.form == "compose" and arguments.package:
         raise WrongUsage(f"--package does not apply to Compose; to change the version, run: {setup} --image IMAGE")
     if not cluster.days or not cluster.issued or cluster.ca_step in ("drop", AT_ONCE):

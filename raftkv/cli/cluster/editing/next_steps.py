@@ -25,6 +25,7 @@ from raftkv.cli.cluster.planning import assumed
 from raftkv.cli.cluster.planning.steps import Action, Step
 from raftkv.cli.cluster.rendering.machines import KEPT_BACKUPS
 from raftkv.cli.cluster.rendering.node_settings import limits_for
+from raftkv.cli.cluster.rendering.pod_settings import report_settings
 from raftkv.cli.cluster.rendering.variables import missing_settings, mistaken_settings
 from raftkv.client.access.layout import ADMIN, APPS, KUBERNETES
 from raftkv.protocol.addresses import is_loopback
@@ -56,7 +57,10 @@ class Report:
     def lines(self, arguments: argparse.Namespace) -> Iterator[str]:
         """Yield the warnings, the result and the next steps for the command with these arguments."""
         cluster = self._cluster
-        yield from (f"Warning: {each}" for each in mistaken_settings(self._directory, cluster))
+        if cluster.form == "kubernetes":
+            yield from report_settings(self._directory)
+        else:
+            yield from (f"Warning: {each}" for each in mistaken_settings(self._directory, cluster))
         for each in unrevoked_machines(cluster) if not arguments.remove else ():
             yield (
                 f"Warning: the removal of {each.name} is not complete. It may still be member {each.id}, and has valid "
@@ -175,7 +179,7 @@ class Report:
         cluster = self._cluster
         leaves = all_leaves(self._directory / ADMIN, cluster)
         end = min(each.not_valid_after_utc for leaf in leaves for each in read_certificates(leaf.path))
-        yield f"All certificates are valid until {end:%Y-%m-%d}. Install them; no node needs a restart."
+        yield f"All certificates are valid until {end:%Y-%m-%d}. Install them; the nodes reload them."
         yield from self._install()
         yield from self._copy_profiles()
         if end < datetime.now(timezone.utc) + timedelta(cluster.days - 1) and not cluster.ca_step:
@@ -202,7 +206,7 @@ class Report:
 
     def _replaced_cas(self, step: str) -> Iterator[str]:
         yield _AFTER_STEP[step]
-        yield "Install the files; no node needs a restart."
+        yield "Install the files; the nodes reload them."
         yield from self._install()
         if step not in ("trust", "servers"):
             yield from self._copy_profiles()
@@ -232,11 +236,17 @@ class Report:
             package = " --package WHEELS" if is_new and cluster.form == "systemd" else ""
             yield f"Run `{self._apply}{package}`, or take its steps by hand:"
         yield from self._by_hand(steps)
+        if cluster.form == "kubernetes" and cluster.cluster_id:
+            secrets = _word(self._directory / KUBERNETES / "secrets.yaml")
+            yield "A rollout can cost the quorum while a pod is not ready. To repair such a pod, skip `kubectl wait`,"
+            yield 'but first set the updateStrategy to OnDelete, as "Repair a pod" in the manual shows.'
+            yield f"Certificates alone need no check and no restart: `kubectl apply -f {secrets}`"
 
     def _by_hand(self, steps: Sequence[Step]) -> Iterator[str]:
-        return (f"  {command}" for command in dict.fromkeys(map(self._command, steps)))
+        added = [step.machine for step in steps if step.action is Action.ADD]
+        return (f"  {command}" for command in dict.fromkeys(self._command(step, added) for step in steps))
 
-    def _command(self, step: Step) -> str:
+    def _command(self, step: Step, added: Sequence[Machine]) -> str:
         directory, machine = self._directory, step.machine
         match step.action:
             case Action.ADD:
@@ -249,7 +259,7 @@ class Report:
                 return self._removal(machine)
         assert step.action in (Action.START, Action.INSTALL), "only a machine's report leads to other steps"
         if self._cluster.form == "kubernetes":
-            return f"kubectl apply -f {_word(directory / KUBERNETES)}"
+            return rollout_command(directory, self._cluster, added)
         if is_loopback(machine.peer_address):
             return f"sudo {_word(directory / machine.name / 'install.sh')}"
         pack, install = f"tar -cC {_word(directory)} {machine.name}", f"{machine.name}/install.sh"
@@ -267,6 +277,16 @@ class Report:
         if self._ssh_user == "root":
             return f"ssh root@{host} {quote(command)}"
         return f"ssh -t {quote(self._ssh_user)}@{host} {quote(f'sudo {command}')}"
+
+
+def rollout_command(directory: Path, cluster: Description, added: Sequence[Machine] = ()) -> str:
+    """Return the command that applies the manifests if all pods are ready, except those that it adds."""
+    apply = f"kubectl apply -f {_word(directory / KUBERNETES)}"
+    if not cluster.cluster_id:
+        return apply  # no pod is ready before `init`
+    # By their names, since a selector would overlook a pod that is missing.
+    pods = " ".join(each.name for each in cluster.members if each not in added)
+    return f"kubectl -n {cluster.namespace} wait --for condition=Ready pod {pods} && {apply}"
 
 
 def _host(client_address: str) -> str:

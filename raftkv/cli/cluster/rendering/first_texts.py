@@ -17,7 +17,8 @@ _ADDED: Final = {
     "raftkv.service": r"    timedatectl .*\n    echo .*\n",
     "raftkv-backup.service": r"CapabilityBoundingSet=\n(.*\n)*",
     "compose.yaml": r"    logging:\n(      .*\n)*",
-    "nodes.yaml": _REVOCATION_LISTS,
+    "nodes.yaml": rf"({_REVOCATION_LISTS}| +(appProtocol|minReadySeconds): .*\n|      affinity:\n(        .*\n)*)",
+    "backup.yaml": r"  annotations:\n.*\n",
     "recover.yaml": _REVOCATION_LISTS,
 }
 

@@ -5,15 +5,20 @@ All pods of a StatefulSet mount the same Secret, so they share one folder and it
 
 from __future__ import annotations
 
+import re
 import shlex
 from base64 import b64encode
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+
+import yaml
 
 from raftkv.cli.cluster.folder import CLIENT_PORT, Description, read_file
 from raftkv.cli.cluster.rendering.node_settings import INSTALLED, TLS_FILES, common_settings
 from raftkv.cli.cluster.rendering.templates import as_yaml, documents_in, script
+from raftkv.cli.cluster.rendering.variables import COMMON
 from raftkv.client.access.layout import (
     ADMIN,
     BACKUP_PROFILE,
@@ -24,6 +29,9 @@ from raftkv.client.access.layout import (
     PROFILE_KEY,
 )
 
+NODES: Final = f"{KUBERNETES}/nodes.yaml"
+RECOVERY_JOB: Final = f"{ADMIN}/recover.yaml"
+FROM_COMMON: Final = f" # from {COMMON}"
 _PORTS: Final = {"grpc": CLIENT_PORT, "members": CLIENT_PORT + 1, "monitoring": CLIENT_PORT + 2}
 _NODE_SECRET: Final = "kv-tls"
 _BACKUP_SECRET: Final = "kv-backup"
@@ -44,20 +52,49 @@ def _domain(cluster: Description) -> str:
     return cluster.members[0].host.partition(".")[2]
 
 
-def files(cluster: Description) -> dict[str, str]:
-    """Return the manifests and scripts by their paths in the folder.
+def files(cluster: Description, common: Mapping[str, str]) -> dict[str, str]:
+    """Return the manifests and scripts by their paths in the folder. `common` has further variables for the nodes.
 
     The Job for a recovery is in admin/, so that `kubectl apply` can take all of kubernetes/.
     """
     forwards = [f"{each.name}={each.admin_address.rpartition(':')[2]}:{CLIENT_PORT}" for each in cluster.members]
     return {
-        f"{KUBERNETES}/nodes.yaml": _nodes(cluster),
+        NODES: _marked(_nodes(cluster, common), common),
         f"{KUBERNETES}/backup.yaml": _backup(cluster),
-        f"{ADMIN}/recover.yaml": _recover(cluster),
+        RECOVERY_JOB: _marked(_recover(cluster, common), common),
         f"{ADMIN}/forward.sh": script("forward.sh") + shlex.join(["forward", cluster.namespace, *forwards]) + "\n",
         f"{ADMIN}/backups": _job_script(cluster, "backups"),
         f"{ADMIN}/recover": _job_script(cluster, "recover"),
     }
+
+
+def pod_in(manifest: str) -> Any:
+    """Return the template of the members' pods or of the recovery Job, or None if the operator's edits hide it."""
+    with suppress(yaml.YAMLError, ValueError, LookupError, TypeError):
+        for part in filter(None, yaml.safe_load_all(manifest)):
+            if (part["kind"], part["metadata"]["name"]) in (("StatefulSet", "kv"), ("Job", "kv-recover")):
+                return part["spec"]["template"]
+    return None
+
+
+def variables_in(manifest: str) -> dict[str, str | None]:
+    """Return the variables of the node or the recovery in a manifest. A value that Kubernetes computes is None."""
+    with suppress(ValueError, LookupError, TypeError):
+        containers = pod_in(manifest)["spec"]["containers"]
+        container = next((each for each in containers if each["name"] in ("node", "recover")), containers[0])
+        return {str(each["name"]): _value_of(each) for each in container["env"]}
+    return {}
+
+
+def _value_of(variable: Mapping[str, object]) -> str | None:
+    value = str(variable.get("value", ""))
+    return None if "valueFrom" in variable or "$(" in value.replace("$$", "") else value.replace("$$", "$")
+
+
+def _marked(manifest: str, common: Iterable[str]) -> str:
+    for key in common:
+        manifest = re.sub(f"- name: {key}\n +value: .*", rf"\g<0>{FROM_COMMON}", manifest)
+    return manifest
 
 
 def _job_script(cluster: Description, command: str) -> str:
@@ -80,15 +117,17 @@ def _secret(name: str, folder: Path, names: Iterable[str]) -> dict[str, object]:
     return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}
 
 
-def _nodes(cluster: Description) -> str:
+def _nodes(cluster: Description, common: Mapping[str, str]) -> str:
     parts = documents_in("deploy/kubernetes.yaml")
     for service in (part for part in parts if part["kind"] == "Service"):
         for port in service["spec"]["ports"]:
             port["port"] = _PORTS[port["name"]]
+            if port["name"] != "monitoring":
+                port["appProtocol"] = "tls"  # Istio would take a port named grpc for plain text
     [pods] = [part["spec"] for part in parts if part["kind"] == "StatefulSet"]
     pods["replicas"] = len(cluster.members)
     _set_storage(pods["volumeClaimTemplates"][0], cluster.volume_bytes)
-    for port in _as_node(cluster, pods["template"]["spec"])["ports"]:
+    for port in _as_node(cluster, pods["template"]["spec"], common)["ports"]:
         port["containerPort"] = _PORTS[port["name"]]
     return _manifest(cluster, "The members. No pod is ready until the administrator has founded the cluster.", parts)
 
@@ -96,13 +135,14 @@ def _nodes(cluster: Description) -> str:
 def _backup(cluster: Description) -> str:
     claim, schedule = parts = documents_in("deploy/kubernetes-backup.yaml")
     _set_storage(claim, cluster.volume_bytes * 25 // 10)  # 25 backups, where a node's volume has ten snapshots
-    _adapt(cluster, schedule["spec"]["jobTemplate"]["spec"]["template"]["spec"], _BACKUP_SECRET, {"PROFILE": INSTALLED})
+    pod = schedule["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    _adapt(cluster, pod, _BACKUP_SECRET, {"RAFTKV_PROFILE": INSTALLED})
     return _manifest(cluster, "Hourly backups.", parts)
 
 
-def _recover(cluster: Description) -> str:
+def _recover(cluster: Description, common: Mapping[str, str]) -> str:
     [job] = documents_in("deploy/kubernetes-recover.yaml")
-    _as_node(cluster, job["spec"]["template"]["spec"])["args"] = "THE_OPTIONS"
+    _as_node(cluster, job["spec"]["template"]["spec"], common)["args"] = "THE_OPTIONS"
     text = _manifest(cluster, 'The Job for "Loss of a majority" in the manual.', [job])
     for key, indent, entry in (
         ("volumeMounts", 8, "mountPath: /backups, readOnly: true"),
@@ -112,7 +152,7 @@ def _recover(cluster: Description) -> str:
     return text.replace("args: THE_OPTIONS", "args: [THE_OPTIONS]")
 
 
-def _as_node(cluster: Description, pod: Any) -> Any:
+def _as_node(cluster: Description, pod: Any, common: Mapping[str, str]) -> Any:
     settings = {
         "MEMBERS": f"kv-{{0..{len(cluster.founders) - 1}}}.{_domain(cluster)}:{_PORTS['members']}",
         "LISTEN": f":{_PORTS['members']}",
@@ -120,17 +160,20 @@ def _as_node(cluster: Description, pod: Any) -> Any:
         "MONITORING_LISTEN": f":{_PORTS['monitoring']}",
         **common_settings(cluster.memory_bytes),
     }
-    container = _adapt(cluster, pod, _NODE_SECRET, settings)
+    variables = {f"RAFTKV_{key}": value for key, value in settings.items()}
+    variables.update(sorted(common.items()))  # another order would restart the pods
+    container = _adapt(cluster, pod, _NODE_SECRET, variables)
     for amounts in container["resources"].values():
         amounts["memory"] = f"{cluster.memory_bytes >> 20}Mi"
     return container
 
 
-def _adapt(cluster: Description, pod: Any, secret: str, settings: Mapping[str, str]) -> Any:
+def _adapt(cluster: Description, pod: Any, secret: str, variables: Mapping[str, str]) -> Any:
     """Returns the pod's container."""
     [container] = pod["containers"]
     container["image"] = cluster.image
-    container["env"] = [{"name": f"RAFTKV_{key}", "value": value} for key, value in settings.items()]
+    # Kubernetes would expand $(NAME).
+    container["env"] = [{"name": key, "value": value.replace("$", "$$")} for key, value in variables.items()]
     container["volumeMounts"].append({"name": "tls", "mountPath": INSTALLED, "readOnly": True})
     # The files belong to root, and to the pod's fsGroup.
     pod.setdefault("volumes", []).append({"name": "tls", "secret": {"secretName": secret, "defaultMode": 0o440}})

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from difflib import SequenceMatcher
 from typing import NamedTuple
+
+import yaml
 
 
 class _Change(NamedTuple):
@@ -14,15 +16,59 @@ class _Change(NamedTuple):
     lines: list[str]
 
 
-def merge(base: str, preferred: str, other: str) -> tuple[str, bool]:
-    """Returns the text with the changes of both, and whether it lacks one of `other` because of a conflict."""
+def merge(base: str, preferred: str, other: str, accepts: Callable[[str], bool] | None = None) -> tuple[str, bool]:
+    """Returns the text with the changes of both, and whether it lacks one of `other` because of a conflict.
+
+    A change of `other` also conflicts if `accepts` refuses the resulting text.
+    """
     lines = _lines(base)
     winners = [*_changes(lines, _lines(preferred))]
     others = [each for each in _changes(lines, _lines(other)) if each not in winners]
     fitting = [each for each in others if not any(each.start < w.end and w.start < each.end for w in winners)]
-    for start, end, new in sorted(fitting + winners, key=lambda each: each[:2], reverse=True):
+    if accepts and not accepts(_applied(lines, fitting + winners)):
+        accepted: list[_Change] = []
+        for each in fitting:
+            if accepts(_applied(lines, [*accepted, each, *winners])):
+                accepted.append(each)
+        fitting = accepted
+    return _applied(lines, fitting + winners), fitting != others
+
+
+def is_sound_yaml(merged: str, *sources: str) -> bool:
+    """Whether merged YAML is valid, and has each key only at a place where one of its sources has it.
+
+    A line can end up in another mapping if one source was indented anew.
+    """
+    paths = _key_paths(merged)
+    return bool(paths) and paths <= {path for each in sources for path in _key_paths(each)}
+
+
+def _key_paths(text: str) -> set[tuple[str, ...]]:
+    """Empty for invalid YAML. PyYAML accepts a key that occurs twice, but Compose and Kubernetes do not."""
+
+    def below(node: yaml.Node, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
+        yield path
+        if isinstance(node, yaml.MappingNode):
+            values = {str(key.value): value for key, value in node.value}
+            if len(values) < len(node.value):
+                raise yaml.YAMLError
+            for key, value in values.items():
+                yield from below(value, (*path, key))
+        elif isinstance(node, yaml.SequenceNode):
+            for item in node.value:
+                yield from below(item, path)
+
+    try:
+        return {path for document in yaml.compose_all(text) for path in below(document, ())}
+    except yaml.YAMLError:
+        return set()
+
+
+def _applied(base: list[str], changes: list[_Change]) -> str:
+    lines = [*base]
+    for start, end, new in sorted(changes, key=lambda each: each[:2], reverse=True):
         lines[start:end] = new
-    return "".join(f"{line}\n" for line in lines), fitting != others
+    return "".join(f"{line}\n" for line in lines)
 
 
 def _lines(text: str) -> list[str]:
@@ -38,8 +84,13 @@ def _key(line: str) -> str:
 def _changes(base: list[str], changed: list[str]) -> Iterator[_Change]:
     """Lines are matched by their keys, so that a new value and a new line beside it are two changes."""
     old_keys, new_keys = ([_key(line) for line in lines] for lines in (base, changed))
-    for _, start, end, first, last in SequenceMatcher(None, old_keys, new_keys, autojunk=False).get_opcodes():
-        if end - start == last - first:
+    for kind, start, end, first, last in SequenceMatcher(None, old_keys, new_keys, autojunk=False).get_opcodes():
+        if kind in ("delete", "replace") and all("\n" in line for line in base[start:end] + changed[first:last]):
+            # A pod's variables are independent, so a conflict about one must not hold its neighbours back.
+            yield from (_Change(at, at + 1, []) for at in range(start, end))
+            if first < last:
+                yield _Change(end, end, changed[first:last])
+        elif end - start == last - first:
             pairs = enumerate(changed[first:last], start)
             yield from (_Change(at, at + 1, [line]) for at, line in pairs if line != base[at])
         else:

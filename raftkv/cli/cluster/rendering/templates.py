@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 import textwrap
 from pathlib import Path
 from typing import Any
@@ -48,6 +49,6 @@ _Dumper.add_representer(str, _Dumper.represent_text)
 
 
 def as_yaml(comment: str, *documents: object) -> str:
-    """Return the documents as YAML without aliases, below a comment."""
+    """Return the documents as YAML without aliases or folded lines, below a comment."""
     without_aliases = json.loads(json.dumps(documents))
-    return f"# {comment}\n" + yaml.dump_all(without_aliases, Dumper=_Dumper, sort_keys=False, width=120)
+    return f"# {comment}\n" + yaml.dump_all(without_aliases, Dumper=_Dumper, sort_keys=False, width=sys.maxsize)

@@ -15,13 +15,19 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-import yaml
-
 from raftkv.cli.cluster.folder import Description, read_file, write_file
 from raftkv.cli.cluster.rendering import kubernetes, machines
 from raftkv.cli.cluster.rendering.first_texts import common_part, first_text
-from raftkv.cli.cluster.rendering.merge import merge
-from raftkv.cli.cluster.rendering.variables import COMMON, EMPTY_COMMON, assignments, common_lines, read_text
+from raftkv.cli.cluster.rendering.merge import is_sound_yaml, merge
+from raftkv.cli.cluster.rendering.pod_settings import valid_settings
+from raftkv.cli.cluster.rendering.variables import (
+    COMMON,
+    EMPTY_COMMON,
+    EMPTY_COMMON_OF_PODS,
+    assignments,
+    common_lines,
+    read_text,
+)
 from raftkv.cli.program import Failed
 from raftkv.client.access.layout import ADMIN
 
@@ -29,7 +35,7 @@ RECORD: Final = "written.json"
 _FORMAT: Final = 1
 _GIT_ATTRIBUTES: Final = b"# The scripts in this folder do not run with CRLF line endings.\n* text=auto eol=lf\n"
 _REPEAT: Final = "Repeat any changes of your own."
-_GENERATED_SETTING: Final = re.compile(r"(?m)^(?:(\w+)=| *- name: (RAFTKV_\w+)\n).*\n")
+_GENERATED_SETTING: Final = re.compile(r"(?m)^(?:(\w+)=| *- name: (\w+)\n +value: ).*\n")
 
 
 class Write(Protocol):
@@ -77,6 +83,9 @@ class Texts:
             if machines.COMMON_SETTINGS in text and base and path.exists():
                 own = _edited_keys(path, base + former + text)
                 former, text = _without_common(former, own), _without_common(text, own)
+            elif kubernetes.FROM_COMMON in text and base and path.exists():
+                own = _added_variables(read_text(path), base)
+                former, text = _without_keys(former, own), _without_keys(text, own)
             written[key] = _digest(text) if is_script else text
             if not path.exists():
                 write(path, text.encode(), 0o755 if is_script else 0o644)
@@ -86,8 +95,9 @@ class Texts:
                 write(path, _encoded(read_text(path)), 0o755)
             elif base != written[key]:
                 notes += _update(path, text, base, former, write)
-        if self._cluster.form != "kubernetes" and not (directory / COMMON).exists():
-            write(directory / COMMON, EMPTY_COMMON.encode())
+        if not (directory / COMMON).exists():
+            empty = EMPTY_COMMON_OF_PODS if self._cluster.form == "kubernetes" else EMPTY_COMMON
+            write(directory / COMMON, empty.encode())
         if not (attributes := directory / ".gitattributes").exists():
             write(attributes, _GIT_ATTRIBUTES)
         _write_record(directory, written, write)
@@ -118,7 +128,9 @@ def _write_record(directory: Path, texts: dict[str, str], write: Write) -> None:
 
 
 def _texts(cluster: Description, common: Sequence[str]) -> dict[str, str]:
-    return kubernetes.files(cluster) if cluster.form == "kubernetes" else machines.files(cluster, common)
+    if cluster.form == "kubernetes":
+        return kubernetes.files(cluster, valid_settings(common))
+    return machines.files(cluster, common)
 
 
 def _encoded(text: str) -> bytes:
@@ -153,6 +165,8 @@ def _update(path: Path, text: str, base: str, former: str, write: Write) -> Iter
         if lacks_template:
             write(path.with_name(f"{path.name}.new"), text.encode())
             yield f"{path} keeps your changes in place of some that this version makes; compare {path.name}.new."
+    if path.match(kubernetes.NODES) and kubernetes.pod_in(merged) != kubernetes.pod_in(edited):
+        yield f"The pods in {path} have changed, so applying it restarts them."
     write(path, _encoded(merged + own))
 
 
@@ -162,8 +176,13 @@ def _merged(path: Path, base: str, edited: str, text: str, edit_wins: bool) -> t
         return edited, False
     new = _without_keys(text, _keys(edited) - _keys(base)) if base else text
     preferred, other = (edited, new) if edit_wins else (new, edited)
-    merged, has_conflict = merge(base, preferred, other)
-    if not base or (path.suffix == ".yaml" and not _is_valid_yaml(merged)):
+
+    def is_sound(merged: str) -> bool:
+        return path.suffix != ".yaml" or is_sound_yaml(merged, edited, new)
+
+    # Our changes are independent of each other, but the operator's may not be.
+    merged, has_conflict = merge(base, preferred, other, is_sound if edit_wins else None)
+    if not base or not is_sound(merged):
         return preferred, True
     return merged, has_conflict
 
@@ -193,16 +212,7 @@ def _without_common(text: str, keys: set[str]) -> str:
     return head + line + _without_keys(common, keys)
 
 
-def _is_valid_yaml(text: str) -> bool:
-    """PyYAML accepts a key that occurs twice, but Compose and Kubernetes do not."""
-
-    def has_unique_keys(node: yaml.Node) -> bool:
-        if isinstance(node, yaml.MappingNode):
-            values = {str(key.value): value for key, value in node.value}
-            return len(values) == len(node.value) and all(map(has_unique_keys, values.values()))
-        return not isinstance(node, yaml.SequenceNode) or all(map(has_unique_keys, node.value))
-
-    try:
-        return all(map(has_unique_keys, yaml.compose_all(text)))
-    except yaml.YAMLError:
-        return False
+def _added_variables(manifest: str, base: str) -> set[str]:
+    """Those that the operator has added to a pod. After an interrupted command, `base` also lacks some of ours."""
+    ours = {found[2] for found in _GENERATED_SETTING.finditer(manifest) if kubernetes.FROM_COMMON in found[0]}
+    return kubernetes.variables_in(manifest).keys() - kubernetes.variables_in(base).keys() - ours

@@ -16,6 +16,10 @@ EMPTY_COMMON: Final = """\
 # Settings for all machines, one on each line, as in RAFTKV_LEASES=off.
 # They are copied into each node.env, above the machine's own.
 """
+EMPTY_COMMON_OF_PODS: Final = """\
+# Settings for all pods, one on each line, as in RAFTKV_LEASES=off.
+# `raftkv setup` copies them into the manifests, where your own edits take precedence.
+"""
 PEER_LISTS: Final = ("RAFTKV_MEMBERS", "RAFTKV_JOIN")
 """A node has one of these, and needs it only at its start."""
 _ASSIGNMENT: Final = re.compile(r"(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=[ \t]*(.*?)[ \t]*$", re.ASCII)
@@ -67,7 +71,7 @@ def common_lines(directory: Path) -> Iterator[str]:
 def mistaken_settings(
     directory: Path, cluster: Description, read: Callable[[Path], bytes] = read_file
 ) -> Iterator[str]:
-    """Describe each setting with an unknown name or an invalid value.
+    """Describe each setting of the machines with an unknown name or an invalid value.
 
     These are only warnings, since a machine may have another version. `read` returns an up-to-date node.env.
     """
@@ -81,8 +85,6 @@ def mistaken_settings(
             if mistake := mistake_in(key, value.strip("\"'")):
                 yield mistake
 
-    if cluster.form == "kubernetes":
-        return
     common = [*mistakes("\n".join(common_lines(directory)))]
     yield from (f"{directory / COMMON}: {each}" for each in common)
     for path in (directory / machine.name / "node.env" for machine in cluster.members):
