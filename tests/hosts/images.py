@@ -8,10 +8,13 @@ import shutil
 
 from tests.hosts.cache import cached, execute, release, this_tree
 from tests.hosts.hosts import FOR_CONTAINERS, Network
+from tests.support.releases import LAST_RELEASE
 
 IMAGE = "registry.example.com/raftkv:1"
 """That of this tree, by the name that the manual gives it."""
 OLD_IMAGE = "registry.example.com/raftkv:old"
+LAST_IMAGE = "registry.example.com/raftkv:last"
+"""That of the last release."""
 
 _IMPORT_PYTHON = """
     set -o pipefail; cd /
@@ -29,7 +32,7 @@ _BUILD = """
 
 
 def archive(name):
-    """IMAGE or OLD_IMAGE, as `docker save` writes it."""
+    """One of these images, as `docker save` writes it."""
     return _built(name) / "image.tar"
 
 
@@ -59,5 +62,6 @@ def _built(name):
             host.cut_power()
             (host.directory / "docker").rename(place / "docker")
 
-    program, earlier = (release(), None) if name == OLD_IMAGE else (this_tree(), _built(OLD_IMAGE))
+    program = {IMAGE: this_tree, OLD_IMAGE: release, LAST_IMAGE: lambda: release(LAST_RELEASE)}[name]()
+    earlier = None if name == OLD_IMAGE else _built(OLD_IMAGE)
     return cached("image", (name, program, earlier, _IMPORT_PYTHON, _BUILD), build)

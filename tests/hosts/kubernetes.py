@@ -3,12 +3,16 @@
 import os
 import shlex
 import shutil
+import zipfile
 
 from tests.hosts.cache import HERE, NoHosts, cached, execute, this_tree
 from tests.hosts.hosts import FOR_CONTAINERS, Computer
 from tests.hosts.images import IMAGE, OLD_IMAGE, archive
+from tests.hosts.manual import blocks
 from tests.hosts.writer import Writer
 
+KUBECTL = "kubectl --namespace store"
+ROLLED_OUT = f"{KUBECTL} rollout status statefulset kv --timeout 400s"
 _PACKAGES = "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "coredns", "etcd"
 _IN_USER_NAMESPACE = "--private-users=identity", "--private-users-ownership=off", "--network-namespace-path="
 """Only in a user namespace does the kubelet accept a read-only /proc/sys."""
@@ -22,12 +26,16 @@ def _fetch_tools(place):
     execute("sh", "-ec", 'cd "$0"; apt-get download containernetworking-plugins; dpkg -x *.deb cni', place)
 
 
+def _first_steps():
+    return blocks("containers.md", "Kubernetes")[0].replace("8GiB", "1GiB") + ROLLED_OUT
+
+
 class Kubernetes(Computer):
     """Commands run on the node, which has kubectl and raftkv, and resolves the pods' names."""
 
-    def __init__(self, network):
+    def __init__(self, network, old_image=OLD_IMAGE):
         self.network, host = network, network.host(1)
-        for number, name in enumerate((OLD_IMAGE, IMAGE)):
+        for number, name in enumerate((old_image, IMAGE)):
             os.link(archive(name), network.share / f"image-{number}.tar")
         shutil.copy(HERE / "kubernetes.sh", network.share)
         tools = f"--bind-ro={cached('kubernetes', _PACKAGES, _fetch_tools)}:/mnt/kubernetes"
@@ -45,6 +53,25 @@ class Kubernetes(Computer):
     def start(self, script, log):
         """As `Admin.start`."""
         return self.network.admin.start(f"exec {shlex.join(self._command(script))}", log)
+
+    def create_cluster(self):
+        """Follow the manual, which leaves forward.sh running."""
+        self.run(_first_steps(), 600)
+
+    def create_released_cluster(self, program, image):
+        """Follow the manual with an earlier release, and stop its forward.sh."""
+        with zipfile.ZipFile(program.wheel) as wheel:
+            wheel.extractall(self.network.share / "released")
+        commands = _first_steps().replace(IMAGE, image).replace("&\n", "& trap 'kill $!; wait' EXIT\n")
+        self.run(f"export PYTHONPATH=/mnt/share/released\n{commands}", 600)
+
+    def printed_steps(self, options):
+        """Run `raftkv setup`, and return the commands that it prints."""
+        printed = self.run(f"raftkv setup cluster {options}")
+        return "\n".join(line for line in printed.splitlines() if line.startswith("  "))
+
+    def show_pods(self):
+        self.attempt(f"{KUBECTL} get pods,jobs,pvc; {KUBECTL} logs --selector app=raftkv --prefix --tail 15")
 
     def writer(self):
         command = self._command('exec /opt/raftkv/bin/python /mnt/share/writing.py "$0" "$@"')

@@ -7,11 +7,11 @@ from tests.support.processes import ROOT
 PAGES = ROOT / "docs/operating"
 
 
-def blocks(page, heading):
-    """The blocks of shell commands between that heading and the next."""
+def blocks(page, heading, language="sh"):
+    """The blocks of code between that heading and the next."""
     text = (PAGES / page).read_text("utf-8")
     sections = dict(part.split("\n", 1) for part in re.split(r"^##+ ", text, flags=re.M))
-    found = re.findall(r"^ *```sh\n(.*?)^ *```", sections[heading], re.M | re.S)
+    found = re.findall(rf"^ *```{language}\n(.*?)^ *```", sections[heading], re.M | re.S)
     assert found, f"{page} has no commands under {heading}"
     return found
 

@@ -1,30 +1,25 @@
 """The manual's steps for Kubernetes, under a real kubelet. Each test leaves a healthy cluster for the next one."""
 
+import json
 import re
-import shutil
 
 import pytest
+import yaml
 
 from tests.hosts.cache import release
 from tests.hosts.hosts import Network
 from tests.hosts.images import IMAGE, OLD_IMAGE
-from tests.hosts.kubernetes import Kubernetes
+from tests.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
+from tests.hosts.manual import blocks
 from tests.support.long_tests import long_test
-from tests.support.processes import ROOT, wait_until
+from tests.support.processes import wait_until
 
 pytestmark = long_test
 
-KUBECTL = "kubectl --namespace store"
 RAFTKV = "raftkv --profile cluster/admin --timeout 60"
 APPLY = "kubectl apply -f cluster/kubernetes"
-ROLLED_OUT = f"{KUBECTL} rollout status statefulset kv --timeout 200s"
 STOP = f"{KUBECTL} scale statefulset kv --replicas=0"
 PODS = "kv-0", "kv-1", "kv-2"
-
-
-def commands_of_the_manual():
-    page = (ROOT / "docs/operating/containers.md").read_text()
-    return re.search(r"^## Kubernetes$.*?```sh\n(.*?)```", page, re.S | re.M)[1].replace("8GiB", "1GiB")
 
 
 @pytest.fixture(scope="module")
@@ -37,9 +32,9 @@ def kubernetes():
 def node(kubernetes):
     """It has the manual's cluster, and runs forward.sh."""
     if not kubernetes.succeeds("test -e cluster"):
-        kubernetes.run(commands_of_the_manual() + ROLLED_OUT, 600)
+        kubernetes.create_cluster()
     yield kubernetes
-    kubernetes.attempt(f"{KUBECTL} get pods,jobs,pvc; {KUBECTL} logs --selector app=raftkv --prefix --tail 15")
+    kubernetes.show_pods()
 
 
 def wait_for_voters(node, count=3):
@@ -75,20 +70,19 @@ def start_beside(node, recovered):
     node.run("raftkv init --profile cluster/admin")
 
 
-def test_cluster_of_the_last_release_is_upgraded_under_a_writer(kubernetes):
+def test_cluster_of_1_3_0_is_upgraded_under_a_writer(kubernetes):
     node = kubernetes
-    shutil.copytree(release().source / "raftkv", node.network.share / "released/raftkv")
-    commands = commands_of_the_manual().replace(IMAGE, OLD_IMAGE).replace("&\n", "& trap 'kill $!; wait' EXIT\n")
-    node.run(f"export PYTHONPATH=/mnt/share/released\n{commands}{ROLLED_OUT}; test ! -e cluster/admin/recover", 600)
+    node.create_released_cluster(release(), OLD_IMAGE)
+    node.run("test ! -e cluster/admin/recover")
     with node.writer():
         node.run(f"raftkv setup cluster --image {IMAGE}")
         forward = node.start("cluster/admin/forward.sh", "forward.log")
-        node.run(f"{APPLY}; {ROLLED_OUT}")
+        node.run(f"{APPLY}; {ROLLED_OUT}", 600)
         assert_all_pods_respond(node)
     assert node.run(f"{KUBECTL} get pods -l app=raftkv -o jsonpath={{..containers[0].image}}").split() == [IMAGE] * 3
     assert back_up(node).endswith(".raftkv")
     node.network.admin.stop(forward)
-    node.run("kubectl delete namespace/store secret/raftkv-shop; rm -r cluster")
+    node.run("kubectl delete namespace/store; rm -r cluster")
 
 
 def test_typo_stops_the_rollout_at_the_first_pod(node):
@@ -103,23 +97,38 @@ def test_typo_stops_the_rollout_at_the_first_pod(node):
         node.run(f"{KUBECTL} delete pod kv-2; {ROLLED_OUT}")
 
 
-def test_pod_that_has_lost_its_volume_is_repaired(node):
+def test_member_is_moved_to_a_new_volume(node):
+    volume = f"{KUBECTL} get pvc data-kv-1 -o jsonpath={{.spec.volumeName}}"
+    before = node.run(volume)
     with node.writer():
-        node.run(f"{KUBECTL} delete pvc/data-kv-1 pod/kv-1; {ROLLED_OUT}")
+        for block in blocks("containers.md", "Replace or move a member"):
+            node.run(block, 400)
         wait_for_voters(node)
         assert_all_pods_respond(node)
+    assert node.run(volume) != before
+
+
+def test_pod_of_an_application_gets_its_renewed_profile(node):
+    [secret] = blocks("containers.md", "Connect an application")
+    pod = yaml.safe_load(*blocks("containers.md", "Connect an application", "yaml"))
+    pod["spec"]["containers"][0] |= {"image": IMAGE, "command": ["sleep", "infinity"]}
+    node.run("kubectl create secret generic raftkv-shop --from-file cluster/apps/shop")
+    node.run(f"kubectl apply -f - <<<'{json.dumps(pod)}'; kubectl wait --for condition=Ready pod shop --timeout 120s")
+    node.run("kubectl exec shop -- raftkv SET shop/k first")
+    node.run(node.printed_steps("--renew"))
+    node.run(secret * 2)
+    is_renewed = "kubectl exec shop -- sh -c 'cat $RAFTKV_PROFILE/client.pem' | cmp - cluster/apps/shop/client.pem"
+    wait_until(lambda: node.succeeds(is_renewed), "the pod has the new certificate", 180)
+    assert node.run("kubectl exec shop -- raftkv GET shop/k") == "first\n"
+    node.run(f"kubectl delete pod/shop secret/raftkv-shop --now; {secret}")
 
 
 def test_added_pod_is_forwarded_too(node):
-    def follow(option):
-        printed = node.run(f"raftkv setup cluster {option} kv-3")
-        node.run("\n".join(line for line in printed.splitlines() if line.startswith("  ")))
-
     with node.writer():
-        follow("--add")
+        node.run(node.printed_steps("--add kv-3"))
         wait_for_voters(node, 4)
         assert_all_pods_respond(node, 4)
-        follow("--remove")
+        node.run(node.printed_steps("--remove kv-3"))
         wait_for_voters(node)
 
 
