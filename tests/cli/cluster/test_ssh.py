@@ -6,13 +6,13 @@ import re
 import shutil
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, redirect_stderr
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from raftkv.cli.cluster.ssh import connections, root_shell, tunnels
+from raftkv.cli.cluster.ssh import connections, login_output, root_shell, tunnels
 from raftkv.cli.cluster.ssh.connections import Connections, SshFailed
 from raftkv.cli.cluster.ssh.root_shell import NotRoot, RootShell, SudoPasswords
 from raftkv.cli.shell.command_line import split_literally, with_tool_first
@@ -20,8 +20,9 @@ from tests.support.processes import wait_until
 from tests.support.setup_folders import write_script
 
 pytestmark = pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh, to read a configuration")
+REAL_SSH = shutil.which("ssh")
 SSH = f"""
-[ "$1" != -G ] || exec {shutil.which("ssh")} -F config "$@"
+[ "$1" != -G ] || exec {REAL_SSH} -F config "$@"
 echo "$*" >>arguments
 for word; do [ "$last" != -l ] || export LOGIN=$word; last=$word; done
 [ "$1" = -fN ] || {{ printf Welcome; exec sh -c "$last"; }}
@@ -91,6 +92,38 @@ def test_no_other_user_is_tried_after_another_error(error, ssh):
     with pytest.raises(SshFailed, match=f"^{error}; try `ssh deploy@a`"):
         echo(RootShell("a", ssh, SudoPasswords()))
     assert logins() == ["deploy@a"]
+
+
+@pytest.mark.parametrize("setting", ["ProxyCommand sh sign-on", 'ProxyCommand false\nMatch exec "sh sign-on"'])
+@pytest.mark.parametrize("end", ["\n", ""])
+def test_link_of_a_single_sign_on_is_shown_while_ssh_waits(setting, end, ssh, monkeypatch):
+    write_script(Path("bin/ssh"), f'exec {REAL_SSH} -F config "$@"')
+    Path("config").write_text(setting)
+    Path("sign-on").write_text(f"[ -s shown ] || printf 'Open LINK{end}' >&2; until [ -s shown ]; do sleep 0.01; done")
+    monkeypatch.setattr(login_output, "_POLL_S", 0.02)
+    with open("shown", "w") as shown, redirect_stderr(shown), pytest.raises(SshFailed):
+        ssh.connect("a", "root")
+    assert Path("shown").read_text().startswith("a| Open LINK\n")
+
+
+def test_ssh_writes_directly_to_a_terminal(ssh, monkeypatch, capfd):
+    write_script(Path("bin/ssh"), '[ "$1" != -fN ] || echo Touch the key >&2')
+    monkeypatch.setattr("sys.stderr", Mock(isatty=lambda: True))
+    ssh.log_in("a")
+    assert capfd.readouterr().err == "Touch the key\n"
+
+
+def test_refusal_of_the_first_user_is_not_shown(ssh, capfd):
+    Path("error-for-deploy").write_text(DENIED)
+    ssh.log_in("a")
+    assert capfd.readouterr().err == ""
+
+
+@pytest.mark.parametrize(("route", "seconds"), [("ProxyCommand sign-on", 120), ("", 15)])
+def test_proxy_command_gets_the_configured_time_for_its_login(route, seconds, ssh):
+    Path("config").write_text(f"ConnectTimeout 120\n{route}")
+    ssh.log_in("a")
+    assert f"-oConnectTimeout={seconds} " in Path("arguments").read_text()
 
 
 def test_first_refusal_is_reported_if_the_second_attempt_is_blocked(ssh):

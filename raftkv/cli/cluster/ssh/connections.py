@@ -20,11 +20,13 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any, Final
 
+from raftkv.cli.cluster.ssh.login_output import wait_and_show
 from raftkv.cli.program import Failed
 
 SSH_FAILED: Final = 255
 """The exit status of ssh for its own errors."""
-_OPTIONS: Final = ("-T", "-oConnectTimeout=15", "-oServerAliveInterval=10", "-oClearAllForwardings=yes")
+_CONNECT_S: Final = 15
+_OPTIONS: Final = ("-T", "-oServerAliveInterval=10", "-oClearAllForwardings=yes")
 _OVERRIDES: Final = {"remotecommand": "none", "sessiontype": "default", "stdinnull": "no"}
 """Settings that would keep a command from running. Each is overridden only if ssh lists it, since old versions lack
 them."""
@@ -78,25 +80,22 @@ class Connection:
         overrides = [f"-o{key}={value}" for key, value in _OVERRIDES.items() if settings.get(key, value) != value]
         if jump:
             # With ProxyJump, each machine would open its own connection to the jump host.
-            proxy = shlex.join(jump.command()[1:]).replace("%", "%%")
+            proxy = shlex.join(["-E", str(self._log), *jump.command()[1:]]).replace("%", "%%")
             overrides.append(f"-oProxyCommand=ssh -W '[%h]:%p' {proxy}")
-        self._arguments = [*_OPTIONS, *overrides, *destination]
+        self._arguments = [*_OPTIONS, f"-oConnectTimeout={_connect_timeout(settings)}", *overrides, *destination]
         self._lock, self._opened_at = threading.Lock(), time.monotonic()
 
     def open(self, trace: Callable[[str], None]) -> None:
         """Connect and log in. ssh may ask questions at the terminal. Raises SshFailed."""
         if self._configured_socket:
             check = ["ssh", "-S", self._configured_socket, "-O", "check", self.host]
-            if (
-                _run(check, stderr=DEVNULL) == 0
-            ):  # the operator's own master saves a login, perhaps with a second factor
+            if _succeeds(check):  # the operator's own master saves a login, perhaps with a second factor
                 self._socket = Path(self._configured_socket)
                 return
         trace(f"{self.host}$ {shlex.join(self._master())}")
         earlier = len(self._jump.log()) if self._jump else 0
-        with self._log.open("ab") as log:
-            status = _run(self._master(), stderr=log)
-        for line in self.log().splitlines():
+        status, not_shown = self._start_master(may_ask=True)
+        for line in not_shown.splitlines():
             trace(f"{self.host}| {line}")
         if status == 0:
             return
@@ -111,7 +110,8 @@ class Connection:
         with self._lock:
             is_own = self._socket.parent == self._log.parent
             if is_own and not self._socket.exists() and time.monotonic() > self._opened_at + _REOPEN_S:
-                _run(self._master("-oBatchMode=yes"), stderr=DEVNULL, start_new_session=True)
+                with suppress(OSError):  # the command is ending, and has deleted the log's directory
+                    self._start_master(may_ask=False)
                 self._opened_at = time.monotonic()
             return self._socket.exists()
 
@@ -135,6 +135,17 @@ class Connection:
         """Return the server's reason for the last tunnel that failed after this position in `log`, if it is known."""
         return ["", *re.findall(r"open failed: (?:connect failed: )?([^:\r\n]+)", self.log()[since:])][-1]
 
+    def _start_master(self, *, may_ask: bool) -> tuple[int, str]:
+        """Log in. Returns ssh's exit status, and the part of its log that the user has not seen."""
+        words = self._master() if may_ask else self._master("-oBatchMode=yes")
+        with self._log.open("ab") as log, self._log.open("rb") as reader:
+            reader.seek(0, os.SEEK_END)
+            # ssh asks for the touch of a hardware key only if its standard error is a terminal.
+            errors = None if may_ask and sys.stderr.isatty() else log
+            with spawn(words, stdin=DEVNULL, stdout=DEVNULL, stderr=errors, start_new_session=not may_ask) as process:
+                _, not_shown = wait_and_show(process, reader, self.host)
+        return process.returncode, not_shown.decode(errors="replace")
+
     def _master(self, *options: str) -> list[str]:
         master = "-fN", "-oControlMaster=yes", "-oControlPersist=no", "-S", str(self._socket)
         return ["ssh", *master, "-oLogLevel=INFO", "-E", str(self._log), *options, *self._arguments]
@@ -154,7 +165,7 @@ class Connections:
         """Return the users to log in as. Try the second only if the login or sudo has refused the first."""
         if self._user:
             return [self._user]
-        configured = _settings([host]).get("user", "root")
+        configured = self._settings([host]).get("user", "root")
         # `ssh -G` prints the local name if the configuration names no user.
         return [*dict.fromkeys(["root", configured] if configured == _local_user() else [configured, "root"])]
 
@@ -185,7 +196,7 @@ class Connections:
             self._watchdog = None
 
     def _connect(self, destination: list[str], earlier_hops: str = "") -> Connection:
-        settings = _settings(["-J", earlier_hops, *destination] if earlier_hops else destination)
+        settings = self._settings(["-J", earlier_hops, *destination] if earlier_hops else destination)
         route = (settings.get("hostname") or " ".join(destination), *(settings.get(key, "") for key in _ROUTE))
         if route not in self._by_route:
             self._by_route[route] = SshFailed("the jump hosts in your ssh configuration form a loop")
@@ -199,6 +210,19 @@ class Connections:
         if isinstance(found := self._by_route[route], SshFailed):
             raise found
         return found
+
+    def _settings(self, destination: Sequence[str]) -> dict[str, str]:
+        """Return the effective ssh configuration. It is empty after an error, which the attempt to connect then
+        reports. ssh runs the commands of `Match exec` for this, which may ask the user to log in."""
+        path = self._private_directory() / "settings.log"
+        with (
+            path.open("wb") as log,
+            path.open("rb") as reader,
+            spawn(["ssh", "-G", "-T", *destination], stdin=DEVNULL, stdout=PIPE, stderr=log) as process,
+        ):
+            printed, _ = wait_and_show(process, reader, destination[-1])
+        lines = printed.decode(errors="surrogateescape").splitlines()
+        return {key: value for key, _, value in (line.partition(" ") for line in lines)}
 
     def _jump_host(self, hops: str) -> Connection | None:
         earlier, _, last = hops.rpartition(",")
@@ -223,19 +247,18 @@ class Connections:
         return self._directory
 
 
-def _run(words: Sequence[str], **streams: Any) -> int:
-    with spawn(words, stdin=DEVNULL, stdout=DEVNULL, **streams) as process:
+def _succeeds(words: Sequence[str]) -> bool:
+    with spawn(words, stdin=DEVNULL, stdout=DEVNULL, stderr=DEVNULL) as process:
         try:
-            return process.wait()
+            return process.wait() == 0
         finally:
             process.terminate()
 
 
-def _settings(destination: Sequence[str]) -> dict[str, str]:
-    """Return the effective ssh configuration. It is empty after an error, which the attempt to connect then reports."""
-    with spawn(["ssh", "-G", *destination], stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL) as process:
-        lines = process.communicate()[0].decode(errors="surrogateescape").splitlines()
-    return {key: value for key, _, value in (line.partition(" ") for line in lines)}
+def _connect_timeout(settings: Mapping[str, str]) -> int:
+    """Return ssh's ConnectTimeout. It includes the time for a ProxyCommand's own login, so the user may raise it."""
+    configured = settings.get("connecttimeout", "")
+    return max(int(configured), _CONNECT_S) if "proxycommand" in settings and configured.isdigit() else _CONNECT_S
 
 
 def _local_user() -> str:

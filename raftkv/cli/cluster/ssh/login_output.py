@@ -1,0 +1,33 @@
+"""Shows what ssh writes to a file while it waits for the user, such as the link of a single sign-on.
+
+A login that ends at once shows nothing, since its caller reports an error in one line, or tries another user.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import suppress
+from typing import IO, Final
+
+_POLL_S: Final = 0.5
+
+
+def wait_and_show(process: subprocess.Popen[bytes], output: IO[bytes], host: str) -> tuple[bytes, bytes]:
+    """Wait for the process, and meanwhile print what it appends to `output`. Returns its standard output, if that is a
+    pipe, and the rest of `output`, which was not printed."""
+    pending = b""
+    try:
+        while True:
+            with suppress(subprocess.TimeoutExpired):
+                return process.communicate(timeout=_POLL_S)[0] or b"", pending + output.read()
+            # Text is printed one round after it was read, which leaves out the error of a process that then exits. A
+            # line without an end is printed once it has stopped growing, so that a link is not cut in two.
+            new = output.read()
+            end = pending.rfind(b"\n") + 1 if new else len(pending)
+            with suppress(OSError):
+                for line in pending[:end].decode(errors="replace").splitlines():
+                    print(f"{host}| {line}", file=sys.stderr, flush=True)
+            pending = pending[end:] + new
+    finally:
+        process.terminate()
