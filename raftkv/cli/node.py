@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, default_directory
-from raftkv.cli.daemon.arguments import AUTO, parse_arguments
+from raftkv.cli.daemon.arguments import AUTO, id_by_host_name, parse_arguments
 from raftkv.cli.daemon.check import check_start, identity_at_start
 from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
 from raftkv.cli.daemon.process import CAN_RESTART, restart, share_freed_memory
@@ -33,7 +33,7 @@ from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_package, require_packages_of_node
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
-from raftkv.node.discovery import find_address, find_id
+from raftkv.node.discovery import find_address
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, check_fallbacks, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
@@ -70,6 +70,7 @@ _QUIET_SEARCH_S: Final = 3.0
 """A node that takes longer to find its cluster says so."""
 _CATCH_UP_S: Final = 1.0
 """The time for which a node that has started leaves the interpreter to its catch-up, before it imports the rest."""
+_PASSWORD_CHECK_S: Final = 1.0
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
 Writing a vote takes two."""
@@ -120,7 +121,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     is_check = getattr(arguments, "check", False)
     try:
         if is_auto := arguments.id == AUTO:
-            arguments.id = find_id(socket.gethostname(), words, parse_members(words))
+            arguments.id = id_by_host_name(arguments)
         directory = Path(files_of(str(arguments.data_dir or default_directory(arguments.id))))
         if not (arguments.health or arguments.live or is_check):
             complete_replacement(directory)
@@ -200,6 +201,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     program.started(node)
     if not signals.received.wait(_CATCH_UP_S):
         node.apis.import_deferred()
+    _warn_of_unused_password(node, signals.received)
     signals.received.wait()
     manager.tell("STOPPING=1")
     node.decline_leadership()
@@ -208,6 +210,22 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     node.stop()
     log.info("stopped")
     return _exit_status(0, node_log)
+
+
+def _warn_of_unused_password(node: NodeRuntime, stopping: threading.Event) -> None:
+    """If the node was given a password, as other databases' images expect, warn once that it has no effect. This blocks
+    until the node serves without authentication, or stops: a member that is catching up does not know the users yet."""
+    variable = next(filter(os.environ.get, ("RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE")), None)
+    if variable is None:
+        return
+    while not (node.server.admission.is_serving and node.server.callers.is_open):
+        if stopping.wait(_PASSWORD_CHECK_S):
+            return
+    log.warning(
+        "%s does not protect this node: only clients read that variable, and authentication is off; to require a "
+        "password, add users and run AUTH ON in the client",
+        variable,
+    )
 
 
 def _exit_status(status: int, node_log: TextLog) -> int:

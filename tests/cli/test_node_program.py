@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv import Client
 from raftkv.cli import node as node_program
 from raftkv.cli.arguments import path
 from raftkv.cli.daemon.arguments import parse_arguments
@@ -24,7 +25,7 @@ from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.interface import StorageError
 from tests.support.long_tests import slow_test, slow_variants
-from tests.support.processes import ROOT, free_port, wait_until
+from tests.support.processes import ROOT, Cluster, free_port, wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -279,6 +280,11 @@ def test_long_replay_prints_its_progress(capsys: pytest.CaptureFixture[str]):
         (["1", "h:1", "--listen", ":0"], "a port lies between 1 and 65535"),
         (["auto", "no-such-{0..2}.kv:1"], "is none of these members (no-such-0.kv:1, no-such-1.kv:1, no-such-2.kv:1)"),
         (["auto"], "the following arguments are required: address"),
+        (["auto"], "to start a single node, set RAFTKV_ID=1 and RAFTKV_MEMBERS=localhost:50051\n"),
+        (["auto", "no-such:1"], "to start a single node, set RAFTKV_ID=1 and RAFTKV_MEMBERS=no-such:1\n"),
+        (["auto", "no-such:1", "no-such:2"], "as the first argument or in RAFTKV_ID\n"),
+        (["auto", "--join", "no-such:1"], "as the first argument or in RAFTKV_ID\n"),
+        (["2"], "--help tells more)\n"),
         (["1", "h:1", "--colour"], "unrecognized arguments: --colour"),
     ],
 )
@@ -362,3 +368,24 @@ def test_other_number_of_members_names_the_ways_to_start_afresh_and_to_grow(tmp_
         node_program._as_known(given, read_identity(tmp_path), tmp_path)
     assert "set-addresses" not in str(refusal.value)
     assert "delete" not in str(refusal.value)
+
+
+@slow_test
+@pytest.mark.parametrize("variable", ["RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE"])
+def test_password_in_the_environment_gets_a_warning_only_while_authentication_is_off(variable, tmp_path):
+    warning = f"{variable} does not protect this node"
+    with Cluster(tmp_path, size=1) as cluster:
+        cluster.environment[variable] = "s3cret"
+        node = cluster[1]
+        node.start()
+        wait_until(lambda: warning in node.log, "the node warns")
+        with cluster.client() as client:
+            client.users.add("root", "s3cret")
+            client.users.enable()
+        node.stop()
+        node.start()
+        with Client(node.address, user="root", password="s3cret") as client:
+            client.set("key", "value")
+        node.stop()
+        assert node.log.count(warning) == 1
+        assert "s3cret" not in node.log

@@ -6,16 +6,25 @@ So the containers of all nodes may have the same command, without a shell script
 from __future__ import annotations
 
 import argparse
+import os
+import socket
+import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import Parser, WrongUsage, from_variable, member_id, path, version
 from raftkv.config import list_settings
+from raftkv.node.discovery import find_id
 from raftkv.protocol.addresses import AddressError, parse_members
 
 AUTO: Final = -1
 """The id of a node that has to find out which member it is."""
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
+_PROBES: Final = ("--health", "--live", "--check")
+FIRST_PROCESS: Final = Path("/proc/1")
+"""In a container, this is the node, or an init such as tini whose command line ends with the node's."""
 _EPILOG: Final = """\
 Without these arguments, the node takes RAFTKV_ID, RAFTKV_MEMBERS or RAFTKV_JOIN (addresses separated by spaces or
 commas), RAFTKV_CONFIG, RAFTKV_DATA_DIR and RAFTKV_LOG_LEVEL from the environment.
@@ -26,12 +35,52 @@ settings and their defaults (RAFTKV_MAX_SESSIONS=500 in the environment override
 
 def parse_arguments(program: str, argv: Sequence[str] | None, environment: Mapping[str, str]) -> argparse.Namespace:
     """Raises WrongUsage."""
-    # Options may stand between id and addresses.
-    return with_environment(_parser(program).parse_intermixed_args(argv), environment)
+    words = sys.argv[1:] if argv is None else argv
+    parser = _parser(program)
+    arguments = parser.parse_intermixed_args(words)  # options may stand between id and addresses
+    if len(words) == 1 and words[0] in _PROBES:
+        arguments = _of_containers_node(parser, words[0]) or arguments
+    return with_environment(arguments, environment, advice=_single_node_advice(1, "localhost:50051"))
 
 
-def with_environment(arguments: argparse.Namespace, environment: Mapping[str, str]) -> argparse.Namespace:
-    """Fill in those of `add_node_arguments` that are missing. Raises WrongUsage."""
+def _of_containers_node(parser: Parser, probe: str) -> argparse.Namespace | None:
+    """Return the arguments of the container's node, with the option `probe`; None if the first process is no node. An
+    image's health check gets the container's variables, but not its arguments."""
+    try:
+        words = os.fsdecode((FIRST_PROCESS / "cmdline").read_bytes()).split("\0")[:-1]
+        start = [os.path.basename(word) for word in words].index("raftkv-node") + 1
+        arguments = parser.parse_intermixed_args([probe, *words[start:]])
+    except (OSError, ValueError, WrongUsage):
+        return None
+    with suppress(OSError):  # another user may not read the link
+        directory = (FIRST_PROCESS / "cwd").readlink()
+        arguments.config = arguments.config and directory / arguments.config
+        arguments.data_dir = arguments.data_dir and directory / arguments.data_dir
+    return arguments
+
+
+def id_by_host_name(arguments: argparse.Namespace) -> int:
+    """Return the id that AUTO stands for. Raises AddressError. Even a single member has to match the host name, since
+    two replicas of a container would otherwise become two clusters."""
+    words = arguments.addresses or arguments.join
+    members = parse_members(words)
+    try:
+        return find_id(socket.gethostname(), words, members)
+    except AddressError as error:
+        if arguments.join or len(members) > 1:
+            raise AddressError(f"{error}, as the first argument or in RAFTKV_ID") from None
+        raise AddressError(f"{error}{_single_node_advice(min(members), words[0])}") from None
+
+
+def _single_node_advice(member: int, address: str) -> str:
+    return f"; to start a single node, set RAFTKV_ID={member} and RAFTKV_MEMBERS={address}"
+
+
+def with_environment(
+    arguments: argparse.Namespace, environment: Mapping[str, str], advice: str = ""
+) -> argparse.Namespace:
+    """Fill in those of `add_node_arguments` that are missing. Raises WrongUsage, which ends with `advice` if no address
+    is given, and the node may be the first."""
     for name, parse in ("id", _id), ("config", path), ("data_dir", path), ("log_level", _level):
         if getattr(arguments, name) is None:
             setattr(arguments, name, from_variable(name, parse, environment))
@@ -42,9 +91,9 @@ def with_environment(arguments: argparse.Namespace, environment: Mapping[str, st
     missing |= {} if arguments.addresses or arguments.join else {"address": "RAFTKV_MEMBERS"}
     if missing:
         instead = " and ".join(missing.values())
-        raise WrongUsage(
-            f"the following arguments are required: {', '.join(missing)} (or set {instead}; --help tells more)"
-        )
+        problem = f"the following arguments are required: {', '.join(missing)} (or set {instead}; --help tells more)"
+        may_be_single = "address" in missing and arguments.id in (None, AUTO, 1)
+        raise WrongUsage(problem + advice if may_be_single else problem)
     arguments.log_level = arguments.log_level or "info"
     return arguments
 
@@ -62,7 +111,8 @@ def _parser(program: str) -> Parser:
         "--health",
         action="store_true",
         help="readiness check: instead of starting a node, ask the local node that has the same arguments and "
-        "settings whether it serves requests; exit with 0 if it does, else with 1",
+        "settings whether it serves requests; exit with 0 if it does, else with 1; in the node's container, it "
+        "needs no other arguments",
     )
     probes.add_argument(
         "--live",

@@ -5,6 +5,7 @@ import socket
 import pytest
 
 from raftkv.cli import node as node_program
+from raftkv.cli.daemon import arguments
 from raftkv.cli.daemon.health import check_health
 from raftkv.config import NodeConfig
 from raftkv.rpc.connection import PROBES
@@ -88,3 +89,26 @@ def test_node_that_does_not_run_is_not_healthy(tmp_path, monkeypatch, capsys):
 
 def test_node_that_has_not_joined_is_not_healthy():
     assert check_health("", NodeConfig()) == "it has not joined yet"
+
+
+@pytest.mark.parametrize(
+    ("first_process", "probe", "member"),
+    [
+        ("/opt/bin/python3 /opt/bin/raftkv-node 2 2=h:1", "--health", 2),
+        ("/sbin/docker-init -- raftkv-node 2 --join h:1", "--live", 2),
+        ("raftkv-node 2 2=h:1", "--health 3 3=h:1", 3),
+        ("raftkv-node --log-level debug", "--health", 1),
+        ("/sbin/init 2 2=h:1", "--health", 1),
+        ("su raftkv-node -c start.sh", "--health", 1),
+    ],
+)
+def test_check_without_arguments_takes_those_of_the_containers_node(
+    first_process, probe, member, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(arguments, "FIRST_PROCESS", tmp_path)
+    (tmp_path / "cmdline").write_text(first_process.replace(" ", "\0") + "\0")
+    for name, value in {"ID": "1", "MEMBERS": "h:1", "LISTEN": f":{free_port()}"}.items():
+        monkeypatch.setenv(f"RAFTKV_{name}", value)
+    assert node_program.main(probe.split()) == 1
+    assert capsys.readouterr().out.startswith(f"node {member} ")
