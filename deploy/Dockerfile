@@ -17,8 +17,9 @@ FROM python:${PYTHON}-slim
 COPY --from=build /opt/raftkv /opt/raftkv
 # Python's own modules come uncompiled, and the node may not write there: this compiles those that it needs.
 RUN /opt/raftkv/bin/raftkv-node --version && /opt/raftkv/bin/raftkv --version
-# A new volume takes over the owner and the mode of this directory.
-RUN install -d -m 700 -o 10001 -g 10001 /data
+# A new volume takes over the owner and the mode of this directory, and a tmpfs only its mode. With the mode of /tmp,
+# the node can run as any user. Its files have the mode 600.
+RUN install -d -m 1777 -o 10001 -g 10001 /data
 USER 10001:10001
 VOLUME /data
 ENV PATH=/opt/raftkv/bin:$PATH \
