@@ -1,6 +1,7 @@
 """The manual's rollouts in a cluster that the last release has created, under a real kubelet."""
 
 import json
+import re
 from datetime import datetime
 
 import pytest
@@ -64,8 +65,8 @@ def test_rollout_is_refused_while_a_pod_is_down_and_its_repair_keeps_the_quorum(
         node.run(rf"sed -i 's/^      containers:/      tolerations: [{{ key: reserved }}]\n&/' {NODES}")
         node.run(rf"sed -i '/minReadySeconds/d; s/readinessProbe:/&\n          initialDelaySeconds: 35/' {NODES}")
         for steps in printed, blocks("containers.md", "Roll out a change")[0]:
-            refused = node.attempt(steps.replace(" wait ", " wait --timeout 5s "))
-            assert (refused.status, "kv-0" in refused.stderr) == (1, True)
+            refused = node.attempt(steps)
+            assert (refused.status, re.findall(r"kv-\d", refused.stderr)) == (1, ["kv-0"])
         assert node.run(unchanged) == before
         node.run(*blocks("containers.md", "Repair a pod"), 400)
         node.run(ROLLED_OUT, 600)

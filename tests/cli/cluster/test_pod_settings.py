@@ -168,7 +168,7 @@ def test_own_affinity_in_a_released_folder_holds_no_other_change_back(release):
 def test_printed_rollout_checks_the_pods_that_have_to_be_ready(options, pods, founded):
     for each in options.split(";"):
         said = set_up(DIR, *each.split())
-    check = f"  kubectl -n store wait --for condition=Ready pod {' '.join(pods)}"
+    check = f"  kubectl -n store wait --timeout 0 --for condition=Ready pod {' '.join(pods)}"
     commands = [line for line in said.splitlines() if line.startswith("  kubectl")]
     assert commands == [f"{check} && kubectl apply -f kubernetes/kubernetes"]
     assert "skip `kubectl wait`" in said

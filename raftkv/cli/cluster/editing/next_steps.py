@@ -284,9 +284,9 @@ def rollout_command(directory: Path, cluster: Description, added: Sequence[Machi
     apply = f"kubectl apply -f {_word(directory / KUBERNETES)}"
     if not cluster.cluster_id:
         return apply  # no pod is ready before `init`
-    # By their names, since a selector would overlook a pod that is missing.
+    # A selector would overlook a missing pod. After a timeout, kubectl would blame the ready pods too.
     pods = " ".join(each.name for each in cluster.members if each not in added)
-    return f"kubectl -n {cluster.namespace} wait --for condition=Ready pod {pods} && {apply}"
+    return f"kubectl -n {cluster.namespace} wait --timeout 0 --for condition=Ready pod {pods} && {apply}"
 
 
 def _host(client_address: str) -> str:
