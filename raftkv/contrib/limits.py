@@ -10,7 +10,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote
 from uuid import uuid4
 
@@ -21,6 +21,9 @@ from raftkv import Client, Delete, Entry, Error
 from raftkv.contrib.common import SharedClient, fitting
 
 __all__ = ["AsyncStorage", "Storage"]
+
+_MAX_ATOMIC_KEYS: Final = 10_000
+"""`reset` deletes more keys than this in steps. That takes longer, but does not stall other clients."""
 
 
 class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterSupport, base.TimestampedSlidingWindow):
@@ -59,9 +62,12 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         return True
 
     def reset(self) -> int:
-        keys = {key.partition(b"#")[0] for key in self._client.keys(self._prefix)}
-        self._client.delete_prefix(self._prefix)
-        return len(keys)
+        keys = self._client.keys(self._prefix)
+        if len(keys) <= _MAX_ATOMIC_KEYS:
+            self._client.transaction(then=Delete(prefix=self._prefix))
+        else:
+            self._client.delete_prefix(self._prefix)
+        return len({key.partition(b"#")[0] for key in keys})
 
     def clear(self, key: str) -> None:
         self._client.transaction(then=[Delete(self._key(key)), Delete(prefix=self._key(key) + b"#")])

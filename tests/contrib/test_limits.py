@@ -42,6 +42,17 @@ def test_clients_together_get_exactly_the_limit(url, options, strategy):
     assert (storages[0].reset(), storages[0].reset()) == (1, 0)
 
 
+@pytest.mark.parametrize(("count", "revisions"), [(3, 1), (4, 4)])
+def test_reset_is_atomic_unless_there_are_many_keys(url, options, client, monkeypatch, count, revisions):
+    monkeypatch.setattr("raftkv.contrib.limits._MAX_ATOMIC_KEYS", 3)
+    prefix = options["key_prefix"]
+    for number in range(count):
+        client.set(f"{prefix}{number}", "1")
+    with client.watch(prefix=prefix) as events:
+        assert storage_from_string(url, **options).reset() == count
+        assert len({next(events).revision for _ in range(count)}) == revisions
+
+
 @each_strategy
 def test_asyncio_storage_serves_several_event_loops(url, options, strategy):
     limiter = aio.strategies.STRATEGIES[strategy](storage_from_string(f"async+{url}", **options))
