@@ -11,6 +11,7 @@ from raftkv.client.errors import Error, NotApplied, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec
 from raftkv.client.keys.entries import Entry, range_request
 from raftkv.client.keys.transactions import Absent, Delete, Get, Put, Unchanged
+from raftkv.wire.raft_pb2 import OldKey, OldKeysRequest
 
 V = TypeVar("V")
 T = TypeVar("T")
@@ -226,18 +227,31 @@ class View(_Decoded[V], MutableMapping[str, V]):
     def _value_of(self, key: str, entry: Entry | None, default: object) -> V:
         return self._prefix.value(key, None if entry is None else entry.value, default)
 
-    def _put_back(self, entry: Entry) -> str:
+    def _put_back(self, entry: Entry, ttl: int | None = None) -> str:
         """Restore a deleted key unless it exists again, and return the end of a sentence that says what happened."""
         try:
-            if self._source.transaction(Absent(entry.key), Put(entry.key, entry.value, entry.lease or None)):
+            if self._source.transaction(Absent(entry.key), Put(entry.key, entry.value, entry.lease or None, ttl)):
                 return "put it back"
             return "did not put it back, because the key has a newer value"
         except NotApplied as error:
             if entry.lease and error.code == "NOT_FOUND":  # a time to live ends with its key
-                return f"its time to live, and {self._put_back(entry._replace(lease=0))}"
+                return self._put_back_with_ttl(entry._replace(lease=0))
             return f"could not put it back ({error._reason})"
         except Error as error:
             return f"may not have put it back ({error._reason})"
+
+    def _put_back_with_ttl(self, entry: Entry) -> str:
+        """Like `_put_back`, with the time that the key has left according to the cluster's history."""
+        request = OldKeysRequest(key=entry.key, range_end=entry.key + b"\0", revision=entry.revision)
+        try:
+            [old] = self._source._run(self._source._store.old_keys(request)).keys
+        except Error:  # the revision may be compacted
+            old = OldKey()
+        if old.state == OldKey.EXPIRED:
+            return "did not put it back, because it has expired"
+        if old.ttl:
+            return self._put_back(entry, old.ttl)
+        return f"its time to live, and {self._put_back(entry)}"
 
     def popitem(self) -> tuple[str, V]:
         """Remove the first key as `pop` does, and return it with its value. Raises KeyError if the view is empty."""

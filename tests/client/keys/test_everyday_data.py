@@ -133,7 +133,7 @@ def test_pop_returns_the_default_if_the_key_is_deleted_during_the_call(client, v
     [
         (["bad"], None, "can't be decoded: [^;]*$", b"bad"),
         (["2", "bad"], None, "deleted it and put it back", b"bad"),
-        (["2", "bad"], 600, "deleted it and its time to live, and put it back", b"bad"),
+        (["2", "bad"], 600, "deleted it and put it back", b"bad"),
         (["2", "bad", "4"], None, "did not put it back, because the key has a newer value", b"4"),
     ],
 )
@@ -142,6 +142,17 @@ def test_undecodable_value_that_arrives_during_a_pop_is_not_lost(client, values,
         contended_view(client, "arriving/", values, ttl=ttl).pop("a")
     assert caught.value.value == b"bad"
     assert client.get("arriving/a") == left
+    assert client.ttl("arriving/a") == pytest.approx(ttl, abs=100)
+
+
+def test_pop_puts_a_value_back_although_the_history_lacks_its_time_to_live(client, monkeypatch):
+    async def old_keys(request):
+        raise NotApplied("the revision is compacted", "OUT_OF_RANGE")
+
+    monkeypatch.setattr(client._store, "old_keys", old_keys)
+    with pytest.raises(WrongValue, match="deleted it and its time to live, and put it back"):
+        contended_view(client, "compacted/", ["2", "bad"], ttl=600).pop("a")
+    assert client.get("compacted/a") == b"bad"
 
 
 def test_pop_puts_a_value_back_with_its_lease(client):
