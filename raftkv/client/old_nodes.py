@@ -58,12 +58,12 @@ class StoreOfAnyRelease(RemoteStore):
 
     async def transact(self, request: rpc.TxnRequest, *arguments: Any, **options: Any) -> rpc.TxnResponse:
         """Below version 9, the key of a job's priority would have no effect, and nothing would delete it."""
-        for op in [*request.success, *request.failure] if self._driver.state_version < DEADLINES_VERSION else ():
+        for op in [*request.success, *request.failure] if self.state_version < DEADLINES_VERSION else ():
             puts = op.request_txn.success
             if len(puts) > 1 and PRIORITY in puts[-1].request_put.key and puts[-1].request_put.value:
-                if not self._driver.state_version:
+                if not self.state_version:
                     await self.ask(WaitRequest())  # connects
-                if self._driver.state_version < DEADLINES_VERSION:
+                if self.state_version < DEADLINES_VERSION:
                     del puts[-1]
                     _warn_of_priorities()
         return await super().transact(request, *arguments, **options)

@@ -107,6 +107,11 @@ class RemoteStore:
         """How long each call may take, in seconds."""
         return self.cluster.timeout
 
+    @property
+    def state_version(self) -> int:
+        """The version of the cluster's state machine; 0: not known yet."""
+        return self._driver.state_version
+
     def reset(self, cluster: Cluster, driver: Driver) -> None:
         """Begin with these parts of the client, and without calls. After a fork, the client has new ones."""
         self._driver = driver
@@ -273,7 +278,7 @@ class RemoteStore:
     @property
     def max_renewals(self) -> int:
         """How many leases one request may renew. A leader of 1.1.0 lacks RenewLeases."""
-        return MAX_RENEWALS if self._driver.state_version > QUEUES_VERSION else 1
+        return MAX_RENEWALS if self.state_version > QUEUES_VERSION else 1
 
     async def renew_leases(
         self, ids: list[int], elections: Sequence[int] = (), reports: Sequence[wire.HoldReport] = ()

@@ -127,7 +127,7 @@ class _JobTicket(Ticket):
 
     async def _has_job(self, waits: bool) -> bool:
         """Ask the leader whether a take is worth a write, or wait until it is."""
-        if len(self._jobs.names) > 1 and self._store._driver.state_version < DEADLINES_VERSION:
+        if len(self._jobs.names) > 1 and self._store.state_version < DEADLINES_VERSION:
             if waits:
                 await self._wait_for_each()
         elif waits:

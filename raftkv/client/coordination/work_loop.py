@@ -213,7 +213,7 @@ class WorkLoop(Generic[V]):
             LOG.warning("raftkv: job %r of the queue %s %s: %s", job.id, quoted(job.queue), consequence, error)
 
     def _should_take_next(self) -> bool:
-        is_emulated = self._store._driver.state_version < DEADLINES_VERSION  # by old_nodes.py, in several requests
+        is_emulated = self._store.state_version < DEADLINES_VERSION  # by old_nodes.py, in several requests
         return not (self._jobs.seems_empty or is_emulated or self._is_stopped())
 
     def _close_tickets(self) -> None:

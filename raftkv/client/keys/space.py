@@ -94,7 +94,7 @@ async def read_usage(store: RemoteStore, prefix: bytes, only_quotas: bool = Fals
         data = await store._call("Usage", wire.UsageRequest(prefix=prefix, only_quotas=only_quotas), NOT_READ)
     except NotApplied as error:
         # The call needs no right, but an earlier release demands the role root for a method that it does not know.
-        if error.code == "UNIMPLEMENTED" or (error.code == "PERMISSION_DENIED" and store._driver.state_version == 8):
+        if error.code == "UNIMPLEMENTED" or (error.code == "PERMISSION_DENIED" and store.state_version == 8):
             raise NotApplied._because(OUTDATED, NOT_READ, "FAILED_PRECONDITION") from None
         raise
     found = wire.UsageResponse.FromString(data)
