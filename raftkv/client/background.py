@@ -65,8 +65,7 @@ class Background:
                 coroutine.close()
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        with suppress(RuntimeError):  # the system cannot start a thread; the next attempt runs the function too
-            self.thread.post(partial(self._call, function))
+        self.thread.post(partial(self._call, function))
 
     def is_closed(self) -> bool:
         return self.thread.is_over

@@ -210,8 +210,9 @@ class Cluster:
         self.worker.end()
 
     def _post(self, job: Callable[[], object], meaning: str) -> None:
+        self.worker.post(job)
         try:
-            self.worker.post(job)
+            self.worker.wake()
         except RuntimeError as error:  # the system cannot start another thread
             raise NotApplied._because(str(error), meaning, "RESOURCE_EXHAUSTED") from None
 

@@ -33,8 +33,7 @@ class DebugLog:
         if _LOG.isEnabledFor(logging.DEBUG):
             shown = (f"{each} (relay)" if isinstance(each, RelayAddress) else each for each in arguments)
             self._lines.append((text, tuple(shown)))
-            with suppress(RuntimeError):  # the system cannot start a thread
-                self._worker.post(self.flush)
+            self._worker.post(self.flush)
 
     def flush(self) -> None:
         """Pass the queued lines to the handlers. The caller must not hold the client's lock."""

@@ -7,7 +7,7 @@ from enum import IntEnum
 from typing import Final
 
 from raftkv.client.access.relay import RelayAddress
-from raftkv.client.failures import NOT_ASKED, Cause
+from raftkv.client.failures import NO_FAILURE, NOT_ASKED, Cause
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc.sockets.connecting import resolves_slowly
 from raftkv.wire.raft_pb2 import StatusReply
@@ -60,7 +60,7 @@ class KnownMember:
         self.response_s = 0.0
         """How long its last response took, on a new connection: two round trips, or three with TLS."""
         self.max_response_s = math.inf
-        """An upper limit for `response_s` (`Search.limit_distance`)."""
+        """An upper limit for `response_s`, also for that of `relay` (`Search.limit_distance`)."""
         self.responded_at = 0.0
         self._fastest_s = _FARTHEST_S
         self.backoff_s = 0.0
@@ -81,20 +81,39 @@ class KnownMember:
         """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
         self.relay: KnownMember | None = None
         """The leader as it is reached through this address."""
+        self.entry = self
+        """The member whose `relay` this is; on the direct route, the member itself."""
 
     @property
     def error(self) -> str:
         """The text of `failure`, as in `NodeStatus.error`; empty if the member has responded."""
         return str(self.failure)
 
-    def estimate_load(self) -> None:
+    @property
+    def last_status_at(self) -> float:
+        """When a status of the client's cluster last arrived from this route's address, relayed or not."""
+        return max(self.responded_at, self.entry.responded_at)
+
+    @property
+    def last_alternative_at(self) -> float:
+        """When a status last showed that a new connection to this route's address may do better than a silent one.
+        A follower that still names this leader does not show that, since the leader may be waiting for its disk."""
+        status = self.entry.status
+        return self.responded_at if status and status.id != status.leader_id == self.id else self.last_status_at
+
+    def on_response(self, seconds: float, now: float) -> None:
+        self.failure = NO_FAILURE
+        self.response_s = min(seconds, self.entry.max_response_s)
+        self.responded_at = now
+
+    def estimate_load(self, response_s: float) -> None:
         """Call this after a response. The time by which it was slower than the fastest was spent in queues."""
-        self._fastest_s = min(self._fastest_s, self.response_s)
-        self.backoff_s = min(_BACKOFF_RATIO * (self.response_s - self._fastest_s), _MAX_BACKOFF_S)
+        self._fastest_s = min(self._fastest_s, response_s)
+        self.backoff_s = min(_BACKOFF_RATIO * (response_s - self._fastest_s), _MAX_BACKOFF_S)
         self.is_crowded = self.backoff_s > STATUS_MARGIN_S
 
     def is_backing_off(self, now: float) -> bool:
-        return self.backoff_s > 0 and not self.error and now < self.responded_at + self.backoff_s
+        return not self.error and now < self.responded_at + self.backoff_s
 
     def relay_to(self, leader_id: int) -> KnownMember:
         """Return `relay`. Each leader has an object of its own, by which the supervisor notices a change."""
@@ -102,7 +121,7 @@ class KnownMember:
             if self.relay is not None and self.relay.call is not None:
                 self.relay.call.cancel()
             self.relay = KnownMember(RelayAddress(self.address), leader_id)
-            self.relay.is_given = self.is_given
+            self.relay.entry = self
             self.relay.route = Route.RELAY
             self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
         self.may_be_shared = self.is_shared or bool(self.status and not is_own_address(self.address, self.status))

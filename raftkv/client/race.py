@@ -8,8 +8,7 @@ responds. Until then they carry only a request that has no effect.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final
 
 from raftkv.protocol.member_call import CONNECT_S
 
@@ -36,19 +35,11 @@ class TimeoutBackoff:
         self.factor = 1
 
 
-class Candidate(Protocol):
-    def cancel(self) -> None: ...
+class ConnectionRace:
+    """Decides when to open the next connection to this address. Its user keeps the connections."""
 
-
-C = TypeVar("C", bound=Candidate)
-
-
-class ConnectionRace(Generic[C]):
-    """Decides when to open and close the connections. Its user waits for their responses."""
-
-    def __init__(self) -> None:
-        self.candidates: list[C] = []
-        """The open connections, oldest first."""
+    def __init__(self, address: str) -> None:
+        self.address = address
         self._head_start_s = _HEAD_START_S
         self.next_at = 0.0
         """When the next connection is due."""
@@ -59,18 +50,7 @@ class ConnectionRace(Generic[C]):
         at once, and would otherwise begin the handshakes anew each time."""
         return self.next_at + CONNECT_S
 
-    def poll(self, connect: Callable[[], C], response_s: float, now: float) -> float:
-        """Open another connection if one is due. It should respond within `response_s`. Returns when to poll again."""
-        if now >= self.next_at:
-            if len(self.candidates) == MAX_CANDIDATES:
-                self.candidates.pop(0).cancel()
-            self.candidates.append(connect())
-            self.next_at = now + self._head_start_s + response_s
-            self._head_start_s = min(self._head_start_s * _GROWTH, _LONGEST_HEAD_START_S)
-        return self.next_at
-
-    def end(self, winner: C | None = None) -> None:
-        """Close all connections except the winner."""
-        for candidate in self.candidates:
-            if candidate is not winner:
-                candidate.cancel()
+    def on_open(self, response_s: float, now: float) -> None:
+        """Give a new connection its head start. It should respond within `response_s`."""
+        self.next_at = now + self._head_start_s + response_s
+        self._head_start_s = min(self._head_start_s * _GROWTH, _LONGEST_HEAD_START_S)

@@ -39,14 +39,19 @@ def route_to(member: KnownMember, status: StatusReply) -> Route:
     return Route.DIRECT if is_own_address(member.address, status) or len(status.members) == 1 else Route.ALIAS
 
 
+def current_statuses(members: Sequence[KnownMember]) -> dict[KnownMember, StatusReply]:
+    """The status of each member that has responded to its last call."""
+    return {member: member.status for member in members if member.status and not member.error}
+
+
 def cut_off_from_leader(members: Sequence[KnownMember]) -> list[tuple[KnownMember, StatusReply]]:
     """The members that respond, and follow a leader that the client does not reach; each with its status."""
-    statuses = [(member, member.status) for member in members if member.status and not member.error]
+    statuses = current_statuses(members)
     return [
         (member, status)
-        for member, status in statuses
+        for member, status in statuses.items()
         if status.leader_id not in (0, status.id)
-        and not any(each.term > status.term and each.cluster_id == status.cluster_id for _, each in statuses)
+        and not any(each.term > status.term and each.cluster_id == status.cluster_id for each in statuses.values())
         and not any(_may_reach_leader(other, status, 2 * member.response_s + member.backoff_s) for other in members)
     ]
 
@@ -78,7 +83,7 @@ def may_ask(member: KnownMember) -> bool:
 def search_address(member: KnownMember, last_leader: KnownMember | None) -> str:
     """Where a search asks this member. If it is the load balancer that led to the last leader, the call asks for a
     relay at once. That saves each client a connection when the leader changes, and all of them search together."""
-    if last_leader is None or last_leader.route is Route.DIRECT or last_leader.address != member.address:
+    if last_leader is None or last_leader.entry is not member:
         return member.address
     return last_leader.address if (member.is_shared or member.is_proxied) and not member.error else member.address
 
@@ -120,13 +125,6 @@ def watch_address(
         return leader.address
     preferred = [address for address in untried if address in responding] if tried else []
     return random.SystemRandom().choice(preferred or untried)
-
-
-def relay_failure(leader_id: int, status: StatusReply) -> MemberFailure | None:
-    """Why the response to a relayed status call is not that leader's; None if it is."""
-    if status.leader_id != leader_id:
-        return LEADER_CHANGED
-    return None if status.role == "leader" else NO_RELAY
 
 
 def why_out_of_reach(members: Sequence[KnownMember]) -> str:

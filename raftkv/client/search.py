@@ -13,11 +13,7 @@ slow, and backs off from the calls that only check whether the leader has change
 
 The client trusts a leader for a second after its last response, and opens a stream only to a trusted leader. While no
 stream is open, new writes are not sent, so one that times out has definitely not been applied. On an open stream, calls
-are sent without a search (but see pipeline/supervisor.py). If the leader's process ends, the client notices that before
-it sends more. Other failures are noticed only after a call was sent: the stream ends after about three seconds if the
-leader's machine does not acknowledge the data, and after about twelve if it does, but sends nothing. If there is a new
-leader, the client need not wait that long: a former leader that still runs refuses the call, and if a response is late,
-the client asks all members again.
+are sent without a search, and pipeline/supervisor.py decides when to ask the members again.
 
 A search changes only under the client's lock, and only the worker's thread runs its rounds. Any thread may call
 `why_no_leader` and `failure_of`, without the lock.
@@ -29,18 +25,18 @@ import math
 import random
 import socket
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from copy import copy
+from functools import partial
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from raftkv.client import routes
 from raftkv.client.access.access import Access
 from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.debug_log import DebugLog
 from raftkv.client.failures import (
     CERTAIN,
-    NO_FAILURE,
     OTHER_CLUSTER,
     TIMED_OUT,
     Cause,
@@ -50,15 +46,7 @@ from raftkv.client.failures import (
     member_failure,
 )
 from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
-from raftkv.client.routes import (
-    is_bypassed,
-    may_ask,
-    next_relay,
-    relay_failure,
-    route_to,
-    search_address,
-    why_out_of_reach,
-)
+from raftkv.client.waiting import NEVER
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
@@ -67,7 +55,6 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.connecting import avoid
-from raftkv.rpc.sockets.portable import start_thread
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2 import StatusReply
 
@@ -125,8 +112,8 @@ class _Round:
         self.ends_at = ends_at
         self.waiting: set[KnownMember] = set()
         """The members that have not responded yet."""
-        self.best: tuple[StatusReply, KnownMember] | None = None
-        """Of the responses from leaders of outdated terms, the one with the highest term."""
+        self.former_leaders: dict[int, tuple[StatusReply, KnownMember]] = {}
+        """An outdated term -> the response of its leader."""
         self.has_asked_relay = False
 
 
@@ -157,12 +144,13 @@ class Search:
         """When the last round began."""
         self._round: _Round | None = None
         self._next_round = 0.0
-        self._has_found_none = False
+        self.has_found_none = False
+        """The last round has found no leader. `leader` may still be that of an earlier round."""
         self._round_s = FIRST_ROUND_S
         self._backoff = Backoff()
-        self._files_due = math.inf if access.renewal is None else monotonic() + _FILES_S
-        self._files_read_at = -math.inf
-        self._is_reading_files = False
+        self._files_read_at = NEVER if access.renewal is None else monotonic()
+        self._file_reader = Worker()  # a thread of its own, so that a hanging disk delays no call
+        self._file_reader.steps.append(self._read_files)
         worker.at_end.append(self._close)
         if before is not None:
             self.identity = before.identity
@@ -177,24 +165,9 @@ class Search:
         """Return the leader if it has responded recently, and otherwise None."""
         return self.leader if now - self._heard_at < _TRUST_S else None
 
-    def last_status_at(self, leader: KnownMember) -> float:
-        """When a status of the client's cluster last arrived from this route's address, relayed or not."""
-        return max(each.responded_at for each in (leader, *self.members) if each.address == leader.address)
-
-    def last_alternative_at(self, leader: KnownMember) -> float:
-        """When a status last showed that a new connection to this route's address may do better than a silent one.
-        A follower that still names this leader does not show that, since the leader may be waiting for its disk."""
-        times = [
-            each.responded_at
-            for each in self.members
-            if each.address == leader.address
-            and not (each.status and each.status.id != each.status.leader_id == leader.id)
-        ]
-        return max([leader.responded_at, *times])
-
     def is_route_confirmed(self, leader: KnownMember, now: float) -> bool:
         """Whether this is the route to the leader, and its address has recently led to the client's cluster."""
-        return leader is self.leader and now < max(self._heard_at, self.last_status_at(leader)) + _ROUTE_TRUST_S
+        return leader is self.leader and now < max(self._heard_at, leader.last_status_at) + _ROUTE_TRUST_S
 
     def last_balanced_route(self) -> KnownMember | None:
         """Return the route to the last leader if it may pass through a load balancer, and so lead to the next one.
@@ -207,51 +180,40 @@ class Search:
     def follow_status(self, route: KnownMember, reply: StatusReply, opened_at: float, now: float) -> KnownMember | None:
         """Use the status from a new connection on this route, and end the round. Returns the leader, or None unless the
         status is that of a current leader of the client's cluster."""
-        entry = next((member for member in self.members if member.address == route.address), None)
-        if entry is None or entry.status is None or not (reply.cluster_id and self._is_ours(reply)):
-            return None
-        if reply.role != "leader" or reply.term < self._leader_term:
+        entry = route.entry
+        if entry.status is None or not (_leads(reply) and self._is_ours(reply)) or reply.term < self._leader_term:
             return None
         # The member that has relayed the call is unknown, but it follows this leader.
         entry.status = status = copy(entry.status)
         status.leader_id = reply.id
         status.term = reply.term
         leader = route if route is self.leader and route.id == reply.id else entry.relay_to(reply.id)
-        for member in entry, leader:
-            member.failure = NO_FAILURE
-            member.responded_at = now
-            member.response_s = min(now - opened_at, member.max_response_s)
+        entry.on_response(now - opened_at, now)
+        leader.on_response(now - opened_at, now)
         self._learn_from(leader, reply)
         self._follow(reply, leader)
         return leader
 
     def presumed_leader(self) -> KnownMember | None:
         """The member that a distant member has named as its leader, while it is being asked for its own status."""
-        named = {m.status.leader_id for m in self.members if m.status and not m.error and m.response_s > DISTANT_S}
+        statuses = routes.current_statuses(self.members)
+        named = {status.leader_id for member, status in statuses.items() if member.response_s > DISTANT_S}
         return next((member for member in self.members if member.id in named - {0} and member.call), None)
-
-    def has_better_route(self, leader: KnownMember) -> bool:
-        """Whether a stream to this leader may pass through another member, although it need not any more."""
-        return leader.route is not Route.DIRECT and self.leader not in (None, leader)
 
     def heard_from(self, member: KnownMember, now: float) -> None:
         """If the member is the leader, trust it for another second, since it has just responded."""
         if member is self.leader:
             self._heard_at = now
-            if now > self._files_due:
-                self._files_due = now + _FILES_S
-                with suppress(RuntimeError):  # the system cannot start a thread
-                    self._worker.post(self._read_files)
+            self._refresh_files(_FILES_S, now)
 
     def limit_distance(self, leader: KnownMember, call_s: float, now: float) -> None:
         """Limit `response_s` by the duration of a call through a load balancer. There a status may be slow because the
         balancer has tried a hung member first. Taken for distance, that would delay each step away from this member."""
         if now < leader.responded_at + _SAME_SEARCH_S:
             return  # other clients may still be reconnecting, and then handshakes are slow although calls are not
-        for each in (leader, *self.members):
-            if each.address == leader.address:
-                each.max_response_s = max(_ROUND_TRIPS * call_s, DISTANT_S)
-                each.response_s = min(each.response_s, each.max_response_s)
+        leader.entry.max_response_s = limit_s = max(_ROUND_TRIPS * call_s, DISTANT_S)
+        for each in leader, leader.entry:
+            each.response_s = min(each.response_s, limit_s)
 
     def is_own_cluster(self, etcd_id: int) -> bool:
         """Whether a response with this cluster id in its header is from the client's cluster. Safe from any thread."""
@@ -262,9 +224,9 @@ class Search:
         """The member may have failed, or no longer lead. If it was the leader, search again before sending more."""
         if member is self.leader:
             self.leader = None
-            self._has_found_none = False
+            self.has_found_none = False
             self._next_round = 0.0
-            for each in (member, *self.members):
+            for each in self.members:
                 each.max_response_s = math.inf
 
     def learn(self, members: Iterable[wire.Member]) -> None:
@@ -280,8 +242,7 @@ class Search:
             return False  # after a boot, that lasts only until the clock is set
         # A round may still wait for a relay. If it ended after `reset`, the next call would fail without a new attempt.
         has_all_responses = self._round is None and all(member.call is None for member in self.members)
-        # Not the property `has_found_none`: it is False while a leader is known, even one that refuses the client now.
-        return self._has_found_none and has_all_responses and self._refusing() is not None
+        return self.has_found_none and has_all_responses and self._refusing() is not None
 
     def _refusing(self) -> KnownMember | None:
         """A member that does not accept the client; None if there is none, or if any member has responded."""
@@ -294,39 +255,37 @@ class Search:
         if (refusing := self._refusing()) is not None:
             code: CodeName = "PERMISSION_DENIED" if refusing.failure.kind is Cause.BLOCKED else "UNAUTHENTICATED"
             return code, f"{refusing.address}: {refusing.error}"
-        code, text = self._why_none_leads()
-        return code, gave_up(text, waited)
+        return "UNAVAILABLE", gave_up(self._why_none_leads(), waited)
 
     def only_removed(self) -> str:
         """A text for people if only removed members respond, which know nothing of the cluster's state; else empty."""
-        responding = [m for m in self.members if not m.error]
-        if not responding or not all(m.status and m.status.is_removed for m in responding):
+        statuses = routes.current_statuses(self.members)
+        if not statuses or not all(status.is_removed for status in statuses.values()):
             return ""
         silent = ", ".join(f"{m.address} ({self.failure_of(m)})" for m in self.members if m.error)
-        text = f"the node at {responding[0].address} was removed from its cluster"
+        text = f"the node at {next(iter(statuses)).address} was removed from its cluster"
         return f"{text}, and no member responds at {silent}" if silent else text
 
-    def _why_none_leads(self) -> tuple[CodeName, str]:
+    def _why_none_leads(self) -> str:
         if removed := self.only_removed():
-            return "UNAVAILABLE", f"{removed}: use the addresses of the present members"
-        responding = {m.id: m.status for m in self.members if not (m.error or (m.status and m.status.is_removed))}
-        if responding and all(status is not None and status.awaits_init for status in responding.values()):
-            return "UNAVAILABLE", f"each member that responds {AWAITS_INIT}"
-        if not responding and any(member.failure.kind is Cause.AWAITS_USERS for member in self.members):
-            return "UNAVAILABLE", f"each member that responds {AWAITS_USERS}"
+            return f"{removed}: use the addresses of the present members"
+        responding = {m.id: each for m, each in routes.current_statuses(self.members).items() if not each.is_removed}
         if not responding:
-            silent = [f"{m.address} ({self.failure_of(m)})" for m in self.members]
-            return "UNAVAILABLE", f"no member responds at {', '.join(silent)}"
-        if out_of_reach := why_out_of_reach([m for m in self.members if m.failure.kind is not Cause.OTHER_CLUSTER]):
-            return "UNAVAILABLE", out_of_reach + self._mixed_lists()
+            if any(member.failure.kind is Cause.AWAITS_USERS for member in self.members):
+                return f"each member that responds {AWAITS_USERS}"
+            return "no member responds at " + ", ".join(f"{m.address} ({self.failure_of(m)})" for m in self.members)
+        if all(status.awaits_init for status in responding.values()):
+            return f"each member that responds {AWAITS_INIT}"
+        if why := routes.why_out_of_reach([m for m in self.members if m.failure.kind is not Cause.OTHER_CLUSTER]):
+            return why + self._mixed_lists()
         if shared := next((m for m in self.members if m.is_shared and not m.error), None):
-            return "UNAVAILABLE", f"several members respond at {shared.address}, and none leads"
+            return f"several members respond at {shared.address}, and none leads"
         # Count the members that the responses list: an address that the user gave may be that of a former member.
-        listed = {m.id for status in responding.values() if status is not None for m in status.members}
+        listed = {m.id for status in responding.values() for m in status.members}
         count = len(responding)
         known = len(listed | responding.keys())
         why = "" if 2 * count > known else ": a majority has to be running"
-        return "UNAVAILABLE", f"{count} of {known} members respond, and none leads{why}{self._mixed_lists()}"
+        return f"{count} of {known} members respond, and none leads{why}{self._mixed_lists()}"
 
     def failure_of(self, member: KnownMember) -> MemberFailure:
         """Why a member has not responded; NO_FAILURE if it has."""
@@ -337,7 +296,7 @@ class Search:
         """Let the next search begin at once. Called when no caller needs the leader any more."""
         self._next_round = 0.0
         self._round_s = FIRST_ROUND_S
-        self._has_found_none = False
+        self.has_found_none = False
 
     def forget_cluster(self) -> None:
         """Accept the next cluster of the same origin in which a leader is found."""
@@ -354,12 +313,8 @@ class Search:
         leader = self.leader
         return leader.response_s if leader is not None else 0.0
 
-    @property
-    def has_found_none(self) -> bool:
-        """No leader is known, and a whole round has found none."""
-        return self.leader is None and self._has_found_none
-
     def _close(self) -> None:
+        self._file_reader.end()
         for member in self.members:
             for each in member, member.relay:
                 if each is not None and (call := each.call) is not None:
@@ -372,7 +327,7 @@ class Search:
         call this again at the latest."""
         now = monotonic()
         if self._round is not None and now >= self._round.ends_at:
-            self._end_round(self._round)
+            self._end_round(self._round, now)
         if self._round is None and now >= self._next_round:
             if now > self.asked_at + _SAME_SEARCH_S:
                 self._backoff = Backoff()
@@ -383,13 +338,13 @@ class Search:
             self.asked_at = now
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:
-                if is_bypassed(member, self._last_leader):
+                if routes.is_bypassed(member, self._last_leader):
                     continue
-                if member.may_be_shared and member.relay is not None and not may_ask(member.relay):
+                if member.may_be_shared and member.relay is not None and not routes.may_ask(member.relay):
                     self._round.waiting.add(member.relay)  # its response makes a call to the same address needless
                 elif not (member.is_backing_off(now) and self._awaits_leader_of(member)):
                     self._ask_in_round(self._round, member)
-            if self._has_found_none:  # a distant follower may have responded between two rounds
+            if self.has_found_none:  # a distant follower may have responded between two rounds
                 self._ask_relay(self._round)
         return self._next_round if self._round is None else self._round.ends_at
 
@@ -405,12 +360,12 @@ class Search:
 
     def _ask_in_round(self, current: _Round, member: KnownMember) -> None:
         current.waiting.add(member)
-        if may_ask(member):  # else the call of an earlier round is still in progress
+        if routes.may_ask(member):  # else the call of an earlier round is still in progress
             member.asked_at = monotonic()
             member.call = self.ask(member, self._take_status, member.silence_s)
 
     def _ask_relay(self, current: _Round) -> None:
-        if not current.has_asked_relay and (relay := next_relay(self.members, self.leader)):
+        if not current.has_asked_relay and (relay := routes.next_relay(self.members, self.leader)):
             current.has_asked_relay = True
             self._ask_in_round(current, relay)
 
@@ -418,48 +373,40 @@ class Search:
         if member.call is not None and reply is not None:
             member.is_proxied = member.call.is_proxied
         member.call = None
-        current = self._round
-        if reply is not None and reply.role == "leader" and reply.cluster_id and identifies_cluster:
-            # A new cluster's first leader has no cluster id until it has committed one. The client does not follow it
-            # before that: without the id, it could not recognize its cluster once all founding members are replaced.
+        if reply is not None and _leads(reply) and identifies_cluster:
+            # A load balancer that has chosen a former leader may choose the current one next.
+            may_find_better = member.is_shared and monotonic() < self._heard_at + _ROUTE_TRUST_S
             if reply.term >= self._leader_term:
                 self._follow(reply, member)  # need not wait for the other responses
-            elif member.is_shared and monotonic() < self._heard_at + _ROUTE_TRUST_S:
-                pass  # the load balancer has chosen a former leader, and may choose the current one next
-            elif current is not None and (current.best is None or reply.term > current.best[0].term):
-                current.best = reply, member
-        if current is not None and current is self._round:
+            elif self._round is not None and not may_find_better:
+                self._round.former_leaders.setdefault(reply.term, (reply, member))
+        if (current := self._round) is not None:
             current.waiting.discard(member)
             for newcomer in self.members:
                 if newcomer.failure.kind is Cause.NOT_ASKED:
                     self._ask_in_round(current, newcomer)
             self._ask_relay(current)
             if not current.waiting:
-                self._end_round(current)
+                self._end_round(current, monotonic())
 
-    def _end_round(self, ended: _Round) -> None:
+    def _end_round(self, ended: _Round, now: float) -> None:
         self._round = None
-        # A leader of an older term was partitioned or paused. The client uses it only if it finds no other.
-        if ended.best is not None and (self.leader is None or ended.best[0].term >= self._leader_term):
-            self._follow(*ended.best)
+        self.has_found_none = True
+        if self.leader is not None:
+            self._next_round = now + _PROBE_INTERVAL_S
+        elif ended.former_leaders:  # they were partitioned or paused, so the client uses one only if it finds no other
+            self._follow(*ended.former_leaders[max(ended.former_leaders)])
         else:
-            self._has_found_none = True
-            pause = _PROBE_INTERVAL_S if self.leader else self._backoff.next_seconds()
-            self._next_round = monotonic() + pause
-            if self.leader is None:
-                self.log.add("found no leader yet; the next round begins in %.0f ms", 1000 * pause)
-            if self.leader is None and monotonic() > self._files_read_at + _FILES_IN_OUTAGE_S:
-                self._read_files()
+            self._next_round = now + self._backoff.next_seconds()
+            self.log.add("found no leader yet; the next round begins in %.0f ms", 1000 * (self._next_round - now))
+            self._refresh_files(_FILES_IN_OUTAGE_S, now)
 
     def _follow(self, reply: StatusReply, member: KnownMember) -> None:
-        if member.route is Route.DIRECT and (route := route_to(member, reply)) is not Route.DIRECT:
-            alias = member
+        if member.route is Route.DIRECT and (route := routes.route_to(member, reply)) is not Route.DIRECT:
             member = member.relay_to(reply.id)
             member.route = route
             member.status = reply
-            member.failure = NO_FAILURE
-            member.response_s = alias.response_s
-            member.responded_at = alias.responded_at
+            member.on_response(member.entry.response_s, member.entry.responded_at)
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
         # supervisor would take this for a change of leader, and close the connection if a response is slow.
         if self.leader is None or self.leader.id != member.id or self.leader.error or member.route < self.leader.route:
@@ -469,49 +416,33 @@ class Search:
         self._heard_at = monotonic()
         self.identity = self.identity or reply
         self.origin = origin_of(self.identity.cluster_id)
+        self.reset()
         # The handshakes of further rounds must not fill a thin link.
         self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, STATUS_MARGIN_S)
         self._round = None
-        self._has_found_none = False
-        self._round_s = FIRST_ROUND_S
         self._backoff = Backoff()
 
     # ---- the client's files ------------------------------------------------------------------------------------------
 
-    def _read_files(self) -> None:
-        """In another thread, so that a hanging disk delays no call."""
-        renewal = self._access.renewal
-        if renewal is None or self._is_reading_files:
-            return
+    def _refresh_files(self, interval_s: float, now: float) -> None:
+        if now > self._files_read_at + interval_s:
+            self._files_read_at = now
+            self._file_reader.try_wake()
 
-        def read() -> None:
-            try:
-                addresses = renewal.read()
-                leader = self.leader
-                with suppress(RuntimeError):  # the system cannot start a thread
-                    if leader is None and addresses:
-                        self._worker.post(lambda: self._give(addresses))
-                    elif leader is not None and not self._worker.is_closed:
-                        ours = (m.address for m in self.members if m.failure.kind is not Cause.OTHER_CLUSTER)
-                        renewal.present(leader.address, ours)
-            finally:
-                self._is_reading_files = False
-
-        self._is_reading_files = True
-        self._files_read_at = monotonic()
-        try:
-            start_thread("files", read)
-        except RuntimeError:
-            self._is_reading_files = False
-
-    def _give(self, addresses: list[str]) -> None:
-        """Replace the addresses that the user gave. The cluster's identity stays, and the former addresses are asked
-        until its leader lists others."""
-        with self._worker.lock:
-            known = {member.address for member in self.members}
-            self.members += tuple(KnownMember(address) for address in dict.fromkeys(addresses) if address not in known)
-            for member in self.members:
-                member.is_given = member.address in addresses
+    def _read_files(self) -> float:
+        """Present a renewed certificate. While there is no leader, replace the addresses that the user gave instead.
+        The cluster's identity stays, and the former addresses are asked until its leader lists others."""
+        assert self._access.renewal is not None
+        addresses = self._access.renewal.read()
+        if (leader := self.leader) is None and addresses:
+            with self._worker.lock:
+                self.learn(wire.Member(address=address) for address in addresses)
+                for member in self.members:
+                    member.is_given = member.address in addresses
+        elif leader is not None and not self._worker.is_closed:
+            ours = (m.address for m in self.members if m.failure.kind is not Cause.OTHER_CLUSTER)
+            self._access.renewal.present(leader.address, ours)
+        return NEVER
 
     # ---- responses ---------------------------------------------------------------------------------------------------
 
@@ -521,7 +452,7 @@ class Search:
         response is None after a failure, or if the member belongs to another cluster."""
         asked_at = monotonic()
         is_search = bool(silence_s)
-        address = search_address(member, self._last_leader) if is_search else member.address
+        address = routes.search_address(member, self._last_leader) if is_search else member.address
         # A new member may be as far away.
         expected_s = member.response_s or max(other.response_s for other in self.members)
         silence_s = max(silence_s, _SILENCE_S, min(expected_s, CONNECT_S))
@@ -532,67 +463,68 @@ class Search:
             reply = _parsed(data) if status.code is StatusCode.OK else None
             # This may resolve host names, which takes time. So the call's own thread does it, without the lock.
             identifies_cluster = reply is not None and self._may_identify_cluster(member, reply)
-            refusals = count_refusals(status.code, status.details, self._access.login is not None, member.refusals)
-            if self.identity is not None and status.code is StatusCode.PERMISSION_DENIED:
-                refusals = 0  # usually a TLS error, but TLS has worked before: perhaps certificates are being replaced
-            failure = member_failure(member.address, status.code, status.details)
-            # The user's name in a failed login may be a misplaced password.
-            reason = status.code.name if status.code is StatusCode.UNAUTHENTICATED else failure.reason
-            self._log_status(address, reply, reason, monotonic() - asked_at)
-            with suppress(RuntimeError):  # the system cannot start a thread
-                self._worker.post(lambda: on_response(reply, failure, refusals, identifies_cluster))
+            self._worker.post(partial(on_response, reply, status, identifies_cluster))
 
-        def on_response(
-            reply: StatusReply | None, failure: MemberFailure, refusals: int, identifies_cluster: bool
-        ) -> None:
+        def on_response(reply: StatusReply | None, status: RpcError, identifies_cluster: bool) -> None:
             with self._worker.lock:
-                if reply is None and is_search and member.responded_at > member.asked_at > asked_at:
-                    return  # a load balancer gave this call to a member that hangs, and a later call has succeeded
-                if reply is not None and not self._is_ours(reply):
-                    member.other_origin = origin_of(reply.cluster_id)
-                    reply, failure = None, OTHER_CLUSTER
-                    avoid(member.address)
-                if reply is not None and member.route is not Route.DIRECT and (why := relay_failure(member.id, reply)):
-                    if is_search and self.identity is not None:  # the relay may have reached the leader's successor
-                        self.follow_status(member, reply, asked_at, monotonic())
-                    reply, failure = None, why
-                member.failure = NO_FAILURE if reply is not None else failure
-                if member.error and member.relay is not None:
-                    member.relay.failure = failure
-                member.refusals = refusals
-                now = monotonic()
                 if reply is not None:
-                    member.response_s = now - asked_at
-                    member.responded_at = now
-                    member.silence_s = _SILENCE_S
-                    self._learn_from(member, reply)
-                elif now - asked_at >= 0.9 * silence_s:
-                    if is_search:
-                        member.silence_s = min(2 * silence_s, CONNECT_S)
-                    elif failure.kind is Cause.UNAVAILABLE:
-                        member.failure = TIMED_OUT
-                if self._access.has_tls:
-                    if reply is not None:
-                        member.estimate_load()
-                    else:  # behind a proxy, a long wait would be one for a hung member, and not for a handshake
-                        member.is_crowded = member.call is None or not member.call.is_proxied
-                member.response_s = min(member.response_s, member.max_response_s)
-                on_status(member, reply, identifies_cluster)
+                    self._record_status(member, address, reply, asked_at)
+                elif is_search and member.responded_at > member.asked_at > asked_at:
+                    return  # a load balancer gave this call to a member that hangs, and a later call has succeeded
+                else:
+                    self._record_error(member, address, status)
+                    if monotonic() - asked_at >= 0.9 * silence_s:
+                        if is_search:
+                            member.silence_s = min(2 * silence_s, CONNECT_S)
+                        elif member.failure.kind is Cause.UNAVAILABLE:
+                            member.failure = TIMED_OUT
+                on_status(member, None if member.error else reply, identifies_cluster)
 
         return self._access.call(address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)
 
-    def _log_status(self, address: str, reply: StatusReply | None, reason: str, seconds: float) -> None:
-        if reply is None:
-            self.log.add("%s: no status: %s", address, reason)
-        elif not self._is_ours(reply):
+    def _record_status(self, member: KnownMember, address: str, reply: StatusReply, asked_at: float) -> None:
+        """Use a member's response. It counts as a failure if it comes from another node than the route should reach."""
+        now = monotonic()
+        seconds = now - asked_at
+        member.refusals = 0
+        if not self._is_ours(reply):
             self.log.add("%s: the node belongs to another cluster", address)
+            member.other_origin = origin_of(reply.cluster_id)
+            avoid(member.address)
+            self._fail(member, OTHER_CLUSTER)
+            return
+        text = "%s: node %d is %s in term %d, and its leader is %s (%.0f ms)"
+        self.log.add(text, address, reply.id, reply.role, reply.term, reply.leader_id or "unknown", 1000 * seconds)
+        if member.route is Route.DIRECT or (reply.role == "leader" and reply.id == member.id):
+            member.on_response(seconds, now)
+            member.silence_s = _SILENCE_S
+            if self._access.has_tls:
+                member.estimate_load(seconds)
+            self._learn_from(member, reply)
         else:
-            text = "%s: node %d is %s in term %d, and its leader is %s (%.0f ms)"
-            self.log.add(text, address, reply.id, reply.role, reply.term, reply.leader_id or "unknown", 1000 * seconds)
+            if self.identity is not None:  # the relay may have reached the leader's successor
+                self.follow_status(member, reply, asked_at, now)
+            self._fail(member, routes.NO_RELAY if reply.leader_id == member.id else routes.LEADER_CHANGED)
+
+    def _record_error(self, member: KnownMember, address: str, status: RpcError) -> None:
+        self._fail(member, member_failure(member.address, status.code, status.details))
+        member.refusals = count_refusals(status.code, status.details, self._access.login is not None, member.refusals)
+        if self.identity is not None and status.code is StatusCode.PERMISSION_DENIED:
+            member.refusals = 0  # usually a TLS error, but TLS has worked: perhaps certificates are being replaced
+        # The user's name in a failed login may be a misplaced password.
+        reason = status.code.name if status.code is StatusCode.UNAUTHENTICATED else member.failure.reason
+        self.log.add("%s: no status: %s", address, reason)
+
+    def _fail(self, member: KnownMember, failure: MemberFailure) -> None:
+        member.failure = failure
+        if member.relay is not None:
+            member.relay.failure = failure
+        # Behind a proxy, a long wait would be one for a hung member, and not for a handshake.
+        member.is_crowded = self._access.has_tls and not (member.call and member.call.is_proxied)
 
     def _may_identify_cluster(self, leader: KnownMember, reply: StatusReply) -> bool:
         """Whether this response may identify the client's cluster (`identity`). Called without the lock."""
-        if self.identity is not None or self.origin or leader.is_given or reply.role != "leader":
+        if self.identity is not None or self.origin or leader.entry.is_given or reply.role != "leader":
             return True
         statuses = [member.status for member in self.members if member.is_given and member.status is not None]
         return any(same_cluster(reply, known) or _same_endpoints(reply, known) for known in statuses)
@@ -627,20 +559,23 @@ class Search:
         self.learn(m for m in reply.members if m.id not in found)
 
     def _mixed_lists(self) -> str:
-        """If members were started with different lists of members, describe these lists; otherwise return an empty
-        text."""
-        statuses = [(m.address, m.status) for m in self.members if m.status is not None and m.status.members_digest]
-        lists = {reply.members_digest: f"{address} with {listed(reply.members)}" for address, reply in statuses}
+        """Describe the lists of members with which the members were started, if they differ; else return no text."""
+        lists = {}
+        for member in self.members:
+            if (status := member.status) and status.members_digest:
+                listed = ", ".join(f"{m.id}={m.address}" for m in sorted(status.members, key=lambda m: m.id))
+                lists[status.members_digest] = f"{member.address} with {listed}"
         return f"; members were started with different lists: {'; '.join(lists.values())}" if len(lists) > 1 else ""
-
-
-def listed(members: Iterable[wire.Member]) -> str:
-    """Format members for a message, sorted by id."""
-    return ", ".join(f"{m.id}={m.address}" for m in sorted(members, key=lambda m: m.id))
 
 
 def gave_up(text: str, timeout: float) -> str:
     return text if timeout >= NO_TIMEOUT_S else f"{text} (gave up after {timeout:g} s)"
+
+
+def _leads(reply: StatusReply) -> bool:
+    """Whether the client may follow this member. A new cluster's first leader has to commit a cluster id first: without
+    the id, the client could not recognize its cluster once all founding members are replaced."""
+    return reply.role == "leader" and bool(reply.cluster_id)
 
 
 def _parsed(data: bytes) -> StatusReply | None:

@@ -100,10 +100,15 @@ class Worker:
             _thread.start_new_thread(self._run, (starting := [None],))
             self._starting = starting
 
+    def try_wake(self) -> None:
+        """Like `wake`. If the system cannot start a thread, the work waits for the next attempt."""
+        with suppress(RuntimeError):
+            self.wake()
+
     def post(self, job: Callable[[], object]) -> None:
-        """Let the thread call `job` without the lock. Raises RuntimeError like `wake`; the job then runs later."""
+        """Let the thread call `job` without the lock, as soon as it can run (`try_wake`)."""
         self._jobs.append(job)
-        self.wake()
+        self.try_wake()
 
     def wait(self, mailbox: Mailbox[T | None], until: float = NEVER) -> T | None:
         """Like `mailbox.take`, but also returns None after `end`."""

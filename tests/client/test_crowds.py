@@ -121,7 +121,7 @@ def test_follower_of_a_stalled_leader_is_no_reason_to_reconnect(members, named_l
     members.search_for(0.5)
     members.respond(FOLLOWER, leader_id=named_leader)
     [balancer] = (member for member in members.search.members if member.address == FOLLOWER)
-    assert bool(members.search.last_alternative_at(balancer.relay_to(1))) == is_alternative
+    assert bool(balancer.relay_to(1).last_alternative_at) == is_alternative
 
 
 @pytest.mark.parametrize("has_given_up", [False, True])

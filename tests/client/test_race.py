@@ -1,7 +1,6 @@
 """Connections through a load balancer that gives many of them in a row to a member that hangs."""
 
 import itertools
-from dataclasses import dataclass
 from unittest.mock import Mock
 
 import pytest
@@ -21,31 +20,16 @@ from tests.support.processes import Cluster, wait_until
 from tests.support.releases import BEFORE_WINDOWS, LAST_RELEASE, program_of
 
 
-@dataclass
-class Attempt:
-    responds_at: float
-    is_open: bool = True
-
-    def cancel(self):
-        self.is_open = False
-
-
 def run_race(delays, expected_s):
     """The connections respond after these times. Returns when the race is won, and how many it has opened."""
-
-    def connect():
-        attempts.append(Attempt(now + next(delays)))
-        return attempts[-1]
-
-    now, attempts, race = 0.0, [], ConnectionRace()
-    while not (winner := next((each for each in attempts if each.is_open and each.responds_at <= now), None)):
-        race.poll(connect, expected_s, now)
+    now, responses_at, race = 0.0, [], ConnectionRace("proxy:1")
+    while not any(at <= now for at in responses_at[-MAX_CANDIDATES:]):
+        if now >= race.next_at:
+            responses_at.append(now + next(delays))
+            race.on_open(expected_s, now)
         now += 0.01
         assert now < 100
-        assert sum(each.is_open for each in attempts) <= MAX_CANDIDATES
-    race.end(winner)
-    assert [each for each in attempts if each.is_open] == [winner]
-    return now, len(attempts)
+    return now, len(responses_at)
 
 
 @quick_test

@@ -1,4 +1,4 @@
-"""Mutants of the client's failover: it leaves a member that has failed, and stays with one that is only slow."""
+"""Mutants of failover: a hung member says so, and a client leaves a member that has failed, but not a slow one."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ _MODULES = {
     "ConnectionRace": "client/race.py",
     "TimeoutBackoff": "client/race.py",
     "watch_address": "client/routes.py",
+    "DiskMonitor": "node/disk_monitor.py",
+    "race_streams": "client/watches/stream.py",
     "RemoteWatchHub": "client/watches/hub.py",
 }
 _RULES = "tests/client/failover/test_rules.py"
@@ -26,7 +28,23 @@ def _mutant(name: str, place: str, old: str, new: str, test: str = _RULES) -> Mu
     return Mutant(f"failover: {name}", (_patch(place, old, new),), (test,))
 
 
+_OF_DISK_MONITOR = {
+    "a suspended process blames its disk": ("tick", "_LONGEST_TICK_S", "math.inf"),
+    "consecutive writes add up to a stall": ("tick", "_Write(number)", "_Write(number, self._write.seconds)"),
+    "a long apply is a stall": ("tick", "elif number:", "else:"),
+    "a member stays hung when its disk returns": ("_end_stall", "self.is_hung = ", ""),
+    "a hung member names a leader": ("status", " leader_id=0,", ""),
+    "a member is hung although nothing is committed": ("_shows_progress", "> own_index", ">= own_index"),
+    "a follower is hung by its own acknowledgement": ("_shows_progress", "peer.term == own.term", "False"),
+    "the last of several slow members is hung": ("_shows_progress", "_SLOWER_THAN_PEER", "0"),
+    "a peer without a sync time counts as fast": ("_shows_progress", " or self._storage.sync_times.latest_s", ""),
+}
+
 FAILOVER = [
+    *(
+        _mutant(name, f"DiskMonitor.{method}", old, new, "tests/node/test_disk_monitor.py")
+        for name, (method, old, new) in _OF_DISK_MONITOR.items()
+    ),
     Mutant(
         "failover: any success at a balancer's address vouches for a connection",
         (
@@ -41,7 +59,7 @@ FAILOVER = [
     ),
     _mutant(
         "only the candidates of a race identify their member",
-        *("Supervisor._open", " or not self._session.suspects_size_limit", ""),
+        *("Supervisor._connect", "leader.may_be_balanced and not session.suspects_size_limit", "False"),
     ),
     _mutant(
         "a connection stays although it has reached a former leader",
@@ -62,13 +80,15 @@ FAILOVER = [
     _mutant("one candidate's refusal begins a search", "Supervisor.on_end", "self._search.trusted(now)", "False"),
     _mutant("a success leaves the timeout long", "Supervisor.on_response", "self._backoff.reset()", "pass"),
     _mutant("the losers of a race stay open", "Driver._update_streams", "connection.stream.cancel()", "pass"),
-    _mutant("a race opens a single connection", "ConnectionRace.poll", "now >= self.next_at", "not self.candidates"),
+    _mutant("a race opens a single connection", "ConnectionRace.on_open", "now + self._head_start_s", "now + 3600"),
+    _mutant("a race keeps all its connections", "Supervisor._run_race", "[:-MAX_CANDIDATES]", "[:0]"),
+    _mutant("a race of watches keeps all its connections", "race_streams", "== MAX_CANDIDATES", "< 0"),
     _mutant("a former leader wins a race", "Search.follow_status", " or reply.term < self._leader_term", ""),
     _mutant(
         "a search follows the former leader that a balancer has chosen",
-        *("Search._take_status", "elif member.is_shared and", "elif False and"),
+        *("Search._take_status", " and not may_find_better", ""),
     ),
-    _mutant("a proxy's response to a ping counts", "Connection.ping", "if not self.is_proxied:", "if True:"),
+    _mutant("a proxy's response to a ping counts", "Connection.ping", "self.leader.route is Route.DIRECT", "True"),
     _mutant("a slow leader counts as silent", "Driver._supervise", "(now, is_silent)", "(now, True)", _ONLY_SLOW),
     _mutant(
         "a link that carries bytes counts as silent",
@@ -78,8 +98,8 @@ FAILOVER = [
     _mutant("watches avoid the address that calls use", "watch_address", " or each.address == in_use", ""),
     _mutant("watches do not race", "RemoteWatchHub._connect", "(is_retry or member.is_shared)", "False"),
     _mutant("watches never settle for a slow member", "RemoteWatchHub._accept_member", "self._skips_left -= 1", "pass"),
-    _mutant("races go on without a leader", "Supervisor._route_for_race", "status_at < self._search.asked_at and ", ""),
+    _mutant("races go on without a leader", "Supervisor._route_for_race", "< self._search.asked_at", "< NEVER"),
     _mutant(
-        "a relayed status of a new leader is ignored", "Search.ask", "if is_search and self.id", "if False and self.id"
+        "a relayed status of a new leader is ignored", "Search._record_status", "self.identity is not None", "False"
     ),
 ]

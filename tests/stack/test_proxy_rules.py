@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv import OutcomeUnknown
-from raftkv.client.known_member import KnownMember, Route
+from raftkv.client.known_member import KnownMember
 from raftkv.client.pipeline.connection import GREETING
 from raftkv.client.pipeline.supervisor import Supervisor
 from raftkv.protocol.member_call import MemberCall
@@ -106,10 +106,9 @@ def test_only_the_bytes_of_long_messages_are_progress(data, moves):
 def behind_proxy():
     """Return a session's network, a search that has found the leader behind a proxy, and their supervisor."""
     net = Network()
-    leader = KnownMember("proxy:1")
-    leader.route = Route.RELAY
+    leader = KnownMember("proxy:1").relay_to(1)
     leader.may_be_shared = True
-    search = Mock(leader=leader, asked_at=net.now, trusted=lambda _: leader, has_better_route=lambda _: False)
+    search = Mock(leader=leader, asked_at=net.now, trusted=lambda _: leader)
     search.last_balanced_route.return_value = None
     [write] = net.submit()
     write.deadline = math.inf
@@ -129,11 +128,11 @@ def connect(net, supervisor):
 def lifetimes(*causes):
     """For how many seconds the client keeps each connection through a proxy, while a write gets no response."""
     net, search, supervisor = behind_proxy()
-    search.last_alternative_at = search.last_status_at = lambda _: net.now
     for cause in causes:
         connection, began = connect(net, supervisor), net.now
         while supervisor.active:
             net.now += 0.05
+            search.leader.responded_at = net.now
             connection.stream.progress += cause == "slow link"
             if net.session.ping_id and cause == "slow leader":
                 supervisor.receive(connection, ClientReply(id=net.session.ping_id), net.now)
@@ -161,10 +160,9 @@ def test_status_of_a_follower_postpones_the_next_status_call_through_a_proxy():
         return supervisor.needs_search
 
     net, search, supervisor = behind_proxy()
-    search.last_alternative_at.return_value = search.last_status_at.return_value = 0
     connect(net, supervisor)
     assert searches_after(1)
-    search.asked_at = search.last_status_at.return_value = net.now + 1
+    search.asked_at = search.leader.entry.responded_at = net.now + 1
     assert not searches_after(1.1)
     assert searches_after(4)
 

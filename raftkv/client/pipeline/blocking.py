@@ -14,7 +14,6 @@ from __future__ import annotations
 import threading
 import time
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -191,7 +190,7 @@ class BlockingDriver(Driver):
 
     def _find_reader(self) -> None:
         if self._readable and not self._reader and not self._wake_caller() and self._expects_data():
-            self._wake_reader_thread()
+            self._reader_thread.try_wake()
 
     def _expects_data(self) -> bool:
         waits, tentative = self.waits, self.tentative_waits
@@ -218,7 +217,7 @@ class BlockingDriver(Driver):
             if call.callbacks:
                 call.run_callbacks()
         if futures.ended:
-            self._wake_reader_thread()
+            self._reader_thread.try_wake()
 
     # ---- futures, and the reader thread ------------------------------------------------------------------------------
 
@@ -241,10 +240,6 @@ class BlockingDriver(Driver):
         thread.steps.append(partial(self._read_in_background, thread))
         thread.failed = self._recover
         return thread
-
-    def _wake_reader_thread(self) -> None:
-        with suppress(RuntimeError):  # the system cannot start a thread; the worker tries again
-            self._reader_thread.wake()
 
     def _read_in_background(self, thread: Worker) -> float:
         is_over = self.worker.is_over  # first: all calls have ended before it is set
@@ -294,7 +289,7 @@ class BlockingDriver(Driver):
         self._drop_spare()
         thread = self._reader_thread
         if thread.is_running or self._futures.pending:
-            self._wake_reader_thread()
+            self._reader_thread.try_wake()
             thread.wait(Mailbox[None](), monotonic() + CLOSE_S)
             if not thread.is_over:  # it is stuck, or could not be started
                 thread.end()

@@ -1,9 +1,8 @@
-"""A connection for a client's calls. The supervisor decides its state. Only the driver uses its stream and `ping`."""
+"""A connection for a client's calls. The supervisor decides its role. Only the driver uses its stream and `ping`."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from enum import Enum, auto
 from typing import Any, Final
 
 from raftkv.client.known_member import KnownMember, Route
@@ -19,21 +18,9 @@ connection. The session does not know this request, and numbers its own from 1."
 _PING_INTERVAL_S: Final = 0.3
 
 
-class ConnectionState(Enum):
-    STANDBY = auto()
-    """Nothing is sent until the search has confirmed the leader. The handshakes overlap with those of the search, which
-    saves a distant client two round trips."""
-    RACING = auto()
-    """It is a candidate of a race (race.py), and carries only the greeting."""
-    ACTIVE = auto()
-    """The session uses it."""
-    CLOSED = auto()
-
-
 @dataclass(eq=False)
 class Connection:
     leader: KnownMember
-    state: ConnectionState
     opened_at: float
     needs_greeting: bool = False
     is_misrouted: bool = False
@@ -41,36 +28,22 @@ class Connection:
     silent_since: float = NEVER
     """Since when a ping is unanswered. On the direct route, that counts only once the leader has responded on another
     connection."""
-    has_stream: bool = False
     stream: OpenedStream = field(init=False)
     _progress: int = 0
     """`Stream.progress` at the last ping."""
-
-    def cancel(self) -> None:
-        """Mark it as closed, so that the driver cancels its stream."""
-        self.state = ConnectionState.CLOSED
 
     @property
     def transport(self) -> Any:
         """The transport's own stream, which a login wraps; None during the login."""
         return getattr(self.stream, "opened", self.stream)
 
-    @property
-    def is_proxied(self) -> bool:
-        """A proxy on the direct route does not count: there the search's status calls reach this very member."""
-        return self.leader.route is not Route.DIRECT and getattr(self.transport, "is_proxied", False)
-
-    @property
-    def is_balanced(self) -> bool:
-        """Whether a status call to the same address may well reach another member than this connection does."""
-        return self.is_proxied or (self.leader.route is not Route.DIRECT and self.leader.is_shared)
-
     def ping(self, session: ClientSession, responded_at: float, now: float) -> bool:
         """Send a ping if one is due, and return whether the connection has been silent since the last one.
 
         A slow leader still responds to a ping, and a slow link still carries bytes. grpcio shows neither."""
         stream = self.transport
-        if not self.is_proxied:
+        # A proxy on the direct route does not count: there the search's status calls reach this very member.
+        if self.leader.route is Route.DIRECT or not getattr(stream, "is_proxied", False):
             return bool(stream.ping()) if hasattr(stream, "ping") else session.is_probing()
         # A proxy responds to the transport's pings itself, so this one is a request.
         if session.ping_id is None and now - responded_at > _PING_INTERVAL_S:

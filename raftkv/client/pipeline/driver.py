@@ -37,7 +37,7 @@ from raftkv.client.interrupts import IoState
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline.calls import CALL, KINDS, PENDING, READ, WRITE, LoneCall, PendingCall
 from raftkv.client.pipeline.circuit_breaker import CircuitBreaker
-from raftkv.client.pipeline.connection import GREETING, Connection, ConnectionState
+from raftkv.client.pipeline.connection import GREETING, Connection
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
 from raftkv.client.pipeline.supervisor import SLOW_S, Supervisor
 from raftkv.client.waiting import NEVER
@@ -62,9 +62,7 @@ TICK_S: Final = 0.02
 QUIET_S: Final = SLOW_S + TICK_S / 2
 """How long the driver is quiet after a request. Until then the supervisor would have nothing to do."""
 LONG_TICK_S: Final = SLOW_S / 2
-"""The time between steps while responses are slow. Short ticks of many clients would make them slower still."""
-_CONNECTING_TICK_S: Final = 0.1
-"""The time between steps while the client searches or connects. The responses wake the worker."""
+"""The time between steps while the client connects, or responses are slow. Short ticks would add to the load."""
 IDLE_TICK_S: Final = 1.0
 """The time between steps while there are only waits for locks and jobs."""
 _FRESH_S: Final = 0.001
@@ -105,6 +103,7 @@ class Driver(ABC):
         self._session = ClientSession(cluster.timeout)
         self._supervisor = Supervisor(self._session, cluster.search, cluster.timeout)
         self._breaker = CircuitBreaker(fails_fast, cluster.timeout)
+        self._opened: list[Connection] = []
         self._connection: Connection | None = None
         """The supervisor's active connection, as of the last `_update_streams`."""
         self._readable: Stream | None = None
@@ -229,12 +228,8 @@ class Driver(ABC):
         is_unsent = call.withdraw()
         if call.outcome is PENDING and self.worker.refusal() is None:
             self._abandoned.append(call)
-            self._wake_worker()
+            self.worker.try_wake()
         return is_unsent
-
-    def _wake_worker(self) -> None:
-        with suppress(RuntimeError):  # the system cannot start a thread
-            self.worker.wake()
 
     def confirm_wait(self, token: int) -> None:
         self.tentative_waits.discard(token)
@@ -254,14 +249,7 @@ class Driver(ABC):
     def start_over(self) -> None:
         """Follow a cluster that was restored from a backup of the client's. The outcome of writes that the former
         cluster may have applied is unknown. Does not block."""
-
-        def forget_cluster() -> None:
-            self._disconnect()
-            self._session.id = 0
-            self._session.etcd_api_enabled = False
-            self._search.forget_cluster()
-
-        self.worker.post(partial(self._run_own_step, forget_cluster))
+        self.worker.post(partial(self._run_own_step, self._supervisor.forget_cluster))
 
     # ---- closing -----------------------------------------------------------------------------------------------------
 
@@ -284,7 +272,7 @@ class Driver(ABC):
         is_open = self.worker.refusal() is None and self.worker.is_used
         if is_open:
             self._closes_when_idle = True
-            self._wake_worker()
+            self.worker.try_wake()
         return is_open
 
     def is_nested(self) -> bool:
@@ -299,7 +287,7 @@ class Driver(ABC):
                 self.run_step(reads=True)
                 if last.wait(_CLOSE_TICK_S) or self.worker.is_over:
                     break
-        self._run_own_step(partial(self._fail_all, *CLOSED))
+        self._run_own_step(self._supervisor.close)
         self.worker.end()
 
     # ---- I/O steps ---------------------------------------------------------------------------------------------------
@@ -315,25 +303,26 @@ class Driver(ABC):
         lock = self.worker.lock
         owners = self.io.owners
         if thread in owners:
-            self._wake_worker()
+            self.worker.try_wake()
             return PENDING
         try:
             owners.add(thread)
             if lock.acquire(False) or lock.acquire(True, seconds):
                 self.io.holder = thread
+                self.io.is_suspended = False
                 result = step(first, second)
                 self.io.holder = 0
                 lock.release()
             else:
                 result = PENDING
-                self._wake_worker()
+                self.worker.try_wake()
             owners.discard(thread)
         except BaseException as error:
             if self.worker.is_own_thread():
                 self.io.report(error)
             release_if_held(lock)
             owners.discard(thread)
-            self._wake_worker()
+            self.worker.try_wake()
             raise
         return result
 
@@ -346,7 +335,6 @@ class Driver(ABC):
         io = self.io
         needs_repair = io.step == "running" or io.bug is not None
         io.step = "running"
-        io.is_suspended = False
         if self._session.exchange is not None:
             self._session.adopt_exchange()
         if needs_repair:
@@ -366,6 +354,7 @@ class Driver(ABC):
             self._read_inbox()
         if work is not None:
             work()
+            self._update_streams()
         session = self._session
         if now >= session.next_deadline:
             self._fail_late_calls(now)
@@ -391,7 +380,6 @@ class Driver(ABC):
         if stream is not self._readable or self._breaker.why_open or now > self._supervisor.status_due_at:
             return False
         io.step = "running"
-        io.is_suspended = False
         if not 0 < now - self._supervisor.responded_at < _FRESH_S:
             stream.read()
         if (request := self._session.begin_exchange(lone, now)) is not None:
@@ -414,7 +402,6 @@ class Driver(ABC):
             self._step(reads=True, work=None)
             return PENDING
         io.step = "running"
-        io.is_suspended = False
         data = stream.read_response()
         now = monotonic()
         result = PENDING if data is None else session.end_exchange(lone, data, now)
@@ -537,13 +524,12 @@ class Driver(ABC):
         return not (self.worker.is_persistent and any(call.needs_worker for call in self._session.calls()))
 
     def _tick_s(self, waited: float) -> float:
-        if waited >= TICK_S and not self._session.has_unsent():
-            return self._spaced(LONG_TICK_S)
+        is_slow = waited >= TICK_S and not self._session.has_unsent()
         is_connecting = self._connection is None or (self._readable is None and waited > SLOW_S)
-        return self._spaced(_CONNECTING_TICK_S) if is_connecting else TICK_S
+        return self._spaced(LONG_TICK_S) if is_slow or is_connecting else TICK_S
 
     def _supervise(self, now: float) -> float:
-        """Poll the supervisor, and carry out its decisions. Returns when to call this again."""
+        """Poll the supervisor, and the search if that is needed. Returns when to call this again."""
         supervisor = self._supervisor
         if self._connection is None and self._search.is_refused():
             self._breaker.why_open = ""
@@ -555,10 +541,9 @@ class Driver(ABC):
         if self._connection is not None and supervisor.late_at(now) <= now:
             is_silent = self._connection.ping(self._session, supervisor.responded_at, now)
         poll_at = supervisor.poll(now, is_silent)
-        self._update_streams()
-        if self._connection and not self._session.etcd_api_enabled and self._search.trusted(now):
+        if supervisor.active and not self._session.etcd_api_enabled and self._search.trusted(now):
             self._breaker.why_open = ""  # a cluster without etcd's API can't respond to a probe
-        if self._connection and poll_at > now + LONG_TICK_S:
+        if supervisor.active and poll_at > now + LONG_TICK_S:
             poll_at = NEVER  # the regular ticks are enough, and a busy process spaces them out
         return min(poll_at, self._search.poll()) if supervisor.needs_search else poll_at
 
@@ -591,8 +576,7 @@ class Driver(ABC):
 
     def _ended(self, connection: Connection, status: RpcError) -> None:
         """The worker does the rest: if the stream ends while it is being opened, this thread is in a step."""
-        with suppress(RuntimeError):  # the system cannot start a thread
-            self.worker.post(partial(self._run_own_step, partial(self._handle_end, connection, status)))
+        self.worker.post(partial(self._run_own_step, partial(self._handle_end, connection, status)))
 
     # ---- in an I/O step ----------------------------------------------------------------------------------------------
 
@@ -601,7 +585,7 @@ class Driver(ABC):
         stream.ended = partial(self._handle_end, connection)
         if connection is self._connection:
             connection.stream = self._readable = stream
-            self._wake_worker()  # so that it ends
+            self.worker.try_wake()  # so that it ends
         else:
             stream.finish()
 
@@ -611,7 +595,7 @@ class Driver(ABC):
         except DecodeError:
             self._handle_end(connection, RpcError(StatusCode.INTERNAL, "the response can't be understood"))
             return
-        if connection.state is ConnectionState.CLOSED:
+        if connection not in self._supervisor.connections:
             return
         if self.waits:
             for wakeup in reply.wakeups:
@@ -626,24 +610,20 @@ class Driver(ABC):
             self._update_streams()
 
     def _handle_end(self, connection: Connection, status: RpcError) -> None:
-        if connection.state is not ConnectionState.CLOSED:
+        if connection in self._supervisor.connections:
             self._supervisor.on_end(connection, status, monotonic())
             self._update_streams()
-
-    def _disconnect(self) -> None:
-        self._supervisor.disconnect()
-        self._update_streams()
 
     def _update_streams(self) -> None:
         """Open and cancel streams as the supervisor has decided. It is idempotent, and cancelling waits for no lock."""
         supervisor = self._supervisor
-        for connection in supervisor.connections.copy():
-            if connection.state is ConnectionState.CLOSED:
-                if connection.has_stream:
-                    connection.stream.cancel()
-                del supervisor.connections[connection]
-            elif not connection.has_stream:
+        for connection in self._opened:
+            if connection not in supervisor.connections:
+                connection.stream.cancel()
+        for connection in supervisor.connections:
+            if connection not in self._opened:
                 self._open_stream(connection)
+        self._opened = supervisor.connections.copy()
         if self._connection not in (None, supervisor.active):
             if self._readable is not None:
                 self._readable.finish()
@@ -657,7 +637,6 @@ class Driver(ABC):
         leader = connection.leader
         callbacks = partial(self._received, connection), partial(self._ended, connection)
         connection.stream = self.cluster.access.open(leader.address, PATH, *callbacks, leader.connect_s)
-        connection.has_stream = True
         if connection.needs_greeting:
             connection.stream.send(GREETING.SerializeToString())
 
@@ -666,7 +645,3 @@ class Driver(ABC):
             wake(revision)
             if self.waits.get(token) is wake:
                 self.waits.pop(token, None)
-
-    def _fail_all(self, code: CodeName, text: str) -> None:
-        self._session.fail_all(code, text)
-        self._disconnect()

@@ -3,7 +3,7 @@
     poll(now, is_silent)                 time has passed -> when to poll again
     receive(connection, reply, now)      a response has arrived
     on_end(connection, status, now)      a stream has ended
-    disconnect()                         close all connections; also repairs the state after an interrupt
+    reconnect(reason)                    close all connections; also repairs the state after an interrupt
     connections, active, needs_search    what the driver has to do after each of these
 
 It reads and updates the search's knowledge of the members. Behind a load balancer, an address identifies no member, so
@@ -12,19 +12,19 @@ only a response on a connection is evidence about that connection. docs/maintain
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from raftkv.client.debug_log import loggable
 from raftkv.client.failures import CodeName, FailureKind, kind_of
-from raftkv.client.known_member import KnownMember
+from raftkv.client.known_member import KnownMember, Route
 from raftkv.client.pipeline.calls import PendingCall
-from raftkv.client.pipeline.connection import GREETING, Connection, ConnectionState
+from raftkv.client.pipeline.connection import GREETING, Connection
 from raftkv.client.pipeline.responses import CODE_NAMES
 from raftkv.client.pipeline.session import ClientSession
-from raftkv.client.race import ConnectionRace, TimeoutBackoff
+from raftkv.client.race import MAX_CANDIDATES, ConnectionRace, TimeoutBackoff
 from raftkv.client.search import SHORTEST_ATTEMPT_S, Search, gave_up
 from raftkv.client.waiting import NEVER
+from raftkv.client.worker import CLOSED
 from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -54,22 +54,22 @@ _NOT_LEADER: Final = "the node that responds is not known to lead the client's c
 
 class Supervisor:
     def __init__(self, session: ClientSession, search: Search, timeout: float) -> None:
-        self.connections: dict[Connection, None] = {}
-        """The driver opens a stream for each new one. It cancels the stream of a closed one, and removes it."""
+        self.connections: list[Connection] = []
+        """Those that should be open: the active one, or the candidates of the race, or one to the presumed leader."""
         self.active: Connection | None = None
-        """While it is set, all other connections are closed."""
-        self.race: ConnectionRace[Connection] | None = None
+        """The connection that the session uses. The others carry at most the greeting."""
+        self.race: ConnectionRace | None = None
         self.needs_search = False
         """The last `poll` asks the driver to poll the search too."""
         self.responded_at = self.status_due_at = 0.0
-        self.served_at: dict[tuple[str, int], float] | None = None
+        self.served_at: dict[tuple[str, int], float] = {}
         """Address and id of a leader -> the time of its last success for any client that shares this dict."""
         self._session = session
         self._search = search
         self._timeout = timeout
         self._silence_s = min(_SILENCE_S, timeout / 5)
         self._backoff = TimeoutBackoff()
-        self._standby: Connection | None = None
+        self._presumed_leader: KnownMember | None = None
         self._route_retries_left = 0
         """How many more races may fail before a search begins. Silence or a refusal uses up all of them."""
         self._has_hung = False
@@ -80,10 +80,11 @@ class Supervisor:
         self.needs_search = False
         if self.active is None:
             return self._connect(now)
-        self._learn_features(self.active.leader)
+        leader = self.active.leader
+        self._learn_features(leader)
         if (late_at := self.late_at(now)) <= now:
             self._check_late(self.active, is_silent, now)
-        if self.active and self._search.has_better_route(self.active.leader):
+        if self.active and leader.route is not Route.DIRECT and self._search.leader not in (None, leader):
             self._session.drain()
             if self._session.is_drained:
                 self.reconnect("there is a better route to the leader")
@@ -98,7 +99,7 @@ class Supervisor:
         leader = self.active.leader if self.active else self._search.leader
         if leader and (self.active or self.race) and (failure is None or self._session.awaits_response()):
             return "DEADLINE_EXCEEDED", gave_up(f"{leader.address}: no response in time", self._timeout)
-        if failure is not None and not self._search.has_found_none:
+        if failure is not None and (self._search.leader or not self._search.has_found_none):
             code, text = failure
             return code, gave_up(text, self._timeout)
         return self._search.why_no_leader(self._timeout)
@@ -110,7 +111,7 @@ class Supervisor:
         if session.is_idle():
             self._search.reset()
             if self.race is None or now >= self.race.expires_at:
-                self._keep_only(None)
+                self._keep_only([])
             return NEVER
         if now < session.retry_at:
             return session.retry_at
@@ -118,16 +119,16 @@ class Supervisor:
             return NEVER
         if (route := self._route_for_race(now)) is not None:
             return self._run_race(route, now)
-        leader = self._search.trusted(now)
-        expected = leader or self._search.presumed_leader()
-        standby = self._standby if self._standby and self._standby.leader is expected else None
-        if expected and (standby is None or (leader and standby.state is ConnectionState.CLOSED)):
-            standby = self._open(expected, ConnectionState.STANDBY, now)
-        if leader and standby:
-            self._activate(standby)
+        if leader := self._search.trusted(now):
+            if leader is not self._presumed_leader or not self.connections:
+                needs_greeting = leader.may_be_balanced and not session.suspects_size_limit
+                self._keep_only([Connection(leader, now, needs_greeting)])
+            self._activate(self.connections[0])
             return self.poll(now)
-        self._keep_only(standby)
-        self._standby = standby
+        if (presumed := self._search.presumed_leader()) is not self._presumed_leader or self.race:
+            # The handshakes overlap with those of the search, which saves a distant client two round trips.
+            self._keep_only([Connection(presumed, now)] if presumed else [])
+            self._presumed_leader = presumed
         self.needs_search = True
         return NEVER
 
@@ -142,33 +143,27 @@ class Supervisor:
         if route is None or self.race:
             return route
         # The search's calls may go to a hung member too, and are too few to get past it in time.
-        status_at = self._search.last_status_at(route)
-        waited_s = now - max(self._session.retry_at, status_at)
-        is_search_stuck = status_at < self._search.asked_at and waited_s > self._silence_s / 2
+        waited_s = now - max(self._session.retry_at, route.last_status_at)
+        is_search_stuck = route.last_status_at < self._search.asked_at and waited_s > self._silence_s / 2
         return route if leader is None and (self._route_retries_left or is_search_stuck) else None
 
     def _run_race(self, route: KnownMember, now: float) -> float:
         """Open connections through a load balancer until one responds. Returns when to poll again."""
-        if self.race is None or any(each.leader.address != route.address for each in self.race.candidates):
-            self._keep_only(None)
-            self.race = ConnectionRace()
+        if self.race is None or self.race.address != route.address:
+            self._keep_only([])
+            self.race = ConnectionRace(route.address)
         elif now >= self.race.next_at:
             self._route_retries_left = 0
-        response_s = route.response_s
-        if self._search.leader is None:  # all clients may be reconnecting, which makes handshakes slow
-            response_s += self._silence_s if self._route_retries_left else SLOW_S
+        if now >= self.race.next_at:
+            self._search.log.add("%s: checking whether a new connection leads to a member that responds", route.address)
+            self.connections.append(Connection(route, now, needs_greeting=True))
+            del self.connections[:-MAX_CANDIDATES]
+            response_s = route.response_s
+            if self._search.leader is None:  # all clients may be reconnecting, which makes handshakes slow
+                response_s += self._silence_s if self._route_retries_left else SLOW_S
+            self.race.on_open(response_s, now)
         self.needs_search = not (self._route_retries_left or self._search.is_route_confirmed(route, now))
-        return self.race.poll(partial(self._open, route, ConnectionState.RACING, now), response_s, now)
-
-    def _open(self, leader: KnownMember, state: ConnectionState, now: float) -> Connection:
-        if state is ConnectionState.RACING:
-            self._search.log.add(
-                "%s: checking whether a new connection leads to a member that responds", leader.address
-            )
-        may_greet = state is ConnectionState.RACING or not self._session.suspects_size_limit
-        connection = Connection(leader, state, now, needs_greeting=leader.may_be_balanced and may_greet)
-        self.connections[connection] = None
-        return connection
+        return self.race.next_at
 
     def _on_greeting(self, connection: Connection, reply: ClientReply, now: float) -> None:
         """A candidate wins its race only if it leads to the current leader of the client's cluster."""
@@ -186,8 +181,7 @@ class Supervisor:
             self.on_end(connection, RpcError(StatusCode.UNAVAILABLE, _NOT_LEADER), now)
 
     def _activate(self, connection: Connection) -> None:
-        self._keep_only(connection)
-        connection.state = ConnectionState.ACTIVE
+        self._keep_only([connection])
         self.active = connection
         self._has_hung = False
         self._route_retries_left = _ROUTE_RETRIES
@@ -236,7 +230,7 @@ class Supervisor:
         leader = connection.leader
         self._backoff.reset()
         self._search.heard_from(leader, now)
-        if is_success and self.served_at is not None and not connection.is_misrouted:
+        if is_success and not connection.is_misrouted:
             self.served_at[leader.address, leader.id] = now
         if is_success and leader.may_be_shared and self._session.response_s:
             self._search.limit_distance(leader, self._session.response_s, now)
@@ -251,8 +245,8 @@ class Supervisor:
         leader = connection.leader
         waited_s = self._session.waited(now)
         late_since = now - waited_s + SLOW_S
-        is_serving = now - (self.served_at or {}).get((leader.address, leader.id), -NEVER) < _SERVING_S
-        is_reachable = is_serving or self._search.last_alternative_at(leader) > late_since
+        is_serving = now - self.served_at.get((leader.address, leader.id), -NEVER) < _SERVING_S
+        is_reachable = is_serving or leader.last_alternative_at > late_since
         if not is_silent:
             connection.silent_since = NEVER
         elif is_reachable or leader.may_be_shared:
@@ -266,8 +260,8 @@ class Supervisor:
             self._give_up(leader, "DEADLINE_EXCEEDED", "no response in time")
         elif not (is_serving or leader.is_backing_off(now)):
             pause_s = _BALANCED_STATUS_INTERVAL_S + min(4 * leader.response_s, _SILENCE_S)
-            has_status = self._search.last_status_at(leader) > max(late_since, now - pause_s)
-            self.needs_search = not (connection.is_balanced and has_status)
+            has_status = leader.last_status_at > max(late_since, now - pause_s)
+            self.needs_search = not (leader.may_be_balanced and has_status)
 
     def _ping_timeout_s(self, leader: KnownMember) -> float:
         seconds = self._silence_s + leader.response_s + self._session.upload_s()
@@ -283,9 +277,10 @@ class Supervisor:
         self.reconnect(reason)
 
     def on_end(self, connection: Connection, status: RpcError, now: float) -> None:
-        is_candidate = connection.state is ConnectionState.RACING
-        connection.cancel()
-        if not (is_candidate or connection is self.active):
+        """Process the end of a connection that should be open. That of one candidate ends the race."""
+        is_candidate = self.race is not None
+        if not (is_candidate or self.active):  # the search finds out why the presumed leader has failed
+            self.connections = []
             return
         session = self._session
         code = StatusCode.UNAVAILABLE if status.code is StatusCode.OK else status.code
@@ -312,17 +307,23 @@ class Supervisor:
 
     def reconnect(self, reason: str, *, was_refused: bool = False) -> None:
         """Disconnect, and log why. The next `poll` connects again if there are calls."""
-        self.disconnect(was_refused=was_refused)
+        self._session.disconnect(was_refused)
+        self._keep_only([])
         pending = "retrying the pending calls" if self._session.has_unsent() else "no call is pending"
         self._search.log.add("the connection has ended: %s; %s", reason, pending)
 
-    def disconnect(self, *, was_refused: bool = False) -> None:
-        self._session.disconnect(was_refused)
-        self._keep_only(None)
+    def forget_cluster(self) -> None:
+        self.reconnect("the cluster was restored")
+        self._session.id = 0
+        self._session.etcd_api_enabled = False
+        self._search.forget_cluster()
 
-    def _keep_only(self, kept: Connection | None) -> None:
-        """Close all other connections. The caller assigns the kept one its new role."""
-        for connection in self.connections:
-            if connection is not kept:
-                connection.cancel()
-        self.active = self.race = self._standby = None
+    def close(self) -> None:
+        self._session.fail_all(*CLOSED)
+        self._session.disconnect()
+        self._keep_only([])
+
+    def _keep_only(self, connections: list[Connection]) -> None:
+        """Close all other connections. The caller assigns these their new role."""
+        self.connections = connections
+        self.active = self.race = self._presumed_leader = None

@@ -18,7 +18,6 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakMethod
 
-from raftkv.client.access.relay import RelayAddress
 from raftkv.client.background import poll
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
@@ -140,11 +139,8 @@ class RemoteWatchHub:
         """The member has created a watch or sent events since this was last set to False."""
         self._news = Signal()
         """Set when the member has responded."""
-        self._is_closed = False
         self._confirmed_at = 0.0
         """When the last successful check began (clock.now)."""
-        self._saw_foreign_cluster = False
-        """A member of another cluster has responded on the last connection."""
         self._member_id = 0
         """The member that has served the watches last."""
         self._missed_revisions: dict[int, int] = {}
@@ -190,7 +186,7 @@ class RemoteWatchHub:
 
     def add(self, watcher: RemoteWatcher) -> None:
         """Serve a watcher from its `next_revision` on."""
-        if self._is_closed:
+        if self.worker.is_over:
             watcher.fail(_closed())
             return
         if watcher.cluster_id not in (0, self.cluster_id):  # a restore came while it was not served
@@ -198,7 +194,6 @@ class RemoteWatchHub:
             return
         self._last_id += 1
         watcher.id = self._last_id
-        watcher.is_created = False
         self._watchers[watcher.id] = watcher
         if self._stream is not None:
             self._create(self._stream, watcher)
@@ -236,7 +231,6 @@ class RemoteWatchHub:
         self._client_ended()
 
     def _close(self) -> None:
-        self._is_closed = True
         self._end_all(_closed())  # `_run` does not do this if it is cancelled before its first step
         if self._task is not None:
             self._task.cancel()
@@ -263,12 +257,11 @@ class RemoteWatchHub:
                 of_leader = self._prefers_leader or any(watcher.needs_leader for watcher in self._watchers.values())
                 address = watch_address(search.members, search.leader, tried, of_leader=of_leader)
                 tried.add(address)
-                self._saw_foreign_cluster = False
                 if has_served := await self._serve(address, is_retry):
                     tried = {address}
                     pauses = Backoff()
-                needs_leader = self._saw_foreign_cluster or (self._prefers_leader and not has_served)
-                if self._store.cluster.access.login is not None and not (has_served or self._saw_foreign_cluster):
+                needs_leader = self._prefers_leader and not has_served
+                if self._store.cluster.access.login is not None and not has_served:
                     await self._check_login()
                 elif self._watchers and (needs_leader or may_be_relayed(search.members, search.leader)):
                     # This waits for a leader, and logs an outage. If all clients reconnect, their renewals go first.
@@ -324,39 +317,35 @@ class RemoteWatchHub:
     async def _serve(self, address: str, is_retry: bool) -> bool:
         """Serve the watchers from one member until the connection ends. Returns whether the member has responded."""
         has_served = False
-        log = self._store.cluster.search.log
+        checks: list[Task] = []
         try:
             stream = self._stream = await self._connect(address, is_retry)
-        except StreamEnded as ended:
-            log.add("%s: no connection for watches: %s", address, str(ended))
-            return False
-        self._asked.clear()
-        self._at_limit.clear()
-        for watcher in self._watchers.values():
-            watcher.is_created = False
-            self._create(stream, watcher)
-        checks = [spawn(self._check(stream))]
-        if self._prefers_leader:
-            checks.append(spawn(self._follow_leader(stream)))
-        try:
+            self._asked.clear()
+            self._at_limit.clear()
+            for watcher in self._watchers.values():
+                self._create(stream, watcher)
+            checks.append(spawn(self._check(stream)))
+            if self._prefers_leader:
+                checks.append(spawn(self._follow_leader(stream)))
             while True:
                 for response in await stream.receive():
                     if not has_served:
                         self._accept_member(response.header)
                     if response.header.cluster_id != self.cluster_id:
-                        self._saw_foreign_cluster = True
+                        await self._revision_now()  # ends the watches if the cluster has been replaced
                         return False
                     self._take(response, address)
                     has_served = True
                 self._news.set()
         except StreamEnded as ended:
-            log.add("%s: the connection for watches has ended: %s", address, str(ended))
+            self._store.cluster.search.log.add("%s: the connection for watches has ended: %s", address, str(ended))
             return has_served
         finally:
-            self._stream = None
             for check in checks:
                 check.cancel()
-            stream.cancel()
+            if self._stream is not None:
+                self._stream.cancel()
+            self._stream = None
 
     def _accept_member(self, header: rpc.ResponseHeader) -> None:
         """Check the first response of a connection. Raises StreamEnded if the member is known to lag."""
@@ -368,6 +357,7 @@ class RemoteWatchHub:
             self._skips_left = _MAX_SKIPS
 
     def _create(self, stream: MemberStream, watcher: RemoteWatcher) -> None:
+        watcher.is_created = False
         stream.send(watcher.request())
         self._asked.append(watcher.id)
 
@@ -410,8 +400,9 @@ class RemoteWatchHub:
             watcher.take(response.events)
 
     def _follows(self, address: str) -> bool:
+        """Whether the route to the leader is another one. A `RelayAddress` is another route than the plain address."""
         leader = self._store.cluster.search.leader
-        return leader is not None and not _is_same_route(leader.address, address)
+        return leader is not None and (leader.address != address or type(leader.address) is not type(address))
 
     def _refusal(self, watcher: RemoteWatcher, reason: str) -> Error:
         if kind_of(reason) is FailureKind.WATCH_LIMIT:
@@ -449,8 +440,7 @@ class RemoteWatchHub:
         first = search.leader
 
         def check(has_changed: Signal) -> None:
-            leader = search.leader
-            if leader is not None and leader is not first and not _is_same_route(leader.address, stream.address):
+            if search.leader is not first and self._follows(stream.address):
                 has_changed.set()
 
         await poll(check, _STEP_S)
@@ -507,10 +497,6 @@ class RemoteWatchHub:
             text = f"{foreign.address} {OTHER_CLUSTER} now: if it was restored from a backup, create a new client"
             return Replaced(text, "FAILED_PRECONDITION")
         return None
-
-
-def _is_same_route(one: str, other: str) -> bool:
-    return one == other and isinstance(one, RelayAddress) == isinstance(other, RelayAddress)
 
 
 def _other_cluster() -> Replaced:

@@ -10,7 +10,7 @@ from collections import deque
 from typing import Final
 
 from raftkv.client.debug_log import loggable
-from raftkv.client.race import ConnectionRace
+from raftkv.client.race import MAX_CANDIDATES, ConnectionRace
 from raftkv.client.tasks import Signal, current_scheduler
 from raftkv.client.waiting import Wakeup
 from raftkv.protocol.member_call import CONNECT_S, OpenStream
@@ -100,24 +100,25 @@ async def race_streams(address: str, open_stream: OpenStream, response_s: float,
     `key` is one that the client watches. The member would report a key that the user may not read as a denial."""
     # A member refuses a negative revision at once. It would ignore a progress request on a stream without watches.
     ping = WatchRequest(create_request=WatchCreateRequest(key=key, start_revision=-1))
-
-    def connect() -> MemberStream:
-        stream = MemberStream(address, open_stream, news)
-        stream.send(ping)
-        return stream
-
     news = Signal()
-    race = ConnectionRace[MemberStream]()
-    winner = None
+    race = ConnectionRace(address)
+    candidates: list[MemberStream] = []
     until = monotonic() + CONNECT_S + 2 * response_s
     try:
-        while (first := next((each for each in race.candidates if each.has_news), None)) is None:
+        while (winner := next((each for each in candidates if each.has_news), None)) is None:
             if (now := monotonic()) >= until:
                 raise StreamEnded("no response in time")
-            await news.wait(race.poll(connect, response_s, now) - now)
+            if now >= race.next_at:
+                if len(candidates) == MAX_CANDIDATES:
+                    candidates.pop(0).cancel()
+                candidates.append(MemberStream(address, open_stream, news))
+                candidates[-1].send(ping)
+                race.on_open(response_s, now)
+            await news.wait(race.next_at - now)
             news.clear()
-        await first.receive()
-        winner = first
+        await winner.receive()
+        candidates.remove(winner)
+        return winner
     finally:
-        race.end(winner)
-    return winner
+        for loser in candidates:
+            loser.cancel()

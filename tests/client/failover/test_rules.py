@@ -5,6 +5,7 @@ Member 1 leads at first, and member 2 is its successor."""
 import pytest
 
 from raftkv.client.coordination.leases import TTL_S
+from raftkv.client.race import MAX_CANDIDATES
 from tests.client.failover.network import BALANCED_ROUTES
 from tests.client.failover.process import simulated_process
 
@@ -170,6 +171,20 @@ def test_watch_resumes_although_the_balancer_keeps_choosing_the_failed_member(pr
     route(process, watches=[3] * 8 + [2])
     process.run(15)
     assert client.longest_watch_delay_s() < 10
+
+
+@pytest.mark.parametrize("method", [CALLS, "Watch"])
+def test_race_keeps_only_its_newest_connections_open_and_then_only_the_winner(process, method):
+    watching(process, 1)
+    process.members[3].freeze()
+    process.network.next_choices[method] = [3] * (MAX_CANDIDATES + 3) + [2]
+    process.network.drop_connections()
+    counts = []
+    for _ in range(150):
+        process.run(0.1)
+        counts.append(sum(not stream.is_over for stream in opened(process, method, 0)))
+    assert max(counts) == MAX_CANDIDATES
+    assert counts[-1] == 1
 
 
 def test_watch_takes_the_route_of_the_calls_although_a_status_call_has_failed_there(process):

@@ -100,7 +100,8 @@ import gevent, sys, threading
 from raftkv import Client
 
 def end_in_a_thread():
-    thread = threading.Thread(target=driver.run_step, args=[driver._disconnect], kwargs={"seconds": -1})
+    reconnect = lambda: driver._supervisor.reconnect("a test")
+    thread = threading.Thread(target=driver.run_step, args=[reconnect], kwargs={"seconds": -1})
     thread.start()
     thread.join()
 

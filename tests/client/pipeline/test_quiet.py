@@ -48,7 +48,7 @@ def test_slow_response_costs_hardly_more_python_calls(address, scenario):
 
 def test_free_lock_wakes_no_reader_thread(address):
     def needs_none():
-        with spy(type(client._driver), "_wake_reader_thread") as wake:
+        with spy(client._driver._reader_thread, "wake") as wake:
             for _ in range(10):
                 with client.lock("free"):
                     pass

@@ -27,7 +27,7 @@ class Store:
         self.forbidden = None
         self.timeout = 10.0
         self.cluster = SimpleNamespace(
-            worker=SimpleNamespace(at_end=deque(), refusal=lambda: None),
+            worker=SimpleNamespace(at_end=deque(), is_over=False, refusal=lambda: None),
             search=SimpleNamespace(
                 members=[KnownMember("a"), KnownMember("b")], leader=None, distance_s=0.0, log=Mock()
             ),
