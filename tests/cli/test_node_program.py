@@ -379,6 +379,7 @@ def test_password_in_the_environment_gets_a_warning_only_while_authentication_is
         node = cluster[1]
         node.start()
         wait_until(lambda: warning in node.log, "the node warns")
+        assert "s3cret" not in node.log
         with cluster.client() as client:
             client.users.add("root", "s3cret")
             client.users.enable()
@@ -387,5 +388,4 @@ def test_password_in_the_environment_gets_a_warning_only_while_authentication_is
         with Client(node.address, user="root", password="s3cret") as client:
             client.set("key", "value")
         node.stop()
-        assert node.log.count(warning) == 1
-        assert "s3cret" not in node.log
+        assert warning not in node.log

@@ -66,7 +66,12 @@ def test_compose_example_serves_another_container_and_the_host(host):
     project = yaml.safe_load(blocks("containers.md", "In your compose file", "yaml")[0])
     app = project["services"]["app"]
     del app["build"]
-    app |= {"image": "raftkv", "entrypoint": "sleep 1d", "healthcheck": {"disable": True}, "stop_signal": "SIGKILL"}
+    app |= {
+        "image": "raftkv",
+        "entrypoint": "sleep 1d",
+        "healthcheck": {"test": "true", "interval": "1s"},
+        "stop_signal": "SIGKILL",
+    }
     host.run(f"echo {shlex.quote(yaml.safe_dump(project))} >compose.yaml")
     host.run("time " + blocks("containers.md", "In your compose file")[0])
     get = """docker compose exec app sh -c 'raftkv "$RAFTKV_URL" GET colour'"""
