@@ -37,6 +37,7 @@ from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.debug_log import DebugLog
 from raftkv.client.failures import (
     CERTAIN,
+    IF_REPLACED,
     OTHER_CLUSTER,
     TIMED_OUT,
     Cause,
@@ -273,7 +274,8 @@ class Search:
         if not responding:
             if any(member.failure.kind is Cause.AWAITS_USERS for member in self.members):
                 return f"each member that responds {AWAITS_USERS}"
-            return "no member responds at " + ", ".join(f"{m.address} ({self.failure_of(m)})" for m in self.members)
+            text = "no member responds at " + ", ".join(f"{m.address} ({self.failure_of(m)})" for m in self.members)
+            return f"{text}; {IF_REPLACED}" if any(m.failure == OTHER_CLUSTER for m in self.members) else text
         if all(status.awaits_init for status in responding.values()):
             return f"each member that responds {AWAITS_INIT}"
         if why := routes.why_out_of_reach([m for m in self.members if m.failure.kind is not Cause.OTHER_CLUSTER]):

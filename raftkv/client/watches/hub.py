@@ -21,7 +21,7 @@ from weakref import WeakMethod
 from raftkv.client.background import poll
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
-from raftkv.client.failures import OTHER_CLUSTER, Cause, FailureKind, kind_of, plain, received_error
+from raftkv.client.failures import IF_REPLACED, OTHER_CLUSTER, Cause, FailureKind, kind_of, plain, received_error
 from raftkv.client.outage import STALL
 from raftkv.client.race import TimeoutBackoff
 from raftkv.client.routes import may_be_relayed, watch_address
@@ -494,7 +494,7 @@ class RemoteWatchHub:
         members = self._store.cluster.search.members
         foreign = next((member for member in members if member.failure.kind is Cause.OTHER_CLUSTER), None)
         if foreign is not None and all(member.error for member in members):
-            text = f"{foreign.address} {OTHER_CLUSTER} now: if it was restored from a backup, create a new client"
+            text = f"{foreign.address} {OTHER_CLUSTER} now: {IF_REPLACED} or create a new client"
             return Replaced(text, "FAILED_PRECONDITION")
         return None
 
