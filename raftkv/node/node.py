@@ -31,7 +31,7 @@ from raftkv.node import start_and_stop
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.clock_steps import log_steps
-from raftkv.node.disk_monitor import DiskMonitor
+from raftkv.node.disk_monitor import STALL_S, DiskMonitor
 from raftkv.node.founding import DEFAULT_START, Founding, StartMode
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.message_log import MessageLog
@@ -436,6 +436,8 @@ class NodeRuntime:
             raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
         ended, sync_s = self.now(), sync_times.total_s - total_sync_s
         replica.raft.carried_out(ended, sync_s)
+        if sync_s >= STALL_S:
+            replica.pause_writes(ended)
         if replica.raft.backlog.size:
             replica.raft.applied_in(ended - now - sync_s)
         if ended - now - sync_s > _SLOW_APPLY and replica.machine.applied_index != applied:

@@ -161,7 +161,9 @@ class Replica:
         """Log index -> (term, caller). All have the same term, because a leader that steps down responds to all of
         them."""
         self._held: list[Write | FollowerWaits] = []
-        """A new cluster's first writes, while its founders get their votes (raft/founders.py)."""
+        """Writes that wait for a new cluster's founders to get their votes (raft/founders.py), or for a pause."""
+        self._paused_until = 0.0
+        """See `pause_writes`; 0: there is no pause."""
         self._readers: dict[int, Query] = {}
         """Token -> query. The algorithm returns the token when the query may be served."""
         self._local_readers: list[tuple[int, int, LocalQuery]] = []
@@ -226,10 +228,12 @@ class Replica:
             self.raft.resume(now)
         else:
             self.raft.tick(now)
-        if self._held and not self._awaits_founders():
+        self._timekeeper.keep_time(now)
+        if self._paused_until and self._may_end_pause(now):
+            self._paused_until = 0.0
+        if self._held and not (self._paused_until or self._awaits_founders()):
             held, self._held = self._held, []
             self.step(held, now)
-        self._timekeeper.keep_time(now)
         ready = self.raft.ready()
         is_more = False
         if ready is not None:
@@ -271,6 +275,19 @@ class Replica:
             is_more = run_round([], clock())
         return is_more
 
+    def pause_writes(self, now: float) -> None:
+        """Let a leader hold new writes until its next heartbeat. Call this after a sync that has taken seconds.
+
+        Its requests to equally slow followers have timed out meanwhile, so it needs a round trip before it can commit,
+        or send them new entries. If it blocked in the next sync first, they would be idle, and start an election.
+        """
+        if isinstance(self.raft.role, Leader):
+            self._paused_until = now + self.raft.config.heartbeat_interval
+
+    def _may_end_pause(self, now: float) -> bool:
+        syncs_anyway = self.raft.log.last_index > self.raft.log.durable_index
+        return (now >= self._paused_until or syncs_anyway) and not self.raft.is_sync_deferred
+
     def serve_reads(self, queries: Iterable[Input], now: float) -> None:
         """Process inputs for which `is_read` is true, and serve those that need no further round. Call this while
         `raft.is_sync_deferred`, so that the reads that have arrived during the last round do not wait for the sync."""
@@ -298,7 +315,7 @@ class Replica:
         if not write.caller.is_waiting():
             write.caller.respond(NotLeader(self.raft.leader_id))
             return
-        if self._held or self._awaits_founders():
+        if self._held or self._paused_until or self._awaits_founders():
             self._held.append(write)
             return
         self._timekeeper.keep_time(now)
@@ -306,9 +323,10 @@ class Replica:
         self._writers[position.index] = (position.term, write.caller)
 
     def _may_group(self) -> bool:
-        """Not while writes may be held for the founders: their callers may give up meanwhile."""
+        """Not while writes may be held: their callers may give up meanwhile."""
         machine = self.machine
-        return machine.cluster_version >= GROUPS_VERSION and machine.revision > 0 and not self._held
+        is_holding = self._held or self._paused_until
+        return machine.cluster_version >= GROUPS_VERSION and machine.revision > 0 and not is_holding
 
     def _awaits_founders(self) -> bool:
         return not self.machine.revision and founders.are_awaited(self.raft)

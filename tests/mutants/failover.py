@@ -13,10 +13,12 @@ _MODULES = {
     "TimeoutBackoff": "client/race.py",
     "watch_address": "client/routes.py",
     "DiskMonitor": "node/disk_monitor.py",
+    "Replica": "replica/replica.py",
     "race_streams": "client/watches/stream.py",
     "RemoteWatchHub": "client/watches/hub.py",
 }
 _RULES = "tests/client/failover/test_rules.py"
+_PAUSE = "tests/replica/test_write_pause.py"
 _ONLY_SLOW = "tests/client/failover/test_faults.py::test_member_or_link_that_is_only_slow_is_not_abandoned"
 
 
@@ -45,6 +47,8 @@ FAILOVER = [
         _mutant(name, f"DiskMonitor.{method}", old, new, "tests/node/test_disk_monitor.py")
         for name, (method, old, new) in _OF_DISK_MONITOR.items()
     ),
+    _mutant("a sync follows a stall at once", "Replica._process_write", " or self._paused_until", "", _PAUSE),
+    _mutant("a leader's own entries starve held writes", "Replica._may_end_pause", " or syncs_anyway", "", _PAUSE),
     Mutant(
         "failover: any success at a balancer's address vouches for a connection",
         (

@@ -13,7 +13,7 @@ from raftkv.doctor.diagnosis import diagnose
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.standard.health_pb2 import HealthCheckResponse
 from tests.support.etcd_calls import Calls, Watching
-from tests.support.hung_disks import hung_disk, node_with_hanging_disk
+from tests.support.hung_disks import hung_disk, node_with_hanging_disk, slow_disk
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, run, unexpected_in, wait_until
 
@@ -133,6 +133,26 @@ def test_stall_refuses_no_call_if_no_member_can_advance(make_cluster, stack, siz
     assert later_write.result() == 1
     if size == 1:  # three members hold an election now, which may end the watch
         assert watch.events(1)[0][2] == b"new"
+
+
+@slow_test
+@pytest.mark.parametrize("size", [1, 3])
+def test_leader_finishes_a_stalled_write_before_it_syncs_the_next(make_cluster, size):
+    cluster, client = start(make_cluster, FAST_SYNC_S, size=size)
+    leader = cluster.leader_first()[0]
+    other = cluster.client(timeout=60)
+    other.set("other", "old")
+    cluster.wait_caught_up()
+    with ExitStack() as disks:
+        for node in cluster.nodes:
+            disks.enter_context(slow_disk(node, 6.0 if node is leader else 5.9))
+        first = client.set_async("key", "new")
+        wait_until(lambda: "for its disk" in leader.log, "the leader logs the stall")
+        second = other.set_async("other", "new")
+        first.result()
+        assert leader.log.count("has waited 5 s") == 1
+        second.result()
+    assert cluster.leader_first()[0] is leader
 
 
 @slow_test

@@ -6,6 +6,7 @@ with hung_disk(cluster[1]):
     ...
 """
 
+import math
 from contextlib import contextmanager
 
 from tests.support.processes import ROOT
@@ -13,10 +14,17 @@ from tests.support.processes import ROOT
 _SOURCE = """
 import os, runpy, sys, time
 
+def delay_s(flag):
+    try:
+        return float(os.readlink(flag))
+    except FileNotFoundError:
+        return 0.0
+
 def hanging(sync, flag=os.path.abspath(f"disk-hangs-{{os.getpid()}}")):
     def wait_and_sync(descriptor):
         time.sleep({sync_s})
-        while os.path.exists(flag):
+        began = time.monotonic()
+        while time.monotonic() < began + delay_s(flag):
             time.sleep(0.02)
         sync(descriptor)
     return wait_and_sync
@@ -35,11 +43,16 @@ def node_with_hanging_disk(script=ROOT / "raft_node.py", sync_s=0.003):
     return ["-c", _SOURCE.format(script=str(script), sync_s=sync_s)]
 
 
-@contextmanager
 def hung_disk(node):
     """Block all syncs of a running node until the `with` block ends."""
+    return slow_disk(node, math.inf)
+
+
+@contextmanager
+def slow_disk(node, seconds):
+    """Delay each sync of a running node by this time, but at most until the `with` block ends."""
     flag = node._cluster.directory / f"disk-hangs-{node.process.pid}"
-    flag.touch()
+    flag.symlink_to(str(seconds))  # a link appears together with its content
     try:
         yield
     finally:
