@@ -8,6 +8,12 @@ from tests.support.shards import parse_shard
 TIERS = ("quick", "merge", "slow", "long")
 QUICK_FOLDERS = tuple(f"tests/{name}/" for name in ("raft", "storage", "state", "replica", "server", "simulation"))
 """Here a test without a marker is quick. Elsewhere it runs before a merge, so that the quick tier stays small."""
+_WEIGHTS = {
+    "tests/hosts/test_kubernetes.py": 6,
+    "tests/hosts/test_kubernetes_rollouts.py": 5,
+    "tests/hosts/test_apply.py": 2,
+}
+"""An estimate of how many ordinary units fit into the time of one unit of these files."""
 
 
 def pytest_addoption(parser):
@@ -28,10 +34,19 @@ def pytest_collection_modifyitems(config, items):
     named = tuple(argument for argument in config.args if "::" in argument)
     chosen = [item for item, tier in _with_tiers(items) if tier in wanted or item.nodeid.startswith(named)]
     if shard := config.getoption("shard"):
-        units = {*sorted({_shard_unit(item) for item in chosen})[shard]}
+        units = _units_of_shard(chosen, shard)
         chosen = [item for item in chosen if _shard_unit(item) in units]
     config.hook.pytest_deselected(items=[*{*items} - {*chosen}])
     items[:] = chosen
+
+
+def _units_of_shard(items, shard):
+    """Give each unit to the shard that has the least work so far, the longest units first."""
+    weights = {_shard_unit(item): _WEIGHTS.get(item.nodeid.partition("::")[0], 1) for item in items}
+    shards = [set() for _ in range(shard.step)]
+    for unit in sorted(weights, key=lambda unit: (-weights[unit], unit)):
+        min(shards, key=lambda units: sum(map(weights.get, units))).add(unit)
+    return shards[shard.start]
 
 
 def _shard_unit(item):
