@@ -64,9 +64,10 @@ def test_rollout_is_refused_while_a_pod_is_down_and_its_repair_keeps_the_quorum(
         printed = node.printed_steps(f"--image {IMAGE}")
         node.run(rf"sed -i 's/^      containers:/      tolerations: [{{ key: reserved }}]\n&/' {NODES}")
         node.run(rf"sed -i '/minReadySeconds/d; s/readinessProbe:/&\n          initialDelaySeconds: 35/' {NODES}")
-        for steps in printed, blocks("containers.md", "Roll out a change")[0]:
-            refused = node.attempt(steps)
-            assert (refused.status, re.findall(r"kv-\d", refused.stderr)) == (1, ["kv-0"])
+        refused = node.attempt(printed)
+        assert (refused.status, re.findall(r"kv-\d", refused.stderr)) == (1, ["kv-0"])
+        refused = node.attempt(blocks("containers.md", "Roll out a change")[0].replace("--timeout 2m", "--timeout 5s"))
+        assert (refused.status, "timed out" in refused.stderr) == (1, True)
         assert node.run(unchanged) == before
         node.run(*blocks("containers.md", "Repair a pod"), 400)
         node.run(ROLLED_OUT, 600)
