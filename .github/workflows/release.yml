@@ -1,5 +1,5 @@
-# Builds the packages. On a tag, it creates the release with them, and publishes the image if the repository's variable
-# PUBLISH_IMAGE is `true`. On a branch, it only keeps the packages as artifacts.
+# Builds the packages and the image. On a tag, it creates the release with the packages, and publishes the image if the
+# repository's variable PUBLISH_IMAGE is `true`. On a branch, it only keeps the packages as artifacts.
 name: release
 
 on:
@@ -17,6 +17,7 @@ jobs:
   source:
     name: source package and plain wheel
     runs-on: ubuntu-24.04
+    timeout-minutes: 15
     steps:
       - uses: actions/checkout@v5
         with:
@@ -64,33 +65,10 @@ jobs:
           name: compiled-${{ matrix.os }}
           path: wheels/*.whl
 
-  release:
-    needs: [source, compiled]
-    if: github.ref_type == 'tag'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 15
-    permissions:
-      contents: write
-    steps:
-      - uses: actions/download-artifact@v8
-        with:
-          merge-multiple: true
-      - name: Create the release, unless an earlier run has published it
-        env:
-          GH_REPO: ${{ github.repository }}
-          GH_TOKEN: ${{ github.token }}
-        run: |
-          [ "$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft)" != false ] || exit 0
-          sha256sum raftkv-* >SHA256SUMS
-          tree=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
-          gh release create "$GITHUB_REF_NAME" raftkv-* SHA256SUMS --verify-tag --title "raftkv ${GITHUB_REF_NAME#v}" \
-            --notes "Read [the changelog]($tree/CHANGELOG.md) before you [upgrade]($tree/docs/operating/upgrading.md)."
-
   # Each architecture has its own runner, since the compiler is far slower under emulation.
   image:
     name: image for ${{ matrix.architecture }}
-    needs: release
-    if: vars.PUBLISH_IMAGE == 'true'
+    needs: source
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     permissions:
@@ -120,30 +98,61 @@ jobs:
           docker exec node python -c "import raftkv; client = raftkv.Client('127.0.0.1:50051', timeout=60)
           client.set('k', 'v'); assert client.get('k') == b'v'"
           docker exec node raftkv-node --health
-      - name: Push the image
+      - name: Push the commit's image, unless an earlier run has done so
+        if: github.ref_type == 'tag' && vars.PUBLISH_IMAGE == 'true'
         env:
           ARCHITECTURE: ${{ matrix.architecture }}
           TOKEN: ${{ github.token }}
         run: |
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-$ARCHITECTURE
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:$GITHUB_SHA-$ARCHITECTURE
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          docker tag raftkv "$image"
-          docker push "$image"
+          if ! docker buildx imagetools inspect "$image"; then
+            docker tag raftkv "$image"
+            docker push "$image"
+          fi
+
+  release:
+    needs: [compiled, image]
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          merge-multiple: true
+      - name: Create the release, or complete an existing one
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          tag=$GITHUB_REF_NAME tree=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
+          assets=$(gh release view "$tag" --json assets --jq '.assets[].name') ||
+            gh release create "$tag" --draft --verify-tag --title "raftkv ${tag#v}" \
+              --notes "Read [the changelog]($tree/CHANGELOG.md) before you [upgrade]($tree/docs/operating/upgrading.md)."
+          # The checksums are uploaded last, so a release that has them is complete.
+          if [[ $assets != *SHA256SUMS* ]]; then
+            sha256sum raftkv-* >SHA256SUMS
+            gh release upload "$tag" --clobber raftkv-*
+            gh release upload "$tag" SHA256SUMS
+          fi
+          gh release edit "$tag" --draft=false
 
   # There is no tag `latest`: a restart of a member must not upgrade it.
   manifest:
     name: one tag for both architectures
-    needs: image
+    needs: release
+    if: github.ref_type == 'tag' && vars.PUBLISH_IMAGE == 'true'
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
       packages: write
     steps:
-      - name: Create the version's tag, unless an earlier run has published it
+      - name: Give the commit's images the version's tag
         env:
           TOKEN: ${{ github.token }}
         run: |
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
+          image=ghcr.io/${GITHUB_REPOSITORY,,}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          docker buildx imagetools inspect "$image" ||
-            docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          docker buildx imagetools create --tag "$image:${GITHUB_REF_NAME#v}" "$image:$GITHUB_SHA"-{amd64,arm64}

@@ -13,16 +13,16 @@ pytestmark = needs_linux
 
 JOBS = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]
 PACKAGES = ["raftkv-1.2.3-py3-none-any.whl", "raftkv-1.2.3.tar.gz"]
-IMAGE = "ghcr.io/owner/raftkv:1.2.3"
+IMAGE = "ghcr.io/owner/raftkv"
 STAND_INS = """
-gh() { if [ "$2" = view ]; then [ "$PUBLISHED" ] && echo false; else echo "$*"; fi; }
+gh() { if [ "$2" = view ]; then [ -v ASSETS ] && echo "$ASSETS"; else echo "$*"; fi; }
 docker() { if [ "$3" = inspect ]; then [ "$PUBLISHED" ]; elif [ "$1" != login ]; then echo "$*"; fi; }
 """
 
 
 def run_last_script(job, directory, **variables):
     script = [step["run"] for step in JOBS[job]["steps"] if "run" in step][-1]
-    github = {"GITHUB_REF_NAME": "v1.2.3", "GITHUB_REPOSITORY": "Owner/RaftKV"}
+    github = {"GITHUB_REF_NAME": "v1.2.3", "GITHUB_REPOSITORY": "Owner/RaftKV", "GITHUB_SHA": "abc"}
     return run(["bash", "-ec", STAND_INS + script], directory, env={"PATH": os.environ["PATH"], **github, **variables})
 
 
@@ -37,22 +37,35 @@ def test_the_package_and_the_changelog_must_have_the_version_of_the_tag(tmp_path
     assert (run_last_script("source", tmp_path).status == 0) == is_accepted
 
 
-def test_the_release_has_the_packages_and_their_checksums(tmp_path):
+@pytest.mark.parametrize("earlier", [{}, {"ASSETS": ""}, {"ASSETS": PACKAGES[0]}], ids=["new", "empty", "incomplete"])
+def test_the_release_is_published_with_the_packages_and_their_checksums(tmp_path, earlier):
     for name in PACKAGES:
         (tmp_path / name).write_text(name)
-    done = run_last_script("release", tmp_path)
-    assert done.stdout.split()[:6] == ["release", "create", "v1.2.3", *PACKAGES, "SHA256SUMS"], done
+    *created, packages, checksums, last = run_last_script("release", tmp_path, **earlier).stdout.splitlines()
+    assert [line.split()[1:4] for line in created] == ([] if earlier else [["create", "v1.2.3", "--draft"]])
+    assert packages.split() == ["release", "upload", "v1.2.3", "--clobber", *PACKAGES]
+    assert (checksums, last) == ("release upload v1.2.3 SHA256SUMS", "release edit v1.2.3 --draft=false")
     assert run(["sha256sum", "--check", "SHA256SUMS"], tmp_path).stdout.count(": OK") == len(PACKAGES)
 
 
 def test_the_tag_of_the_version_joins_the_images_that_were_pushed(tmp_path):
     architectures = [each["architecture"] for each in JOBS["image"]["strategy"]["matrix"]["include"]]
     pushed = [run_last_script("image", tmp_path, ARCHITECTURE=name).stdout.split()[-1] for name in architectures]
-    assert pushed == [f"{IMAGE}-amd64", f"{IMAGE}-arm64"]
-    assert run_last_script("manifest", tmp_path).stdout.split()[2:] == ["create", "--tag", IMAGE, *pushed]
+    assert pushed == [f"{IMAGE}:abc-amd64", f"{IMAGE}:abc-arm64"]
+    assert run_last_script("manifest", tmp_path).stdout.split()[2:] == ["create", "--tag", f"{IMAGE}:1.2.3", *pushed]
 
 
-@pytest.mark.parametrize("job", ["release", "manifest"])
+@pytest.mark.parametrize("job", ["release", "image"])
 def test_a_repeated_run_does_not_replace_what_is_published(tmp_path, job):
-    done = run_last_script(job, tmp_path, PUBLISHED="yes")
-    assert (done.status, done.stdout) == (0, "")
+    done = run_last_script(job, tmp_path, PUBLISHED="yes", ASSETS="SHA256SUMS")
+    assert done.status == 0
+    assert {*done.stdout.split()}.isdisjoint({"create", "upload", "push"})
+
+
+def test_only_a_tag_publishes_and_the_image_needs_the_consent_of_the_owner():
+    def conditions(command):
+        steps = [(job, step) for job in JOBS.values() for step in job["steps"] if command in step.get("run", "")]
+        return {step.get("if", job.get("if")) for job, step in steps}
+
+    assert conditions("gh release") == {"github.ref_type == 'tag'"}
+    assert conditions("docker login") == {"github.ref_type == 'tag' && vars.PUBLISH_IMAGE == 'true'"}
