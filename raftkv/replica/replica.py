@@ -267,8 +267,9 @@ class Replica:
         run_round: Callable[[list[Input], float], bool],
         clock: Callable[[], float],
     ) -> bool:
-        """Run rounds without inputs while `raft.is_sync_deferred`, and serve reads before each. The first two arguments
-        are the caller's wrappers of `serve_reads` and `run_round`. Returns the result of the last round."""
+        """Run rounds without inputs until the sync is done, and serve reads before each. Call this only if
+        `raft.is_sync_deferred`. The first two arguments are the caller's wrappers of `serve_reads` and `run_round`.
+        Returns the result of the last round."""
         is_more = True
         while self.raft.is_sync_deferred:
             serve_queued_reads()

@@ -38,7 +38,7 @@ class OwnDelays:
 
     def add_sync(self, delay: Delay) -> None:
         self._syncs.append(delay)
-        self.add_pause(delay)
+        self.add_pause(delay)  # the member does nothing else during a sync
 
     def add_pause(self, delay: Delay) -> None:
         if delay.seconds >= self._shortest_stall:
