@@ -341,7 +341,8 @@ def share_access(model: os.stat_result, path: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
         try:
             with suppress(PermissionError):
-                if model.st_mode & stat.S_IWGRP:
+                is_like_tmp = stat.S_IMODE(model.st_mode) == 0o1777  # as the image's /data, whose files are private
+                if model.st_mode & stat.S_IWGRP and not is_like_tmp:
                     mode = stat.S_IMODE(os.fstat(descriptor).st_mode)
                     os.fchmod(descriptor, mode | (mode & stat.S_IRWXU) >> 3)
                 os.fchown(descriptor, -1 if os.geteuid() else model.st_uid, model.st_gid)

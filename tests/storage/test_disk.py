@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 import pytest
 
 from raftkv.storage import disk as disk_module
-from raftkv.storage.disk import OsDisk, replace_file
+from raftkv.storage.disk import OsDisk, replace_file, share_access
 from tests.support.memory_disk import MemoryDisk
 from tests.support.platforms import needs_posix
 
@@ -268,3 +268,12 @@ def test_vote_is_stored_when_connections_have_used_up_the_file_descriptors(tmp_p
     """
     done = run(program)
     assert done.stdout == "reserved again: 4\n", done.stderr
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes")
+@pytest.mark.parametrize(("of_volume", "of_file"), [(0o700, 0o600), (0o1777, 0o600), (0o2770, 0o660), (0o3777, 0o660)])
+def test_file_is_shared_only_with_the_group_for_which_the_volume_is_meant(of_volume, of_file, tmp_path):
+    (file := tmp_path / "file").touch(0o600)
+    volume = os.stat_result((of_volume, 0, 0, 0, os.geteuid() + 1, os.getegid(), 0, 0, 0, 0))
+    share_access(volume, file)
+    assert file.stat().st_mode & 0o777 == of_file
