@@ -383,9 +383,10 @@ def test_password_in_the_environment_gets_a_warning_only_while_authentication_is
         with cluster.client() as client:
             client.users.add("root", "s3cret")
             client.users.enable()
-        node.stop()
-        node.start()
-        with Client(node.address, user="root", password="s3cret") as client:
-            client.set("key", "value")
-        node.stop()
-        assert warning not in node.log
+        with Client(node.address, 60, user="root", password="s3cret") as client:
+            added = cluster.join(client)
+            added.stop()  # which checks once more
+            assert warning not in added.log
+            added.start()
+            client.users.disable()
+        wait_until(lambda: warning in added.log, "the added node warns")

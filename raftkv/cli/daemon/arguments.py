@@ -80,7 +80,7 @@ def with_environment(
     arguments: argparse.Namespace, environment: Mapping[str, str], advice: str = ""
 ) -> argparse.Namespace:
     """Fill in those of `add_node_arguments` that are missing. Raises WrongUsage, which ends with `advice` if no address
-    is given, and the node may be the first."""
+    is given and the id is AUTO, as in a container without settings."""
     for name, parse in ("id", _id), ("config", path), ("data_dir", path), ("log_level", _level):
         if getattr(arguments, name) is None:
             setattr(arguments, name, from_variable(name, parse, environment))
@@ -91,9 +91,10 @@ def with_environment(
     missing |= {} if arguments.addresses or arguments.join else {"address": "RAFTKV_MEMBERS"}
     if missing:
         instead = " and ".join(missing.values())
-        problem = f"the following arguments are required: {', '.join(missing)} (or set {instead}; --help tells more)"
-        may_be_single = "address" in missing and arguments.id in (None, AUTO, 1)
-        raise WrongUsage(problem + advice if may_be_single else problem)
+        problem = f"the following arguments are required: {', '.join(missing)}"
+        if advice and arguments.id == AUTO:
+            raise WrongUsage(f"{problem} (--help tells more){advice}")
+        raise WrongUsage(f"{problem} (or set {instead}; --help tells more)")
     arguments.log_level = arguments.log_level or "info"
     return arguments
 

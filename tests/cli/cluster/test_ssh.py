@@ -106,6 +106,13 @@ def test_link_of_a_single_sign_on_is_shown_while_ssh_waits(setting, end, ssh, mo
     assert Path("shown").read_text().startswith("a| Open LINK\n")
 
 
+def test_instructions_of_a_failed_login_are_shown(ssh, capfd):
+    Path("error-for-deploy").write_text("Log in at LINK\nthen try again\nConnection closed by UNKNOWN port 65535\n")
+    with pytest.raises(SshFailed, match="then try again"):
+        ssh.log_in("a")
+    assert capfd.readouterr().err == "a| Log in at LINK\n"
+
+
 def test_ssh_writes_directly_to_a_terminal(ssh, monkeypatch, capfd):
     write_script(Path("bin/ssh"), '[ "$1" != -fN ] || echo Touch the key >&2')
     monkeypatch.setattr("sys.stderr", Mock(isatty=lambda: True))

@@ -20,7 +20,7 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any, Final
 
-from raftkv.cli.cluster.ssh.login_output import wait_and_show
+from raftkv.cli.cluster.ssh.login_output import show, wait_and_show
 from raftkv.cli.program import Failed
 
 SSH_FAILED: Final = 255
@@ -95,11 +95,16 @@ class Connection:
         trace(f"{self.host}$ {shlex.join(self._master())}")
         earlier = len(self._jump.log()) if self._jump else 0
         status, not_shown = self._start_master(may_ask=True)
+        cause = cause_in(self.log(), status)
+        is_final_failure = status != 0 and not _REFUSED_LOGIN.search(cause)
         for line in not_shown.splitlines():
-            trace(f"{self.host}| {line}")
+            # The error has only one line, and the others may say how to log in.
+            report = show if is_final_failure and cause not in line and not _FOLLOW_UP.search(line) else trace
+            report(f"{self.host}| {line}")
         if status == 0:
             return
-        cause = cause_in(self.log(), status)
+        if "by UNKNOWN" in cause and not self._jump:
+            cause = "the ProxyCommand has closed the connection"
         if self._jump and "forwarding" in self.log() and not _REFUSED_LOGIN.search(cause):
             why = self._jump.forwarding_failure(earlier) or "it forbids TCP forwarding, or cannot connect"
             cause = f"the jump host {self._jump.host} does not forward the connection ({why})"
@@ -186,8 +191,7 @@ class Connections:
     def trace(self, line: str) -> None:
         """Print a line for --verbose."""
         if self._is_verbose:
-            with suppress(OSError):
-                sys.stderr.write(f"{line}\n")
+            show(line)
 
     def close(self) -> None:
         """Close all connections, and delete their control sockets."""

@@ -1,6 +1,6 @@
 """Shows what ssh writes to a file while it waits for the user, such as the link of a single sign-on.
 
-A login that ends at once shows nothing, since its caller reports an error in one line, or tries another user.
+What ssh prints just before it exits is left to the caller, which may report it as an error, or try another user.
 """
 
 from __future__ import annotations
@@ -11,6 +11,12 @@ from contextlib import suppress
 from typing import IO, Final
 
 _POLL_S: Final = 0.5
+
+
+def show(line: str) -> None:
+    with suppress(OSError):
+        sys.stderr.write(f"{line}\n")
+        sys.stderr.flush()
 
 
 def wait_and_show(process: subprocess.Popen[bytes], output: IO[bytes], host: str) -> tuple[bytes, bytes]:
@@ -25,9 +31,8 @@ def wait_and_show(process: subprocess.Popen[bytes], output: IO[bytes], host: str
             # line without an end is printed once it has stopped growing, so that a link is not cut in two.
             new = output.read()
             end = pending.rfind(b"\n") + 1 if new else len(pending)
-            with suppress(OSError):
-                for line in pending[:end].decode(errors="replace").splitlines():
-                    print(f"{host}| {line}", file=sys.stderr, flush=True)
+            for line in pending[:end].decode(errors="replace").splitlines():
+                show(f"{host}| {line}")
             pending = pending[end:] + new
     finally:
         process.terminate()
