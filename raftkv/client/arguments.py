@@ -136,7 +136,8 @@ def checked_addresses(addresses: str | Iterable[str]) -> tuple[list[str], dict[s
         check_type("an address", address, str)
         if is_url(address) and len(addresses) == 1:
             return parse_url(address)
-        if is_url(address) or "@" in address:  # not quoted: it may have a password
+        is_of_redis = address.startswith(("redis://", "rediss://"))
+        if is_url(address) or is_of_redis or "@" in address:  # not quoted: it may have a password
             raise WrongValue("give a single URL that begins with raftkv://, as in raftkv://user:password@host:50051")
     for address in addresses:
         try:

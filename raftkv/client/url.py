@@ -46,7 +46,8 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
     try:
         addresses = [address for place in hosts for address in parse_members([place]).values()]
     except AddressError:
-        raise WrongValue(f"the URL must have the form {_FORM}, without a path; write @ in an option as %40") from None
+        rule = "without a path other than /0" if "/" in places else "with a port such as 50051"
+        raise WrongValue(f"the URL must have the form {_FORM}, {rule}; write @ in an option as %40") from None
     arguments: dict[str, Any] = {}
     for name, value in options:
         if name == "members":

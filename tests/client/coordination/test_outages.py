@@ -206,7 +206,7 @@ def test_waiter_does_not_lead_its_client_to_a_foreign_cluster(lone, monkeypatch,
             with pytest.raises(NotApplied, match="not known to be a restored copy"):
                 taking.result(60)
             client._store.start_over()
-            with pytest.raises(NotApplied, match="another cluster"):
+            with pytest.raises(NotApplied, match=r"another cluster.*restart this program"):
                 client.set("k", "ours")
             assert len(foreign.keys()) == 1
 
