@@ -75,12 +75,25 @@ def test_values_stay_text_and_their_order_restarts_no_pod(founded):
         ("RAFTKV_DATA_DIR=/data/other", "ports and volumes"),
         ("RAFTKV_MONITORING_LISTEN=:9100", "ports and volumes"),
         ("RAFTKV_TLS_CRL=/mine.pem", "ports and volumes"),
+        ("RAFTKV_FOUNDING=auto", "second cluster"),
+        ("RAFTKV_TRANSPORT=grpcio", "use the transport builtin"),
+        ("PATH=/usr/bin", "hide the programs"),
     ],
 )
-def test_wrong_line_is_named_and_reaches_no_pod(line, advice, founded):
+def test_wrong_line_is_named_and_the_pods_keep_their_settings(line, advice, founded):
+    set_common("RAFTKV_LEASES=off", "RAFTKV_MAX_STATE_BYTES=1GiB", "y=$(a)")
     before = contents(DIR, "*.yaml")
     assert advice in set_common(line)
     assert contents(DIR, "*.yaml") == before
+    assert advice in set_up(DIR, "--renew")
+    assert NODES.read_bytes() == before["kubernetes/nodes.yaml"]
+
+
+def test_settings_that_override_the_memory_or_a_config_map_get_a_warning(founded):
+    edit(NODES, " env:\n", " envFrom: [{ configMapRef: { name: mine } }]\n        env:\n")
+    said = set_common("RAFTKV_MAX_STATE_BYTES=30GiB")
+    assert "raise --memory" in said
+    assert "override your envFrom" in said
 
 
 def test_settings_are_checked_together_with_those_of_the_manifest(founded):

@@ -25,7 +25,6 @@ from raftkv.cli.cluster.planning import assumed
 from raftkv.cli.cluster.planning.steps import Action, Step
 from raftkv.cli.cluster.rendering.machines import KEPT_BACKUPS
 from raftkv.cli.cluster.rendering.node_settings import limits_for
-from raftkv.cli.cluster.rendering.pod_settings import report_settings
 from raftkv.cli.cluster.rendering.variables import missing_settings, mistaken_settings
 from raftkv.client.access.layout import ADMIN, APPS, KUBERNETES
 from raftkv.protocol.addresses import is_loopback
@@ -57,9 +56,7 @@ class Report:
     def lines(self, arguments: argparse.Namespace) -> Iterator[str]:
         """Yield the warnings, the result and the next steps for the command with these arguments."""
         cluster = self._cluster
-        if cluster.form == "kubernetes":
-            yield from report_settings(self._directory)
-        else:
+        if cluster.form != "kubernetes":
             yield from (f"Warning: {each}" for each in mistaken_settings(self._directory, cluster))
         for each in unrevoked_machines(cluster) if not arguments.remove else ():
             yield (
@@ -88,6 +85,8 @@ class Report:
         else:
             yield from self._summary()
         yield from self._unfinished()
+        if cluster.form == "kubernetes" and cluster.cluster_id:
+            yield from self._without_check(arguments)
 
     def _summary(self) -> Iterator[str]:
         cluster = self._cluster
@@ -236,11 +235,13 @@ class Report:
             package = " --package WHEELS" if is_new and cluster.form == "systemd" else ""
             yield f"Run `{self._apply}{package}`, or take its steps by hand:"
         yield from self._by_hand(steps)
-        if cluster.form == "kubernetes" and cluster.cluster_id:
+
+    def _without_check(self, arguments: argparse.Namespace) -> Iterator[str]:
+        yield "A rollout can cost the quorum while a pod is not ready. To repair such a pod, skip `kubectl wait`, but"
+        yield 'first set the updateStrategy to OnDelete; see "Repair a pod" in the manual, on the page for containers.'
+        if arguments.renew or arguments.revoke or arguments.replace_cas:
             secrets = _word(self._directory / KUBERNETES / "secrets.yaml")
-            yield "A rollout can cost the quorum while a pod is not ready. To repair such a pod, skip `kubectl wait`,"
-            yield 'but first set the updateStrategy to OnDelete, as "Repair a pod" in the manual shows.'
-            yield f"Certificates alone need no check and no restart: `kubectl apply -f {secrets}`"
+            yield f"The certificates alone need no check and no restart: `kubectl apply -f {secrets}`"
 
     def _by_hand(self, steps: Sequence[Step]) -> Iterator[str]:
         added = [step.machine for step in steps if step.action is Action.ADD]

@@ -86,6 +86,12 @@ def variables_in(manifest: str) -> dict[str, str | None]:
     return {}
 
 
+def common_in(manifest: str) -> dict[str, str]:
+    """Return the variables of a manifest that are marked as coming from common.env."""
+    marked = re.findall(rf"""- name: ['"]?(\w+).*\n +value: .*{FROM_COMMON}\n""", manifest)
+    return {key: value or "" for key, value in variables_in(manifest).items() if key in marked}
+
+
 def _value_of(variable: Mapping[str, object]) -> str | None:
     value = str(variable.get("value", ""))
     return None if "valueFrom" in variable or "$(" in value.replace("$$", "") else value.replace("$$", "$")
@@ -93,7 +99,7 @@ def _value_of(variable: Mapping[str, object]) -> str | None:
 
 def _marked(manifest: str, common: Iterable[str]) -> str:
     for key in common:
-        manifest = re.sub(f"- name: {key}\n +value: .*", rf"\g<0>{FROM_COMMON}", manifest)
+        manifest = re.sub(f"- name: ['\"]?{key}['\"]?\n +value: .*", rf"\g<0>{FROM_COMMON}", manifest)
     return manifest
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
@@ -19,7 +19,7 @@ from raftkv.cli.cluster.folder import Description, read_file, write_file
 from raftkv.cli.cluster.rendering import kubernetes, machines
 from raftkv.cli.cluster.rendering.first_texts import common_part, first_text
 from raftkv.cli.cluster.rendering.merge import is_sound_yaml, merge
-from raftkv.cli.cluster.rendering.pod_settings import valid_settings
+from raftkv.cli.cluster.rendering.pod_settings import PodSettings
 from raftkv.cli.cluster.rendering.variables import (
     COMMON,
     EMPTY_COMMON,
@@ -35,7 +35,7 @@ RECORD: Final = "written.json"
 _FORMAT: Final = 1
 _GIT_ATTRIBUTES: Final = b"# The scripts in this folder do not run with CRLF line endings.\n* text=auto eol=lf\n"
 _REPEAT: Final = "Repeat any changes of your own."
-_GENERATED_SETTING: Final = re.compile(r"(?m)^(?:(\w+)=| *- name: (\w+)\n +value: ).*\n")
+_GENERATED_SETTING: Final = re.compile(r"""(?m)^(?:(\w+)=| *- name: ['"]?(\w+)['"]?\n +value: ).*\n""")
 
 
 class Write(Protocol):
@@ -48,10 +48,18 @@ class Texts:
     """The generated files of a folder, before and after a change of its description."""
 
     def __init__(self, directory: Path, cluster: Description, before: Description | None) -> None:
-        common, before = [*common_lines(directory)], before or cluster
-        self._directory, self._cluster, self._new = directory, cluster, _texts(cluster, common)
-        self._former = {_key(name, before): text for name, text in _texts(before, common).items()}
-        self._first = {_key(name, before): first_text(name, text) for name, text in _texts(before, ()).items()}
+        before = before or cluster
+        self._directory, self._cluster = directory, cluster
+        self._pod_settings: PodSettings | None = None
+        plain = kubernetes.files(before, {}) if cluster.form == "kubernetes" else machines.files(before, ())
+        self._first = {_key(name, before): first_text(name, text) for name, text in plain.items()}
+        if cluster.form == "kubernetes":
+            self._pod_settings = PodSettings(directory, cluster, read_record(directory) or self._first)
+            former, self._new = (kubernetes.files(each, self._pod_settings.variables) for each in (before, cluster))
+        else:
+            common = [*common_lines(directory)]
+            former, self._new = (machines.files(each, common) for each in (before, cluster))
+        self._former = {_key(name, before): text for name, text in former.items()}
 
     def record_former(self) -> None:
         """Record the texts that the folder was last given.
@@ -101,6 +109,8 @@ class Texts:
         if not (attributes := directory / ".gitattributes").exists():
             write(attributes, _GIT_ATTRIBUTES)
         _write_record(directory, written, write)
+        if self._pod_settings:
+            notes += self._pod_settings.report()
         return notes
 
 
@@ -125,12 +135,6 @@ def read_record(directory: Path) -> dict[str, str]:
 def _write_record(directory: Path, texts: dict[str, str], write: Write) -> None:
     content = json.dumps({"format": _FORMAT, "texts": texts}, indent=2, sort_keys=True)
     write(directory / ADMIN / RECORD, f"{content}\n".encode())
-
-
-def _texts(cluster: Description, common: Sequence[str]) -> dict[str, str]:
-    if cluster.form == "kubernetes":
-        return kubernetes.files(cluster, valid_settings(common))
-    return machines.files(cluster, common)
 
 
 def _encoded(text: str) -> bytes:
@@ -162,7 +166,7 @@ def _update(path: Path, text: str, base: str, former: str, write: Write) -> Iter
         merged, lacks_edit = _merged(path, former, merged, text, edit_wins=False)
         if merged != edited:
             yield _keep_old(path, _REPEAT if lacks_edit else "Your changes are kept; check them.", write)
-        if lacks_template:
+        if lacks_template and merged != text:
             write(path.with_name(f"{path.name}.new"), text.encode())
             yield f"{path} keeps your changes in place of some that this version makes; compare {path.name}.new."
     if path.match(kubernetes.NODES) and kubernetes.pod_in(merged) != kubernetes.pod_in(edited):
@@ -214,5 +218,5 @@ def _without_common(text: str, keys: set[str]) -> str:
 
 def _added_variables(manifest: str, base: str) -> set[str]:
     """Those that the operator has added to a pod. After an interrupted command, `base` also lacks some of ours."""
-    ours = {found[2] for found in _GENERATED_SETTING.finditer(manifest) if kubernetes.FROM_COMMON in found[0]}
+    ours = kubernetes.common_in(manifest).keys()
     return kubernetes.variables_in(manifest).keys() - kubernetes.variables_in(base).keys() - ours
