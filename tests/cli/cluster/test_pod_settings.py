@@ -1,5 +1,6 @@
 """`raftkv setup` passes common.env to the pods, keeps the edits of their manifests, and prints a safe rollout."""
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -142,15 +143,22 @@ def test_interrupted_command_does_not_turn_a_setting_into_an_edit(founded):
     assert "RAFTKV_LEASES" not in variables()
 
 
-def test_manifest_that_a_formatter_has_indented_is_not_damaged(founded):
+@pytest.mark.parametrize("indent", [2, 4])
+def test_manifest_that_a_formatter_has_indented_keeps_its_edits(indent):
     class Formatter(yaml.SafeDumper):
         def increase_indent(self, flow=False, indentless=False):
             return super().increase_indent(flow, False)
 
-    documents = [*yaml.safe_load_all(NODES.read_text())]
-    NODES.write_text(yaml.dump_all(documents, Dumper=Formatter, sort_keys=False))
-    assert "RAFTKV_LEASES of common.env; set it in that manifest" in set_common("RAFTKV_LEASES=off")
-    assert [*yaml.safe_load_all(NODES.read_text())] == documents
+    unpack(SAMPLES / "folders-1.6.0.tar.xz", "kubernetes")
+    edit(NODES, "      accessModes:\n", "      storageClassName: ssd\n      accessModes:\n")
+    plain = shutil.copytree(DIR, Path("plain"))
+    for value in "off", "on":
+        documents = yaml.safe_load_all(NODES.read_text())
+        NODES.write_text(yaml.dump_all(documents, Dumper=Formatter, sort_keys=False, indent=indent))
+        for folder in plain, DIR:
+            (folder / "common.env").write_text(f"RAFTKV_LEASES={value}")
+            assert "Your changes are kept" in set_up(folder, "--image", f"leases-{value}")
+        assert NODES.read_text() == (plain / "kubernetes/nodes.yaml").read_text()
 
 
 @pytest.mark.parametrize("text", ["", "a: [", "- 1", "kind: StatefulSet\nmetadata: {name: kv}\nspec: {template: 1}\n"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Iterator
 from difflib import SequenceMatcher
 from typing import NamedTuple
@@ -41,6 +42,27 @@ def is_sound_yaml(merged: str, *sources: str) -> bool:
     """
     paths = _key_paths(merged)
     return bool(paths) and paths <= {path for each in sources for path in _key_paths(each)}
+
+
+def indented_like(base: str, edited: str) -> str:
+    """Undo a formatter's new indentation of YAML, which would conflict with any change. That drops the comments.
+
+    Returns `edited` itself if the lines of `base` have kept their indentation.
+    """
+
+    def content(line: str) -> str:
+        return re.sub(r"""["']| # from \S+$""", "", line)
+
+    try:
+        lines = _lines(yaml.serialize_all(yaml.compose_all(edited), width=sys.maxsize, allow_unicode=True))
+    except yaml.YAMLError:
+        return edited
+    restored = set(lines).intersection(_lines(base)).difference(_lines(edited))
+    if {line.lstrip() for line in restored}.isdisjoint(line.lstrip() for line in _lines(edited)):
+        return edited
+    spellings = {content(line): line for line in _lines(base)}  # a formatter also changes quotes
+    heading = _lines(base)[0]
+    return "".join(f"{spellings.get(content(line), line)}\n" for line in [heading, *lines])
 
 
 def _key_paths(text: str) -> set[tuple[str, ...]]:

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from raftkv.cli.cluster.folder import Description, read_file, write_file
 from raftkv.cli.cluster.rendering import kubernetes, machines
 from raftkv.cli.cluster.rendering.first_texts import common_part, first_text
-from raftkv.cli.cluster.rendering.merge import is_sound_yaml, merge
+from raftkv.cli.cluster.rendering.merge import indented_like, is_sound_yaml, merge
 from raftkv.cli.cluster.rendering.pod_settings import PodSettings
 from raftkv.cli.cluster.rendering.variables import (
     COMMON,
@@ -162,7 +162,11 @@ def _update(path: Path, text: str, base: str, former: str, write: Write) -> Iter
     generated, line, own = read_text(path).partition(f"{machines.OWN_SETTINGS}\n")
     edited, merged = generated + line, text
     if edited not in (base, text):
-        merged, lacks_template = _merged(path, base, edited, former, edit_wins=True)
+        _, has_conflict = _merged(path, base, edited, text, edit_wins=False)
+        merged = indented_like(base, edited) if has_conflict and path.suffix == ".yaml" else edited
+        if merged != edited:
+            yield f"{path} has its original indentation again, and has lost your comments."
+        merged, lacks_template = _merged(path, base, merged, former, edit_wins=True)
         merged, lacks_edit = _merged(path, former, merged, text, edit_wins=False)
         if merged != edited:
             yield _keep_old(path, _REPEAT if lacks_edit else "Your changes are kept; check them.", write)
