@@ -411,7 +411,9 @@ class Search:
             member.on_response(member.entry.response_s, member.entry.responded_at)
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
         # supervisor would take this for a change of leader, and close the connection if a response is slow.
-        if self.leader is None or self.leader.id != member.id or self.leader.error or member.route < self.leader.route:
+        # A failed call is no reason either while the leader's disk is stalled, since that has delayed all routes.
+        old = self.leader
+        if old is None or old.id != member.id or member.route < old.route or (old.error and not reply.disk.stalled_ms):
             self.leader = self._last_leader = member
             self.log.add("found the leader: node %d in term %d, at %s", reply.id, reply.term, member.address)
         self._leader_term = reply.term

@@ -531,10 +531,12 @@ class Rounds:
         self.search.reset()
         self.search.poll()
 
-    def respond(self, address: str, member: int, role: str = "leader", others: Mapping[int, str] = {}) -> None:
+    def respond(
+        self, address: str, member: int, role: str = "leader", others: Mapping[int, str] = {}, **fields: Any
+    ) -> None:
         """The member names itself and the others."""
         members = [Member(id=id, address=there) for id, there in {member: address, **others}.items()]
-        reply = StatusReply(id=member, role=role, term=1, cluster_id=b"id", members=members)
+        reply = StatusReply(id=member, role=role, term=1, cluster_id=b"id", members=members, **fields)
         self.asked.pop(address)(reply.SerializeToString(), RpcError(StatusCode.OK, ""))
 
     def fail(self, address: str) -> None:
@@ -552,6 +554,17 @@ def test_leader_with_two_names_is_followed_under_one_as_long_as_that_responds() 
     rounds.fail(first.address)
     rounds.respond(second.address, 1)
     assert rounds.search.leader is second
+
+
+def test_stalled_leader_keeps_its_route_although_a_status_call_has_failed_there() -> None:
+    rounds = Rounds("localhost:1", "127.0.0.1:1")
+    first, second = rounds.search.members
+    rounds.begin()
+    rounds.respond(first.address, 1)
+    rounds.begin()
+    rounds.fail(first.address)
+    rounds.respond(second.address, 1, disk={"stalled_ms": 5000})
+    assert rounds.search.leader is first
 
 
 def test_silent_member_is_forgotten_once_the_leader_does_not_list_it() -> None:
