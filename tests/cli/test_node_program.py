@@ -284,6 +284,8 @@ def test_long_replay_prints_its_progress(capsys: pytest.CaptureFixture[str]):
         (["auto", "no-such:1"], "to start a single node, set RAFTKV_ID=1 and RAFTKV_MEMBERS=no-such:1\n"),
         (["auto", "no-such:1", "no-such:2"], "as the first argument or in RAFTKV_ID\n"),
         (["auto", "--join", "no-such:1"], "as the first argument or in RAFTKV_ID\n"),
+        (["auto", "--health"], "--help tells more)\n"),
+        (["auto", "no-such:1", "--live"], "in place of auto\n"),
         (["2"], "--help tells more)\n"),
         (["1", "h:1", "--colour"], "unrecognized arguments: --colour"),
     ],

@@ -40,7 +40,7 @@ def parse_arguments(program: str, argv: Sequence[str] | None, environment: Mappi
     arguments = parser.parse_intermixed_args(words)  # options may stand between id and addresses
     if len(words) == 1 and words[0] in _PROBES:
         arguments = _of_containers_node(parser, words[0]) or arguments
-    return with_environment(arguments, environment, advice=_single_node_advice(1, "localhost:50051"))
+    return with_environment(arguments, environment, advice=_single_node_advice(arguments, 1, "localhost:50051"))
 
 
 def _of_containers_node(parser: Parser, probe: str) -> argparse.Namespace | None:
@@ -69,10 +69,12 @@ def id_by_host_name(arguments: argparse.Namespace) -> int:
     except AddressError as error:
         if arguments.join or len(members) > 1:
             raise AddressError(f"{error}, as the first argument or in RAFTKV_ID") from None
-        raise AddressError(f"{error}{_single_node_advice(min(members), words[0])}") from None
+        raise AddressError(f"{error}{_single_node_advice(arguments, min(members), words[0])}") from None
 
 
-def _single_node_advice(member: int, address: str) -> str:
+def _single_node_advice(arguments: argparse.Namespace, member: int, address: str) -> str:
+    if arguments.health or arguments.live or arguments.check:
+        return ""  # a probe needs the values of an existing node
     return f"; to start a single node, set RAFTKV_ID={member} and RAFTKV_MEMBERS={address}"
 
 
