@@ -176,7 +176,7 @@ class RemoteStore:
         """Overwrite a key and its time to live in one commit, and return whether the key exists.
 
         Writes are applied in order, so the transaction can share a request with the grant of its lease. That does not
-        suit all transactions: the leader must know the leases of one that uses the reserve (server/oversized.py)."""
+        suit all transactions: the leader must know the leases of one with `reserve` set (server/oversized.py)."""
         request, timed = transaction_request(Exists(key), Put(key, value, ttl=ttl), ())
         if ttl is None or (seconds := checked_ttl(ttl)) > MAX_TTL_S:
             return (await self.transact_with_ttls(request, timed)).succeeded

@@ -177,7 +177,7 @@ class View(_Decoded[V], MutableMapping[str, V]):
         return int(self._source._read(request).count)
 
     def __bool__(self) -> bool:
-        return bool(self._first_keys())
+        return len(self) > 0 if self._prefix.covers_all else bool(self._first_keys())
 
     def __setitem__(self, key: str, value: V) -> None:
         self.set(key, value)
@@ -247,8 +247,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
             [old] = self._source._run(self._source._store.old_keys(request)).keys
         except Error:  # the revision may be compacted
             old = OldKey()
-        if old.state == OldKey.EXPIRED:
-            return "did not put it back, because it has expired"
+        if old.state in (OldKey.EXPIRED, OldKey.LEASED):
+            return "did not put it back, because its time to live or its lease has ended"
         if old.ttl:
             return self._put_back(entry, old.ttl)
         return f"its time to live, and {self._put_back(entry)}"

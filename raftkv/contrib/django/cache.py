@@ -136,12 +136,14 @@ class Cache(BaseCache):
             self._drop_refused(key, version, error)
 
     @_in_outage()
-    def set_if_exists(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+    def set_if_exists(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool | None:
         """Set the key atomically if it exists, and return whether it did. A refused value raises the error.
 
         With IGNORE_EXCEPTIONS, an outage has the same effect as on a `get` followed by a `set`: a key that cannot be
         read counts as missing, and a write that fails is skipped, which returns None."""
-        if self._ignores_outages and not self.has_key(key, version):
+        if self._ignores_outages and not self.has_key(key, version):  # the write checks again, atomically
             return False
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return self.delete(key, version)

@@ -162,6 +162,23 @@ def test_pop_puts_a_value_back_with_its_lease(client):
         assert client.entry("leased/a").lease == lease.id
 
 
+def test_pop_does_not_put_a_value_back_after_its_lease_has_ended(client):
+    lease = client.lease(60).grant()
+    values = ["bad", "2"]
+
+    def decode(data):
+        if values:
+            client.put("ended/a", values.pop(), lease=lease)
+        else:
+            lease.revoke()
+        return int(data)
+
+    client.set("ended/a", "1")
+    with pytest.raises(WrongValue, match="its lease has ended"):
+        client.view("ended/", (str, decode)).pop("a")
+    assert not client.exists("ended/a")
+
+
 def test_popitem_returns_the_value_that_it_deletes(client):
     view = contended_view(client, "item/", ["2"])
     assert view.popitem() == ("a", 2)
