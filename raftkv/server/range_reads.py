@@ -148,13 +148,17 @@ class RangeRead(Pending):
         if self._may_scan:
             if self._reads.sorter.should_scan(machine, *bounds_of_all(self._ranges)):
                 return _Wait.FOR_TURN
+            machine.forget_all_keys()
         elif self._needs_sorter(machine):
             return _Wait.FOR_SORTER
         return _Wait.FOR_TURN if takes_long(machine, *self._ranges) else self._read_from(machine)
 
     def _copy(self, machine: StateMachine) -> object:
         if self._may_scan and is_unsorted(machine, *bounds_of_all(self._ranges)):
-            return copy_unsorted(machine)
+            [request] = self._ranges
+            # A copy of all records for each of many readers would delay the writes.
+            if request.count_only or not self._reads.sorter.has_waiting:
+                return copy_unsorted(machine, request)
         return _Wait.FOR_SORTER if self._needs_sorter(machine) else copy_ranges(machine, *self._ranges)
 
     def _needs_sorter(self, machine: StateMachine) -> bool:

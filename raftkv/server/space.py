@@ -36,7 +36,7 @@ _KEYS_PER_COPY: Final = 20_000
 """A scan takes a new copy of the index after so many keys. An old copy lacks the new keys and has deleted ones, so a
 busy queue or cache would look too small. But each copy has to wait for the replica's lock."""
 _SCANNED_PER_LOOKUP: Final = 4
-"""Finding a key's record through the index takes as long as passing over so many records."""
+"""Finding a key's record through the index takes as long as passing over this many records."""
 _RELIEVED: Final = 0.8
 """A limit is logged again only after the size has fallen to this part of what it was."""
 
@@ -114,7 +114,7 @@ class Space:
             start = first
             while True:
                 index = self._read_locally(partial(_copy_index, start=start, end=end))
-                if index is None:
+                if index is None:  # also if the replica does not respond: a scan does not need its lock
                     yield from self._scan_from(start, prefix, rights)
                     return
                 keys = list(islice(index.keys(start, end), _KEYS_PER_COPY))

@@ -132,8 +132,8 @@ class UnsortedKeys(SortedKeys):
 
     __slots__ = ("_found", "_parts")
 
-    def __init__(self, parts: list[dict[bytes, bytes]]) -> None:
-        """`parts` is a copy of the store's records."""
+    def __init__(self, parts: Callable[[], Iterable[Iterable[bytes]]]) -> None:
+        """`parts` returns a copy of all keys, in pieces."""
         super().__init__([[]], [b""])
         self._parts = parts
         self._found: dict[tuple[bytes, bytes | None], list[list[bytes]]] = {}
@@ -148,7 +148,7 @@ class UnsortedKeys(SortedKeys):
 
     def _scan(self, start: bytes, end: bytes | None) -> list[list[bytes]]:
         if (start, end) not in self._found:
-            found = [_within(keys, start, end) for keys in _with_pauses(map(list, self._parts))]
+            found = [_within(keys, start, end) for keys in _with_pauses(map(list, self._parts()))]
             self._found[start, end] = [keys for keys in found if keys]
         return self._found[start, end]
 

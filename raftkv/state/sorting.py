@@ -32,8 +32,8 @@ _MANY: Final = 100_000
 """If more keys than this have changed, each read of a range waits until they are merged: to search them would hold the
 lock for 10 ms or more."""
 _RECENTLY_S: Final = 60.0
-_SCANS_PER_SORT: Final = 10
-"""Sorting all keys takes at least as long as so many scans of them."""
+_SCANS_PER_SORT: Final = 5
+"""This many reads may scan before the sorter starts. Sorting all keys takes as long as several scans."""
 
 
 class ReadLocally(Protocol):

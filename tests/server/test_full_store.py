@@ -12,6 +12,7 @@ import pytest
 
 from raftkv.api.native.context import ClientContext
 from raftkv.api.native.stream_requests import StreamRequests
+from raftkv.client.keys.views import _FIRST_KEYS
 from raftkv.config import NodeConfig
 from raftkv.node.settings import service_limits
 from raftkv.protocol.key_ranges import prefix_range
@@ -195,7 +196,11 @@ def test_only_repeated_scans_start_the_sorter(fields):
 
 @pytest.mark.parametrize(
     "fields",
-    [{**EVENTS, "count_only": True}, {**EVENTS, "limit": 16, "keys_only": True}, {**NEWEST, "keys_only": True}],
+    [
+        {**EVENTS, "count_only": True},
+        {**EVENTS, "limit": _FIRST_KEYS, "keys_only": True},
+        {**NEWEST, "keys_only": True},
+    ],
     ids=["count", "oldest", "newest"],
 )
 def test_count_and_first_keys_have_one_revision_and_do_not_wait_for_the_sorter(nodes, fields):
@@ -211,6 +216,18 @@ def test_count_and_first_keys_have_one_revision_and_do_not_wait_for_the_sorter(n
     node.machine.write(b"events/later")
     node.background.pop()()
     assert response_in(node.reply()) == response_in(nodes[1].ask(**request))
+
+
+def test_only_a_count_scans_once_the_sorter_has_started():
+    node = Node(MANY)
+    node.server.sorter.hurry()
+    node.send(**call("Range", rpc.RangeRequest(**NEWEST, keys_only=True)))
+    assert not node.background
+    node.send(**REQUESTS["count"])
+    node.background.pop()()
+    assert rpc.RangeResponse.FromString(node.reply().results[0].response).count == MANY
+    node.server.sort()
+    assert len(rpc.RangeResponse.FromString(node.reply().results[0].response).kvs) == 10
 
 
 def test_usage_does_not_wait_for_the_sorter():

@@ -48,7 +48,7 @@ _MAX_KEYS_AT_ONCE: Final = 1000
 read."""
 _SORTED_BYTES: Final = 1024
 _MAX_SCANNED_LIMIT: Final = 16
-"""A view's truth value and `popitem` ask for so many keys."""
+"""A view's `popitem` asks for this many keys."""
 _COPY_ALL_FROM: Final = 20
 """If the range has more than one in 20 keys of the store, copying all records is faster than finding those of the
 range."""
@@ -194,10 +194,14 @@ def may_scan(request: RangeRequest) -> bool:
     return bool(request.range_end) and not request.revision and (request.count_only or names_few)
 
 
-def copy_unsorted(store: Store) -> RangeCopy:
+def copy_unsorted(store: Store, request: RangeRequest) -> RangeCopy:
     """Like `copy_ranges`, for a request that `may_scan`. It does not use the index."""
+    if request.count_only:  # the keys alone are copied much faster, and readers of one revision share them
+        keys = store.all_keys()
+        index = UnsortedKeys(lambda: in_pieces(keys, lambda: None))
+        return RangeCopy(store.revision, store.history, index, lambda _: None, 0)
     records = store.copy_records()
-    return RangeCopy(store.revision, store.history, UnsortedKeys(records.parts), records.get, _MAX_SCANNED_LIMIT)
+    return RangeCopy(store.revision, store.history, UnsortedKeys(lambda: records.parts), records.get, request.limit)
 
 
 def _most_keys(store: Store, request: RangeRequest) -> int:

@@ -22,7 +22,7 @@ _TABLES: Final = 251
 _SIZE_UNIT: Final = 1 << 32
 """The size of a part and its number of keys share one integer, which the garbage collector need not visit."""
 _AT_ONCE: Final = 1000
-"""Other threads run after so many keys or names."""
+"""Other threads run after this many keys or names."""
 
 
 class Share(NamedTuple):
