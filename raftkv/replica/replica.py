@@ -281,13 +281,14 @@ class Replica:
 
         Its requests to equally slow followers have timed out meanwhile, so it needs a round trip before it can commit,
         or send them new entries. If it blocked in the next sync first, they would be idle, and start an election.
+        The writes keep their order. Other inputs overtake them, as if the writes had arrived later.
         """
-        if isinstance(self.raft.role, Leader):
-            self._paused_until = now + self.raft.config.heartbeat_interval
+        self._paused_until = now + self.raft.config.heartbeat_interval
 
     def _may_end_pause(self, now: float) -> bool:
         syncs_anyway = self.raft.log.last_index > self.raft.log.durable_index
-        return (now >= self._paused_until or syncs_anyway) and not self.raft.is_sync_deferred
+        is_over = now >= self._paused_until or not isinstance(self.raft.role, Leader)
+        return (is_over or syncs_anyway) and not self.raft.is_sync_deferred
 
     def serve_reads(self, queries: Iterable[Input], now: float) -> None:
         """Process inputs for which `is_read` is true, and serve those that need no further round. Call this while

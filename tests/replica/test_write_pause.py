@@ -42,6 +42,5 @@ def test_held_write_joins_an_entry_of_the_leader_itself(lone):
 
 
 def test_held_write_is_refused_if_the_leader_is_deposed(lone):
-    lone.now += lone.config.heartbeat_interval
     lone.run_round(lone.append_of_term_2(lone.replica.raft.log.position(1)))
     assert "response NotLeader" in lone.events

@@ -100,6 +100,7 @@ def _special_seeds() -> str:
         (plan.SICKNESS_FROM, plan.SICKNESS_EVERY, "delays that grow and end (most of them)"),
         (plan.GROUPS_FROM, plan.GROUPS_EVERY, "writes that share a log entry"),
         (plan.LONG_WORK_FROM, plan.LONG_WORK_EVERY, "long work that pauses for heartbeats"),
+        (plan.WRITE_PAUSES_FROM, plan.WRITE_PAUSES_EVERY, "leaders that hold writes after a sync"),
     ]
     lines = (f"  --first {first:<3} --every {every:<2}  {what}" for first, every, what in rows)
     return "\n".join(["what only some seeds have:", *lines])

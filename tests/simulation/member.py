@@ -589,6 +589,10 @@ class Member:
         self._apply_latency = self.log_sync = 0.0
         more = self.replica.run_round(inputs, now)
         self.replica.raft.carried_out(self._time_in_round(), self.log_sync)
+        if self.replica._paused_until and self.replica._held:
+            self._world.count("storage", "rounds with paused writes")
+        if self._plan.pauses_writes and self.log_sync and self._rng.random() < 0.1:
+            self.replica.pause_writes(self._time_in_round())
         if (backlog := self.replica.raft.backlog).size:
             backlog.applied_in(self._apply_latency * self._plan.clock_rates[self.id])
             if backlog.ms > 1000 * self.config.election_timeout:

@@ -80,6 +80,8 @@ STOP_HINTS_EVERY, STOP_HINTS_FROM = 3, 210
 do not, because the mutants name them for what they find."""
 LONG_WORK_EVERY, LONG_WORK_FROM = 5, 900
 """Likewise for inputs and entries that take so long that a member pauses for heartbeats."""
+WRITE_PAUSES_EVERY, WRITE_PAUSES_FROM = 3, 903
+"""Likewise for leaders that hold new writes after some syncs, as a node does after a stall."""
 BAD_DIRECTORIES_FROM: Final = 210
 """Half of the seeds from this one on have faults of directories, if they have three founding members or more."""
 LASTING_EVERY, LASTING_FROM = 10, 217
@@ -173,6 +175,7 @@ class Plan:
     """The names of processes that use the client library."""
     has_users: bool = False
     has_long_work: bool = False
+    pauses_writes: bool = False
     lasting: Lasting | None = None
     has_sickness: bool = False
     has_groups: bool = False
@@ -411,6 +414,7 @@ def _draw_with_founders(seed: int) -> Plan:
         has_etcd_clients=has_etcd_clients,
         programs=programs,
         has_long_work=seed >= LONG_WORK_FROM and seed % LONG_WORK_EVERY == 0,
+        pauses_writes=seed >= WRITE_PAUSES_FROM and seed % WRITE_PAUSES_EVERY == 0,
     )
 
 
