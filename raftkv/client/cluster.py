@@ -210,11 +210,12 @@ class Cluster:
         self.worker.end()
 
     def _post(self, job: Callable[[], object], meaning: str) -> None:
-        self.worker.post(job)
+        """Let the client's thread call `job`. Raises NotApplied only if the job will never run."""
         try:
             self.worker.wake()
         except RuntimeError as error:  # the system cannot start another thread
             raise NotApplied._because(str(error), meaning, "RESOURCE_EXHAUSTED") from None
+        self.worker.post(job)
 
     # ---- the client's thread -----------------------------------------------------------------------------------------
 

@@ -81,7 +81,7 @@ class KnownMember:
         """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
         self.relay: KnownMember | None = None
         """The leader as it is reached through this address."""
-        self.entry = self
+        self.via = self
         """The member whose `relay` this is; on the direct route, the member itself."""
 
     @property
@@ -92,18 +92,19 @@ class KnownMember:
     @property
     def last_status_at(self) -> float:
         """When a status of the client's cluster last arrived from this route's address, relayed or not."""
-        return max(self.responded_at, self.entry.responded_at)
+        return max(self.responded_at, self.via.responded_at)
 
     @property
     def last_alternative_at(self) -> float:
         """When a status last showed that a new connection to this route's address may do better than a silent one.
         A follower that still names this leader does not show that, since the leader may be waiting for its disk."""
-        status = self.entry.status
-        return self.responded_at if status and status.id != status.leader_id == self.id else self.last_status_at
+        status = self.via.status
+        is_its_follower = status and status.leader_id == self.id and status.id != self.id
+        return self.responded_at if is_its_follower else self.last_status_at
 
     def on_response(self, seconds: float, now: float) -> None:
         self.failure = NO_FAILURE
-        self.response_s = min(seconds, self.entry.max_response_s)
+        self.response_s = min(seconds, self.via.max_response_s)
         self.responded_at = now
 
     def estimate_load(self, response_s: float) -> None:
@@ -121,7 +122,7 @@ class KnownMember:
             if self.relay is not None and self.relay.call is not None:
                 self.relay.call.cancel()
             self.relay = KnownMember(RelayAddress(self.address), leader_id)
-            self.relay.entry = self
+            self.relay.via = self
             self.relay.route = Route.RELAY
             self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
         self.may_be_shared = self.is_shared or bool(self.status and not is_own_address(self.address, self.status))

@@ -83,7 +83,7 @@ def may_ask(member: KnownMember) -> bool:
 def search_address(member: KnownMember, last_leader: KnownMember | None) -> str:
     """Where a search asks this member. If it is the load balancer that led to the last leader, the call asks for a
     relay at once. That saves each client a connection when the leader changes, and all of them search together."""
-    if last_leader is None or last_leader.entry is not member:
+    if last_leader is None or last_leader.via is not member:
         return member.address
     return last_leader.address if (member.is_shared or member.is_proxied) and not member.error else member.address
 

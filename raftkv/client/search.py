@@ -149,8 +149,9 @@ class Search:
         """The last round has found no leader. `leader` may still be that of an earlier round."""
         self._round_s = FIRST_ROUND_S
         self._backoff = Backoff()
-        self._files_read_at = NEVER if access.renewal is None else monotonic()
+        self._files_read_at = NEVER if access.renewal is None else monotonic() - _FILES_IN_OUTAGE_S
         self._file_reader = Worker()  # a thread of its own, so that a hanging disk delays no call
+        self._file_reader.threads = worker.threads
         self._file_reader.steps.append(self._read_files)
         worker.at_end.append(self._close)
         if before is not None:
@@ -181,15 +182,15 @@ class Search:
     def follow_status(self, route: KnownMember, reply: StatusReply, opened_at: float, now: float) -> KnownMember | None:
         """Use the status from a new connection on this route, and end the round. Returns the leader, or None unless the
         status is that of a current leader of the client's cluster."""
-        entry = route.entry
-        if entry.status is None or not (_leads(reply) and self._is_ours(reply)) or reply.term < self._leader_term:
+        via = route.via
+        if via.status is None or not (_leads(reply) and self._is_ours(reply)) or reply.term < self._leader_term:
             return None
         # The member that has relayed the call is unknown, but it follows this leader.
-        entry.status = status = copy(entry.status)
+        via.status = status = copy(via.status)
         status.leader_id = reply.id
         status.term = reply.term
-        leader = route if route is self.leader and route.id == reply.id else entry.relay_to(reply.id)
-        entry.on_response(now - opened_at, now)
+        leader = route if route is self.leader and route.id == reply.id else via.relay_to(reply.id)
+        via.on_response(now - opened_at, now)
         leader.on_response(now - opened_at, now)
         self._learn_from(leader, reply)
         self._follow(reply, leader)
@@ -212,8 +213,8 @@ class Search:
         balancer has tried a hung member first. Taken for distance, that would delay each step away from this member."""
         if now < leader.responded_at + _SAME_SEARCH_S:
             return  # other clients may still be reconnecting, and then handshakes are slow although calls are not
-        leader.entry.max_response_s = limit_s = max(_ROUND_TRIPS * call_s, DISTANT_S)
-        for each in leader, leader.entry:
+        leader.via.max_response_s = limit_s = max(_ROUND_TRIPS * call_s, DISTANT_S)
+        for each in leader, leader.via:
             each.response_s = min(each.response_s, limit_s)
 
     def is_own_cluster(self, etcd_id: int) -> bool:
@@ -408,7 +409,7 @@ class Search:
             member = member.relay_to(reply.id)
             member.route = route
             member.status = reply
-            member.on_response(member.entry.response_s, member.entry.responded_at)
+            member.on_response(member.via.response_s, member.via.responded_at)
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
         # supervisor would take this for a change of leader, and close the connection if a response is slow.
         # A failed call is no reason either while the leader's disk is stalled, since that has delayed all routes.
@@ -528,7 +529,7 @@ class Search:
 
     def _may_identify_cluster(self, leader: KnownMember, reply: StatusReply) -> bool:
         """Whether this response may identify the client's cluster (`identity`). Called without the lock."""
-        if self.identity is not None or self.origin or leader.entry.is_given or reply.role != "leader":
+        if self.identity is not None or self.origin or leader.via.is_given or reply.role != "leader":
             return True
         statuses = [member.status for member in self.members if member.is_given and member.status is not None]
         return any(same_cluster(reply, known) or _same_endpoints(reply, known) for known in statuses)

@@ -3,6 +3,7 @@ process."""
 
 from __future__ import annotations
 
+import math
 import multiprocessing
 import os
 import pickle
@@ -301,3 +302,13 @@ def test_close_ends_the_connection(cluster: FakeCluster) -> None:
         stream = cluster.leader.last_stream
     assert stream is not None
     assert stream.ended.wait(10)
+
+
+def test_administrative_call_that_lacks_a_thread_is_not_sent_later(cluster: FakeCluster) -> None:
+    with Client(cluster.addresses) as client:
+        members = client._cluster
+        with mock.patch.object(members.worker, "wake", side_effect=RuntimeError), pytest.raises(NotApplied):
+            members.call(members.search.members[0], "TransferLeadership", mock.Mock(), math.inf)
+        with mock.patch.object(members.access, "call", wraps=members.access.call) as call:
+            client.status()
+        assert {each.args[1] for each in call.call_args_list} == {"Status"}

@@ -162,7 +162,7 @@ def test_status_of_a_follower_postpones_the_next_status_call_through_a_proxy():
     net, search, supervisor = behind_proxy()
     connect(net, supervisor)
     assert searches_after(1)
-    search.asked_at = search.leader.entry.responded_at = net.now + 1
+    search.asked_at = search.leader.via.responded_at = net.now + 1
     assert not searches_after(1.1)
     assert searches_after(4)
 

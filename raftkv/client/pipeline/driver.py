@@ -637,6 +637,7 @@ class Driver(ABC):
         leader = connection.leader
         callbacks = partial(self._received, connection), partial(self._ended, connection)
         connection.stream = self.cluster.access.open(leader.address, PATH, *callbacks, leader.connect_s)
+        self._opened.append(connection)  # at once, so that a repair cancels it
         if connection.needs_greeting:
             connection.stream.send(GREETING.SerializeToString())
 

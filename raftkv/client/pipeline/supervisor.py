@@ -70,6 +70,7 @@ class Supervisor:
         self._silence_s = min(_SILENCE_S, timeout / 5)
         self._backoff = TimeoutBackoff()
         self._presumed_leader: KnownMember | None = None
+        """The member to which the client has connected during the search. If that fails, it is not repeated."""
         self._route_retries_left = 0
         """How many more races may fail before a search begins. Silence or a refusal uses up all of them."""
         self._has_hung = False
@@ -152,9 +153,9 @@ class Supervisor:
         if self.race is None or self.race.address != route.address:
             self._keep_only([])
             self.race = ConnectionRace(route.address)
-        elif now >= self.race.next_at:
-            self._route_retries_left = 0
         if now >= self.race.next_at:
+            if self.connections:  # they are silent
+                self._route_retries_left = 0
             self._search.log.add("%s: checking whether a new connection leads to a member that responds", route.address)
             self.connections.append(Connection(route, now, needs_greeting=True))
             del self.connections[:-MAX_CANDIDATES]
@@ -324,6 +325,6 @@ class Supervisor:
         self._keep_only([])
 
     def _keep_only(self, connections: list[Connection]) -> None:
-        """Close all other connections. The caller assigns these their new role."""
+        """Close all other connections, and end the race. The caller assigns these their new role."""
         self.connections = connections
         self.active = self.race = self._presumed_leader = None

@@ -332,6 +332,7 @@ class RemoteWatchHub:
                     if not has_served:
                         self._accept_member(response.header)
                     if response.header.cluster_id != self.cluster_id:
+                        stream.cancel()
                         await self._revision_now()  # ends the watches if the cluster has been replaced
                         return False
                     self._take(response, address)
@@ -400,7 +401,7 @@ class RemoteWatchHub:
             watcher.take(response.events)
 
     def _follows(self, address: str) -> bool:
-        """Whether the route to the leader is another one. A `RelayAddress` is another route than the plain address."""
+        """Whether this address leads to a follower. It may do so even if its `RelayAddress` leads to the leader."""
         leader = self._store.cluster.search.leader
         return leader is not None and (leader.address != address or type(leader.address) is not type(address))
 
