@@ -21,7 +21,7 @@ from raftkv.client.pipeline.calls import (
     RequestOutcome,
     keys_of,
 )
-from raftkv.protocol.errors import ERRORS, error_of
+from raftkv.protocol.errors import ERRORS, NO_SPACE, error_of
 from raftkv.protocol.operations import (
     ASK_AGAIN,
     CHANGED,
@@ -116,7 +116,8 @@ def write_error(status: int, result: OperationResult) -> tuple[CodeName, str]:
     """The status and text for a write that has failed in the state machine."""
     if (number := result.value) in ERRORS:
         error = error_of(number, result.response)
-        return CODE_NAMES[error.status], plain(error.details)
+        advice = f": {NO_SPACE_TEXT}" if error.details == NO_SPACE.details else ""  # etcd's text names no fix
+        return CODE_NAMES[error.status], plain(error.details) + advice
     if status == Status.NO_SPACE:
         return "RESOURCE_EXHAUSTED", NO_SPACE_TEXT
     return "UNKNOWN", f"error {number}, which this client is too old to know"  # clients may be upgraded after the nodes

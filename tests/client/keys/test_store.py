@@ -4,15 +4,18 @@ import time
 from dataclasses import replace
 from functools import partial
 
+import grpc
 import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown, Put
 from raftkv.client.internal import put_if_exists
 from raftkv.protocol import errors
 from raftkv.protocol.errors import ERRORS
+from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.timeouts import timeout_of, times_out
 from tests.support.fake_cluster import FakeCluster, doubtful, lose_reply, lose_request
+from tests.support.long_tests import slow_test
 from tests.support.state_driver import SETTINGS, Driver
 
 
@@ -183,6 +186,25 @@ def test_put_if_exists_leaves_no_lease_if_it_writes_nothing(client, call):
             put_if_exists(client, b"kept", bytes(size), 600)
     assert client.get_many(["missing", "kept"]) == [None, b"old"]
     assert {*call("leases")} <= before
+
+
+@slow_test
+def test_put_if_exists_in_a_full_store_names_the_fix():
+    with RaftCluster(1, {"MAX_STATE_BYTES": 1 << 20}) as nodes, nodes.client() as client:
+        client.set("session", "old", ttl=60)
+        client.set("filler", "")
+        [status] = client.status()
+        client.set("filler", bytes((1 << 20) - status.state_bytes))
+        with pytest.raises(NotApplied, match=r"database space exceeded.*MAX_STATE_BYTES.*delete some keys"):
+            put_if_exists(client, b"session", b"longer", 60)
+        assert put_if_exists(client, b"session", b"new", 60), "a value of the same size needs no more space"
+
+        alarm = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=1, alarm=rpc.NOSPACE)
+        with grpc.insecure_channel(nodes.addresses[0]) as channel:  # with the alarm, the grant is refused too
+            channel.unary_unary("/etcdserverpb.Maintenance/Alarm")(alarm.SerializeToString(), timeout=30)
+        with pytest.raises(NotApplied, match="database space exceeded"):
+            put_if_exists(client, b"session", b"end", 60)
+        assert client.get("session") == b"new"
 
 
 # ---- calls with less time than others --------------------------------------------------------------------------------
