@@ -10,7 +10,7 @@ from raftkv.rpc import StatusCode
 from raftkv.wire import raft_pb2 as wire
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
-from tests.support.releases import BEFORE_APPLY, PEER_RELEASES, program_of
+from tests.support.releases import BEFORE_APPLY, BEFORE_WINDOWS, PEER_RELEASES, program_of
 
 
 @slow_test
@@ -40,4 +40,5 @@ def test_node_responds_to_ended_requests_and_to_a_ping(release, tmp_path):
         reply = on_stream(PING)
         lacks_pings = release in PEER_RELEASES[PEER_RELEASES.index(BEFORE_APPLY) :]
         assert (reply.id, reply.code, bool(reply.details)) == (7, 0, lacks_pings)
-        assert reply.status.role == ("" if release else "leader")
+        lacks_status = release in PEER_RELEASES[PEER_RELEASES.index(BEFORE_WINDOWS) :]
+        assert reply.status.role == ("" if lacks_status else "leader")
