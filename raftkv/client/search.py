@@ -580,7 +580,7 @@ def gave_up(text: str, timeout: float) -> str:
 def _leads(reply: StatusReply) -> bool:
     """Whether the client may follow this member. A new cluster's first leader has to commit a cluster id first: without
     the id, the client could not recognize its cluster once all founding members are replaced."""
-    return reply.role == "leader" and bool(reply.cluster_id)
+    return reply.role == "leader" and bool(reply.cluster_id) and not reply.disk.is_deposed
 
 
 def _parsed(data: bytes) -> StatusReply | None:

@@ -3,6 +3,9 @@
 A write that has run for `STALL_S` is a stall. The member is hung if a peer also shows that the cluster has advanced
 without it. Only then do its clients have a better member to go to, so a stall alone refuses no call.
 
+A leader asks its peers sooner, and tells its clients if it has been deposed. Behind a load balancer, they would
+otherwise keep finding it, and at `STALL_S` they have little time left to renew their locks.
+
 The writing thread holds the replica's lock, so nothing here takes that lock, or changes the term, the vote or the log.
 """
 
@@ -23,6 +26,8 @@ from raftkv.wire import raft_pb2 as wire
 log = logging.getLogger("raftkv")
 
 STALL_S: Final = 5.0
+_LEADER_POLL_S: Final = 0.8
+"""A leader asks its peers once a write has run this long. With the default timeouts, they have then elected another."""
 _SLOWER_THAN_PEER: Final = 10
 """A peer's progress counts only if the stall has lasted as long as this many of that peer's syncs. Where all disks are
 slow, some member is always the last to finish, and a write that installs a snapshot takes several syncs."""
@@ -36,6 +41,7 @@ class _Write:
     """As in `LogStorage.current_write`."""
     seconds: float = 0.0
     poll_at: float = 0.0
+    is_deposed: bool = False
 
 
 class DiskMonitor:
@@ -74,6 +80,7 @@ class DiskMonitor:
             sync_ms=max(write_ms, math.ceil(1000 * self._storage.sync_times.latest_s)),
             stalled_ms=write_ms if self.is_stalled else 0,
             is_hung=self.is_hung,
+            is_deposed=self._write.is_deposed,
         )
 
     def tick(self, now: float) -> None:
@@ -87,9 +94,8 @@ class DiskMonitor:
         self._ticked_at = now
         if self._write.seconds >= STALL_S and not self.is_stalled:
             self.is_stalled = True
-            self._poll.outcomes.clear()
             log.warning("has waited %.0f s for its disk to finish a sync: check the disk and the kernel's log", STALL_S)
-        if self.is_stalled and not self.is_hung:
+        if self._write.seconds >= _LEADER_POLL_S and not self.is_hung:
             self._compare_with_peers(now)
 
     def close(self) -> None:
@@ -101,20 +107,30 @@ class DiskMonitor:
             self.is_hung = self.is_stalled = False
 
     def _compare_with_peers(self, now: float) -> None:
+        is_leader = self._replica_status().role == "leader"
+        if (is_leader or self.is_stalled) and (peer := self._advanced_peer(now)):
+            self._write.is_deposed = is_leader
+            if self.is_stalled:
+                self.is_hung = True
+                log.warning(
+                    "is hung: the cluster has advanced without it, led by node %d; it refuses clients until its disk "
+                    "responds",
+                    peer.leader_id,
+                )
+
+    def _advanced_peer(self, now: float) -> wire.StatusReply | None:
+        """Poll the peers, and return a status that `_shows_progress`."""
         membership = self._membership()
         peers = {id: address for id, address in membership.addresses.items() if id != membership.me}
+        if not self._write.poll_at:
+            self._poll.outcomes.clear()  # they are from an earlier write
         if now >= self._write.poll_at:
             self._write.poll_at = now + status_poll.INTERVAL_S
             self._poll.ask(membership, peers)
         for status in map(self._poll.outcomes.get, peers):
             if isinstance(status, wire.StatusReply) and self._shows_progress(status, membership):
-                self.is_hung = True
-                log.warning(
-                    "is hung: the cluster has advanced without it, led by node %d; it refuses clients until its disk "
-                    "responds",
-                    status.leader_id,
-                )
-                return
+                return status
+        return None
 
     def _shows_progress(self, peer: wire.StatusReply, membership: Membership) -> bool:
         """Whether another leader has committed entries without this member, and this member's disk is the reason."""

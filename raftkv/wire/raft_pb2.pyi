@@ -821,14 +821,16 @@ class StatusReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., is_removed: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ..., load: _Optional[_Union[Load, _Mapping]] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
-    __slots__ = ("sync_ms", "stalled_ms", "is_hung")
+    __slots__ = ("sync_ms", "stalled_ms", "is_hung", "is_deposed")
     SYNC_MS_FIELD_NUMBER: _ClassVar[int]
     STALLED_MS_FIELD_NUMBER: _ClassVar[int]
     IS_HUNG_FIELD_NUMBER: _ClassVar[int]
+    IS_DEPOSED_FIELD_NUMBER: _ClassVar[int]
     sync_ms: int
     stalled_ms: int
     is_hung: bool
-    def __init__(self, sync_ms: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., is_hung: bool = ...) -> None: ...
+    is_deposed: bool
+    def __init__(self, sync_ms: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., is_hung: bool = ..., is_deposed: bool = ...) -> None: ...
 
 class Load(_message.Message):
     __slots__ = ("clients", "more_clients", "keys")

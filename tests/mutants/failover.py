@@ -14,6 +14,7 @@ _MODULES = {
     "watch_address": "client/routes.py",
     "DiskMonitor": "node/disk_monitor.py",
     "Replica": "replica/replica.py",
+    "_leads": "client/search.py",
     "race_streams": "client/watches/stream.py",
     "RemoteWatchHub": "client/watches/hub.py",
 }
@@ -47,6 +48,8 @@ FAILOVER = [
         _mutant(name, f"DiskMonitor.{method}", old, new, "tests/node/test_disk_monitor.py")
         for name, (method, old, new) in _OF_DISK_MONITOR.items()
     ),
+    _mutant("a deposed leader's ping is ignored", "Supervisor.receive", "reply.status.disk.is_deposed", "False"),
+    _mutant("a deposed leader wins a race", "_leads", " and not reply.disk.is_deposed", ""),
     _mutant("a sync follows a stall at once", "Replica._process_write", " or self._paused_until", "", _PAUSE),
     _mutant("a leader's own entries starve held writes", "Replica._may_end_pause", " or syncs_anyway", "", _PAUSE),
     Mutant(

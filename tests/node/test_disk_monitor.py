@@ -57,6 +57,19 @@ def test_member_is_hung_from_five_seconds_until_the_write_ends(member, caplog):
     assert "after 60 s" in recovered
 
 
+def test_leader_reports_that_it_is_deposed_long_before_it_is_hung(member, caplog):
+    member.peer["leader_id"] = 1
+    member.run(1.5)
+    assert not member.disk.describe().is_deposed
+    member.peer = ADVANCED
+    member.run(1)
+    assert member.disk.describe().is_deposed
+    assert (member.disk.status(), caplog.messages) == (LEADER, [])
+    member.storage.current_write = 2
+    member.run(0.1)
+    assert not member.disk.describe().is_deposed
+
+
 @pytest.mark.parametrize(
     "peer", [{"cluster_id": b"other"}, {"leader_id": 0}, {"leader_id": 1}, {"term": 2}, {"commit_index": 9}], ids=str
 )

@@ -24,7 +24,7 @@ class Connection:
     opened_at: float
     needs_greeting: bool = False
     is_misrouted: bool = False
-    """The response to the greeting did not come from the current leader."""
+    """The response to the greeting or to a ping did not come from the current leader."""
     silent_since: float = NEVER
     """Since when a ping is unanswered. On the direct route, that counts only once the leader has responded on another
     connection."""

@@ -178,7 +178,8 @@ class Supervisor:
         elif leader is not None:
             self._activate(connection)
         else:
-            self._route_retries_left = 0
+            if not reply.status.disk.is_deposed:  # else the next connection probably leads to its successor
+                self._route_retries_left = 0
             self.on_end(connection, RpcError(StatusCode.UNAVAILABLE, _NOT_LEADER), now)
 
     def _activate(self, connection: Connection) -> None:
@@ -218,7 +219,9 @@ class Supervisor:
         self.responded_at = now
         connection.silent_since = NEVER
         is_ping = reply.id == self._session.ping_id  # it proves only that the member's process lives
-        if not is_ping:
+        if is_ping:
+            connection.is_misrouted |= reply.status.disk.is_deposed
+        else:
             self.on_response(connection, now, is_success=not reply.code)
         if not self._session.receive(reply, now):
             self._search.suspect(connection.leader)

@@ -12,6 +12,8 @@ from raftkv.wire.etcd.kv_pb2 import Event, KeyValue
 ELECTION_TIMEOUT_S = 0.5
 HUNG_AFTER_S = 5.2
 """When a member reports that its disk hangs."""
+DEPOSED_AFTER_S = 2.0
+"""When a leader whose disk hangs has learned of its successor."""
 CLUSTER_ID = bytes(range(16))
 
 
@@ -67,7 +69,7 @@ class Member:
         self.address = f"member-{id}:1"
         self.term = self.leader_id = self.revision = 1
         self.is_running = self.is_in_quorum = True
-        self.is_frozen = self.reports_hang = False
+        self.is_frozen = self.reports_hang = self.is_deposed = False
         self.lag_s = 0.0
         """How long after the commit it applies a write."""
         self.history_search_s = 0.0
@@ -116,11 +118,12 @@ class Member:
             self.follow(0)
 
         self.hang_disk_unreported()
+        self.world.after(DEPOSED_AFTER_S, setattr, self, "is_deposed", self.leader_id == self.id)
         self.world.after(HUNG_AFTER_S, report)
 
     def recover(self):
         self.is_running = self.is_in_quorum = True
-        self.is_frozen = self.reports_hang = False
+        self.is_frozen = self.reports_hang = self.is_deposed = False
         self.term = self.cluster.term
         self.follow(self.cluster.leader.id)
         for key in self.cluster.changes:
@@ -164,6 +167,7 @@ class Member:
             cluster_id=CLUSTER_ID,
             members=[wire.Member(id=member.id, address=member.address) for member in self.cluster.all],
             reachability={},
+            disk={"is_deposed": self.is_deposed},
             serves_requests=True,
             state_version=STATE_VERSION,
         )

@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.client.coordination.leases import TTL_S
 from raftkv.client.race import MAX_CANDIDATES
+from tests.client.failover.members import DEPOSED_AFTER_S
 from tests.client.failover.network import BALANCED_ROUTES
 from tests.client.failover.process import simulated_process
 
@@ -65,6 +66,15 @@ def test_success_of_a_neighbour_does_not_vouch_for_a_hung_leader(process, found_
     neighbour.start(neighbour.keep_writing(pause_s=0.05))
     route(process, status=[2])
     assert writes_within(process, client, 2)
+
+
+def test_client_behind_a_proxy_leaves_a_deposed_leader_at_once_and_does_not_return():
+    with simulated_process("grpc-proxy") as process:
+        client = connected(process, status=1, calls=1)
+        route(process, calls=[1, 1, 2])
+        process.members[1].hang_disk()
+        assert writes_within(process, client, DEPOSED_AFTER_S + 0.7)
+        assert process.failures == []
 
 
 def test_new_client_that_finds_the_leader_but_connects_to_the_former_one_leaves_it(process):
