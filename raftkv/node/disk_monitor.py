@@ -27,7 +27,7 @@ log = logging.getLogger("raftkv")
 
 STALL_S: Final = 5.0
 _LEADER_POLL_S: Final = 0.8
-"""A leader asks its peers once a write has run this long. With the default timeouts, they have then elected another."""
+"""A leader asks its peers once a write has run this long. By then, they have usually elected another."""
 _SLOWER_THAN_PEER: Final = 10
 """A peer's progress counts only if the stall has lasted as long as this many of that peer's syncs. Where all disks are
 slow, some member is always the last to finish, and a write that installs a snapshot takes several syncs."""
