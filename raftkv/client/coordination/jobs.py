@@ -219,9 +219,10 @@ class _JobTicket(Ticket):
                     continue
                 if await self.pause_if_refused(error):
                     continue
-                if self.lease.trusts_clock or self.is_void() or not self._store.outage.is_transient(error):
+                if self.lease.trusts_clock or not self._store.outage.is_transient(error):
                     raise doubt or error from None
-                await self._store.outage.pause(error, backoff)
+                if not self.is_void():  # otherwise the next iteration reports the loss
+                    await self._store.outage.pause(error, backoff)
 
     async def _was_acknowledged(self) -> bool:
         """Whether an attempt with an unknown outcome has succeeded: the job is gone, though its lease has lasted."""

@@ -141,6 +141,27 @@ def test_repeated_ack_does_not_report_success_for_a_job_that_was_lost_meanwhile(
     assert queue.take(30).attempts == 2
 
 
+@pytest.mark.parametrize(("timeout", "expected"), [(NotApplied, NotHeld), (OutcomeUnknown, OutcomeUnknown)])
+def test_ack_that_waits_through_outages_ends_if_the_job_is_lost_as_an_attempt_times_out(
+    client, name, monkeypatch, timeout, expected
+):
+    async def lose_job_and_time_out(call):
+        if call.code != Code.ACK_JOB:
+            return await finish(call)
+        monkeypatch.undo()
+        await client._store.revoke(lease)
+        assert job.lost.wait(60)
+        raise timeout("no member responds", "UNAVAILABLE")
+
+    queue, finish = client.queue(name, ttl=3), client._store.finish
+    queue.put("job")
+    job = queue.take(through_outages=True)
+    lease = client.entry(job.compare().key).lease
+    monkeypatch.setattr(client._store, "finish", lose_job_and_time_out)
+    with pytest.raises(expected):
+        job.ack()
+
+
 @pytest.mark.parametrize("was_applied", [True, False], ids=["applied", "the hold was deleted"])
 def test_repeated_ack_finds_out_whether_an_attempt_that_timed_out_was_applied(client, name, monkeypatch, was_applied):
     async def lose_response(call):
