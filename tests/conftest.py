@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import tempfile
 from collections.abc import Iterator
 
 import tests.support.required_packages  # noqa: F401
@@ -44,6 +45,16 @@ if IS_COMPILED:
     def monkeypatch() -> Iterator[pytest.MonkeyPatch]:
         with Patches.context() as patches:
             yield patches
+
+
+@pytest.fixture(scope="session", autouse=True)
+def temporary_root_of_nested_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Give each pytest that a test starts another root for its temporary directories. Otherwise it deletes those of
+    earlier runs before it exits, which can take longer than the test waits."""
+    tmp_path_factory.getbasetemp()  # this run keeps the usual root
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTEST_DEBUG_TEMPROOT", root)
+        yield
 
 
 _LONGEST = (

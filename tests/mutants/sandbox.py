@@ -51,7 +51,7 @@ class Sandbox:
 
     def __init__(self) -> None:
         self._holder = tempfile.TemporaryDirectory(prefix="raftkv-mutant-", ignore_cleanup_errors=True)
-        self.directory = Path(self._holder.name)
+        self.directory = Path(self._holder.name, "copy")
         for source in [*(ROOT / name for name in _COPIED), *ROOT.glob("*.py")]:
             # With what Python has compiled, so that it need not be compiled again.
             (shutil.copytree if source.is_dir() else shutil.copy2)(source, self.directory / source.name)
@@ -142,6 +142,7 @@ class Sandbox:
         os.dup2(output, 1)
         os.dup2(output, 2)
         os.chdir(self.directory)
+        tempfile.tempdir = self._holder.name  # a run that is killed cannot delete its temporary files
         os.environ["PYTHONPATH"] = str(self.directory)
         sys.path[:] = [str(self.directory), *(path for path in sys.path if path not in ("", str(ROOT)))]
         for name in [name for name in sys.modules if name.partition(".")[0] in ("tests", "raftkv")]:
