@@ -52,7 +52,8 @@ def temporary_root_of_nested_runs(tmp_path_factory: pytest.TempPathFactory) -> I
     """Give each pytest that a test starts another root for its temporary directories. Otherwise it deletes those of
     earlier runs before it exits, which can take longer than the test waits."""
     tmp_path_factory.getbasetemp()  # this run keeps the usual root
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root, pytest.MonkeyPatch.context() as patch:
+    holder = tempfile.TemporaryDirectory(dir=os.environ.get("PYTEST_DEBUG_TEMPROOT"), ignore_cleanup_errors=True)
+    with holder as root, pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTEST_DEBUG_TEMPROOT", root)
         yield
 

@@ -142,7 +142,7 @@ class Sandbox:
         os.dup2(output, 1)
         os.dup2(output, 2)
         os.chdir(self.directory)
-        tempfile.tempdir = self._holder.name  # a run that is killed cannot delete its temporary files
+        os.environ["PYTEST_DEBUG_TEMPROOT"] = self._holder.name  # a killed run cannot delete its temporary files
         os.environ["PYTHONPATH"] = str(self.directory)
         sys.path[:] = [str(self.directory), *(path for path in sys.path if path not in ("", str(ROOT)))]
         for name in [name for name in sys.modules if name.partition(".")[0] in ("tests", "raftkv")]:
