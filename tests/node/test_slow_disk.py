@@ -88,7 +88,11 @@ def test_single_keys_are_read_during_a_sync(members, client):
 
 def test_committed_write_its_watch_and_a_range_do_not_wait_for_the_next_sync(members, client):
     leader = members.leader()
-    with client.watch("k") as watch, held_disk(leader) as disk:
+    watch = client.watch("k")
+    # The member creates the watch in the background, with a read that does wait for the sync in progress.
+    client.set("k", "watched")
+    assert next(watch).value == b"watched"
+    with watch, held_disk(leader) as disk:
         first = members.begin(leader, "SET k first")
         disk.await_sync()
         second = members.begin(leader, "SET k second")
@@ -99,7 +103,7 @@ def test_committed_write_its_watch_and_a_range_do_not_wait_for_the_next_sync(mem
         disk.await_sync()
         assert first.result().success
         assert [each.value for each in read.result().kvs] == [b"first"]
-        assert next(iter(watch)).value == b"first"
+        assert next(watch).value == b"first"
         assert client.get("k") == b"first"
         assert not second.done()
 
