@@ -32,8 +32,8 @@ OF_MEMBERS = "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSn
 OF_MEMBERS += " ControlStream Relay"
 
 
-def call(address, path, request=b"", metadata=(), credentials=None):
-    """The first response, or the error."""
+def call(address, path, request=b"", metadata=(), credentials=None, pick=next):
+    """The response that `pick` takes from the stream, or the error."""
     data = request if isinstance(request, bytes) else request.SerializeToString()
     options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
     channel = (
@@ -41,7 +41,7 @@ def call(address, path, request=b"", metadata=(), credentials=None):
     )
     with channel:
         try:
-            return next(channel.unary_stream(path)(data, timeout=30, metadata=metadata))
+            return pick(channel.unary_stream(path)(data, timeout=30, metadata=metadata))
         except grpc.RpcError as error:
             return f"{error.code().name}: {error.details()}"
 
@@ -117,9 +117,12 @@ def test_only_the_members_port_tells_a_member_the_members_addresses(alone, metad
     "fields", [{"read_index": True}, {"keep_alive": 1}, {"time_to_live": 1}, {"batch": b"x", "statuses_only": True}]
 )
 def test_clients_port_refuses_what_a_follower_asks_its_leader(alone, fields):
+    def own_reply(responses):  # the node may first announce its client address, in a reply without an id
+        return next(reply for reply in map(wire.ClientReply.FromString, responses) if reply.id == 1)
+
     def code_at(address, metadata=()):
-        response = call(address, "/RaftNode/ServeClientStream", wire.ClientRequest(id=1, **fields), metadata)
-        return wire.ClientReply.FromString(response).code
+        request = wire.ClientRequest(id=1, **fields)
+        return call(address, "/RaftNode/ServeClientStream", request, metadata, pick=own_reply).code
 
     denied = grpc.StatusCode.PERMISSION_DENIED.value[0]
     assert code_at(alone.clients) == denied
