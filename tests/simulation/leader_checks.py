@@ -94,8 +94,10 @@ class LeaderChecks(ObservedMembers):
         }
         if not is_majority(voters, granted):
             raise Violation(f"n{member} leads term {view.term} by the votes of {granted} among {set(voters)}")
-        if self.committed and not log.holds(self.committed[-1].position):
-            last = describe_entry(self.committed[-1])
+        # A delayed vote can elect a leader after a later term has committed entries. It need not have those (Figure 3).
+        required = [entry for entry in self.committed if self.committed_in.get(entry.index, entry.term) <= view.term]
+        if required and not log.holds(required[-1].position):
+            last = describe_entry(required[-1])
             raise Violation(
                 f"n{member} leads term {view.term} without the committed entry {last} (Leader Completeness)"
             )

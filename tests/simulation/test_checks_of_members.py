@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -141,6 +142,17 @@ def test_a_leader_without_a_committed_entry_is_noticed() -> None:
     cluster.checks.committed.append(entry(1, 1))
     cluster.elect(1, replica)
     with pytest.raises(Violation, match="Leader Completeness"):
+        cluster.checks.after_round(1)
+
+
+@pytest.mark.parametrize("has_earlier_entry", [True, False])
+def test_a_leader_that_a_delayed_vote_elects_needs_only_the_commits_of_earlier_terms(has_earlier_entry: bool) -> None:
+    cluster = Cluster()
+    replica = cluster.start(1, 1, [entry(1, 1)] if has_earlier_entry else [])
+    cluster.checks.committed += [entry(1, 1), entry(2, 1), entry(3, 3)]
+    cluster.checks.committed_in |= {1: 1, 2: 3, 3: 3}
+    cluster.elect(1, replica)
+    with nullcontext() if has_earlier_entry else pytest.raises(Violation, match="committed entry 1 of term 1"):
         cluster.checks.after_round(1)
 
 

@@ -94,6 +94,8 @@ class Cluster:
         """(time, event, whether it was lost). Formatted only when it is read."""
         self.leaders: dict[int, int] = {}
         """Term -> its leader."""
+        self._committed_in: dict[int, int] = {}
+        """By index: the term of the member that applied the entry first."""
         self.committed: list[Entry] = []
         """All entries that any member has applied."""
         self._config = config
@@ -380,8 +382,9 @@ class Cluster:
             first = raft.current_term not in self.leaders
             leader = self.leaders.setdefault(raft.current_term, member.id)
             self._require(leader == member.id, f"S{leader} and S{member.id} lead term {raft.current_term}")
-            if first and self.committed:
-                last = self.committed[-1]
+            # A delayed vote can elect a leader after a later term has committed entries.
+            if first and (required := [e for e in self.committed if self._committed_in[e.index] <= raft.current_term]):
+                last = required[-1]
                 self._require(raft.log.holds(last.position), f"S{member.id} leads without the committed {show(last)}")
         due = lease_due(raft)
         self._require(raft.lease == due, f"S{member.id} holds {raft.lease}, where {due} follows from the responses")
@@ -394,6 +397,7 @@ class Cluster:
             self._require(known == entry, f"S{member.id} applies {show(entry)} where {show(known)} was applied")
             return
         self.committed.append(entry)
+        self._committed_in[entry.index] = member.raft.current_term
         self.tell(f"S{member.id}: commits {show(entry)}")
         for other in self.members.values():
             lease = other.is_up and other is not member and other.has_lease(self.now)
