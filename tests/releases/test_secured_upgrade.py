@@ -9,7 +9,7 @@ from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
 from tests.support.long_tests import slow_variants
 from tests.support.processes import ROOT, unexpected_in, wait_until
-from tests.support.releases import BEFORE_APPLY, BEFORE_WINDOWS, LAST_RELEASE, PEER_RELEASES, program_of
+from tests.support.releases import BEFORE_APPLY, PEER_RELEASES, program_of
 from tests.support.rolling import has_caught_up, takes_over
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import STEADY
@@ -89,7 +89,7 @@ def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(release, tm
             wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen", 60)
             check_service()
             assert {node.status(60).version for node in cluster.nodes} == {__version__}
-            if release in (LAST_RELEASE, BEFORE_WINDOWS, BEFORE_APPLY):  # the manual promises a way back to these
+            if release in PEER_RELEASES[: PEER_RELEASES.index(BEFORE_APPLY) + 1]:  # the manual promises a way back
                 roll_out(released)
                 assert {node.status(60).version for node in cluster.nodes} == {version}
             workers.stop_and_check()

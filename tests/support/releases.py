@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "cbb31d4f18e9"
+LAST_RELEASE = "f6446e6b278c"
+BEFORE_HUNG_STATE = "cbb31d4f18e9"
+"""1.6.0, whose leader keeps claiming that role while its disk hangs."""
 BEFORE_WINDOWS = "5747ba972712"
 """1.5.0, whose nodes do not run on Windows."""
 BEFORE_APPLY = "136a45262885"
@@ -20,7 +22,7 @@ BEFORE_DEADLINES = "bc5b2ae89efc"
 """1.1.0, which lacks deadlines, quotas and priorities."""
 BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
-PEER_RELEASES = [LAST_RELEASE, BEFORE_WINDOWS, BEFORE_APPLY, BEFORE_BACKLOGS, BEFORE_SETUP]
+PEER_RELEASES = [LAST_RELEASE, BEFORE_HUNG_STATE, BEFORE_WINDOWS, BEFORE_APPLY, BEFORE_BACKLOGS, BEFORE_SETUP]
 """The releases whose nodes work with those of this version."""
 FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""

@@ -12,13 +12,10 @@ from raftkv.testing import RaftCluster
 from tests.support.hung_disks import hung_disk, node_with_hanging_disk
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
-from tests.support.releases import program_of
+from tests.support.releases import BEFORE_HUNG_STATE, program_of
 from tests.support.stalling_proxy import stalling_proxy
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
-
-BEFORE_HUNG_STATE = "cbb31d4f18e9"
-"""1.6.0. Its leader keeps claiming that role while its disk hangs, so the client gets no help from it."""
 
 
 @pytest.fixture(autouse=True)
