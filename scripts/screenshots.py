@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from raftkv import Client  # noqa: E402
-from raftkv.client.threads import start  # noqa: E402
+from raftkv.client.runtime.threads import start  # noqa: E402
 from raftkv.testing import RaftCluster  # noqa: E402
 from tests.browser import lab  # noqa: E402
 from tests.browser.chromium import Browser, Page  # noqa: E402

@@ -29,7 +29,7 @@ LAYERS = {
     "api": ("http", "standard", "relay", "native", "etcd"),
     "cli": ("cluster", "shell", "top", "commands", "etcd", "daemon"),
     "cli/cluster": ("rollout", "ssh", "members", "editing", "planning", "rendering"),
-    "client": ("coordination", "watches", "keys", "pipeline", "access"),
+    "client": ("coordination", "watches", "keys", "pipeline", "discovery", "access", "runtime"),
     "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("observation", "watches", "leases", "access"),

@@ -15,7 +15,9 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from raftkv.client.arguments import check_type
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.search import DISTANT_S, Backoff, same_cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import (
     NO_EFFECT,
@@ -28,8 +30,6 @@ from raftkv.client.failures import (
     received_error,
     split_details,
 )
-from raftkv.client.known_member import KnownMember
-from raftkv.client.search import DISTANT_S, Backoff, same_cluster
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_INCARNATION
 from raftkv.rpc import StatusCode

@@ -33,7 +33,6 @@ from raftkv.client.arguments import (
     warn_if_pattern,
 )
 from raftkv.client.base import BaseClient
-from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.leases import TTL_S, AsyncLease, OnLost
 from raftkv.client.coordination.locks import AsyncLock, plain_lock
@@ -43,6 +42,7 @@ from raftkv.client.coordination.queues import AsyncQueue, Jobs, QueueStats, stat
 from raftkv.client.coordination.schedule import Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
+from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
@@ -64,9 +64,9 @@ from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import AsyncView
 from raftkv.client.pipeline.awaiting import LoopDriver
 from raftkv.client.pipeline.calls import EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
+from raftkv.client.runtime.tasks import asyncio_loop
+from raftkv.client.runtime.threads import in_thread
 from raftkv.client.store import StoreCall
-from raftkv.client.tasks import asyncio_loop
-from raftkv.client.threads import in_thread
 from raftkv.client.users import AsyncUsers
 from raftkv.client.watches.feed import feed_opener
 from raftkv.client.watches.mirror import AsyncMirror, OnChange

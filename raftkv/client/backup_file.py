@@ -17,10 +17,10 @@ from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import NOT_DONE, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import REFUSALS, without_advice
-from raftkv.client.search import Backoff
 from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.shell import path_problem
 from raftkv.rpc import StatusCode

@@ -11,14 +11,14 @@ from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.access.profile import addresses_in, choose_target
 from raftkv.client.administration import Administration
 from raftkv.client.arguments import Seconds, checked_timeout
-from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.leases import LeaseRenewer
+from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.inheritance import TEST_ADDRESSES, keep, renewal_lock
-from raftkv.client.interrupts import call_locked
 from raftkv.client.old_nodes import StoreOfAnyRelease
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.driver import Driver
+from raftkv.client.runtime.interrupts import call_locked
 from raftkv.client.store import RemoteStore
 
 T = TypeVar("T")

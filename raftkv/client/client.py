@@ -29,7 +29,6 @@ from raftkv.client.arguments import (
     warn_if_pattern,
 )
 from raftkv.client.base import BaseClient
-from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import AsyncElection, Election
 from raftkv.client.coordination.leases import TTL_S, AsyncLease, Lease, OnLost
 from raftkv.client.coordination.locks import Lock, plain_lock
@@ -39,6 +38,7 @@ from raftkv.client.coordination.queues import AsyncQueue, Jobs, Queue, QueueStat
 from raftkv.client.coordination.schedule import Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
+from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
@@ -73,7 +73,7 @@ from raftkv.client.pipeline.calls import (
     call_of,
 )
 from raftkv.client.portal import Portal
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.client.users import Users
 from raftkv.client.watches.feed import feed_opener
 from raftkv.client.watches.mirror import AsyncMirror, Mirror, OnChange

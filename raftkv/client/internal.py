@@ -33,8 +33,8 @@ if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
 
     from raftkv.client.base import BaseClient
     from raftkv.client.client import Client
-    from raftkv.client.cluster import Cluster
     from raftkv.client.coordination.queues import AsyncJob
+    from raftkv.client.discovery.cluster import Cluster
     from raftkv.client.portal import Blocking
     from raftkv.client.store import RemoteStore
 

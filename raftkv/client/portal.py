@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 
 from raftkv.client.errors import NOT_DONE
+from raftkv.client.runtime.tasks import Task, run_blocking
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import Task, run_blocking
 
 T = TypeVar("T")
 

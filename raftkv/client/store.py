@@ -21,8 +21,7 @@ from weakref import WeakMethod
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.client.arguments import Seconds, checked_ttl
-from raftkv.client.background import Background
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import (
     NOT_DONE,
     NOT_READ,
@@ -39,8 +38,9 @@ from raftkv.client.keys.lost_response import read_again
 from raftkv.client.keys.transactions import Exists, Put, puts_in, transaction_request
 from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
-from raftkv.client.tasks import Scheduler, Signal, Task, current_scheduler
-from raftkv.client.waiting import NEVER
+from raftkv.client.runtime.background import Background
+from raftkv.client.runtime.tasks import Scheduler, Signal, Task, current_scheduler
+from raftkv.client.runtime.waiting import NEVER
 from raftkv.protocol import errors
 from raftkv.protocol.client_identity import process_name
 from raftkv.protocol.operations import MAX_TTL_S, Operation

@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
+from raftkv.client.discovery.routes import NO_RELAY
 from raftkv.client.failures import AT_LIMIT, Cause
-from raftkv.client.routes import NO_RELAY
 from raftkv.doctor.finding_table import CRITICAL, NOTICE, WARNING
 from raftkv.doctor.report import Finding, lease_wait_text, sentence
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness

@@ -10,7 +10,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from raftkv.client.failures import OTHER_CLUSTER
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember, examine
 from raftkv.protocol.member_call import Done

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.administration import Administration, NodeStatus, without_vote, witnesses
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.routes import ATTEMPTS_PER_MEMBER
 from raftkv.client.failures import NO_FAILURE, Cause, MemberFailure, member_failure
 from raftkv.client.internal import cluster_of
-from raftkv.client.known_member import KnownMember
-from raftkv.client.routes import ATTEMPTS_PER_MEMBER
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.protocol.metric_table import check_declared
 from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode

@@ -13,10 +13,10 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError
 
 from raftkv.client.access.access import Access
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import NotApplied
-from raftkv.client.known_member import KnownMember
-from raftkv.client.search import Backoff
 from raftkv.peers.belonging.types import NoLeader, NoMajority, Search
 from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER, entry_of
 from raftkv.rpc.errors import RpcError

@@ -142,7 +142,8 @@ def test_change_refused_for_the_moment_is_retried(cluster: FakeCluster, client: 
 
 
 def test_change_not_possible_in_time_has_not_been_made(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.client.cluster.SHORTEST_ATTEMPT_S", 10.0)  # so that the last one gets a response, too
+    # So that the last attempt gets a response, too.
+    monkeypatch.setattr("raftkv.client.discovery.cluster.SHORTEST_ATTEMPT_S", 10.0)
     cluster.change_refusals.extend([BUSY] * 1000)
     with (
         Client(cluster.addresses, timeout=20.5) as client,

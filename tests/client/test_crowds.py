@@ -9,17 +9,17 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import Client, NotApplied
+from raftkv.client.discovery.routes import cut_off_from_leader
+from raftkv.client.discovery.search import Search
 from raftkv.client.pipeline.calls import GET, PendingCall
 from raftkv.client.pipeline.session import ClientSession
 from raftkv.client.pipeline.supervisor import Supervisor
-from raftkv.client.routes import cut_off_from_leader
-from raftkv.client.search import Search
 from raftkv.protocol.member_call import CONNECT_S
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.tls.secure_socket import SecureSocket
 from raftkv.wire.raft_pb2 import Member, StatusReply
-from tests.client.test_search import OneThread
+from tests.client.discovery.test_search import OneThread
 from tests.client.timeouts import timeout_of
 from tests.support.certificates import Authority
 from tests.support.fake_cluster import FakeCluster
@@ -58,7 +58,7 @@ class Members:
 @pytest.fixture
 def members(monkeypatch):
     members = Members()
-    for module in ("search", "routes"):
+    for module in ("discovery.search", "discovery.routes"):
         monkeypatch.setattr(f"raftkv.client.{module}.monotonic", lambda: members.now)
     return members
 

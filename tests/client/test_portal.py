@@ -18,7 +18,7 @@ import pytest
 
 from raftkv import Absent, Client, Error, Get, NotApplied, OutcomeUnknown, Put
 from raftkv.client.pipeline import driver
-from raftkv.client.tasks import Signal
+from raftkv.client.runtime.tasks import Signal
 from tests.client.pipeline.together import in_one_message
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
 from tests.support.fake_cluster import FakeCluster, hang
@@ -261,7 +261,7 @@ def test_close_ends_the_calls_of_other_threads(cluster):
 def test_outcome_of_a_write_in_flight_is_unknown_if_the_client_is_closed(cluster, monkeypatch, closer):
     """Even if a callback still occupies the client's thread, which has to end the write."""
     monkeypatch.setattr(driver, "CLOSE_S", 0.01)
-    monkeypatch.setattr("raftkv.client.background._END_S", 0.05)
+    monkeypatch.setattr("raftkv.client.runtime.background._END_S", 0.05)
     client, outcomes, begun, closed = Client(cluster.addresses), SimpleQueue(), threading.Event(), threading.Event()
     client.put("key", "1")
     cluster.next_calls(hang)
@@ -315,7 +315,7 @@ def test_response_that_arrives_just_before_the_end_is_returned(portal):
 
 
 def test_close_ends_a_thread_that_has_only_just_been_started(cluster, monkeypatch):
-    monkeypatch.setattr("raftkv.client.background._END_S", 0.05)
+    monkeypatch.setattr("raftkv.client.runtime.background._END_S", 0.05)
     client, starting, outcomes = Client(cluster.addresses), SimpleQueue(), SimpleQueue()
 
     def call():

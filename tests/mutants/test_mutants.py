@@ -42,7 +42,9 @@ def other(n):
     return n > 0
 '''
 HARMLESS = Mutant(
-    "harmless", (Patch("client/clock.py", "now", "return", "pass\nreturn"),), ("tests/raft/tracker/test_lease.py",)
+    "harmless",
+    (Patch("client/runtime/clock.py", "now", "return", "pass\nreturn"),),
+    ("tests/raft/tracker/test_lease.py",),
 )
 
 
@@ -141,7 +143,7 @@ def test_tests_that_cannot_run_kill_no_mutant(worker) -> None:
 
 @slow_test
 def test_a_patch_that_does_not_fit_is_reported(worker) -> None:
-    verdict = worker(judge, replace(HARMLESS, patches=(Patch("client/clock.py", "now", "gone", ""),)))
+    verdict = worker(judge, replace(HARMLESS, patches=(Patch("client/runtime/clock.py", "now", "gone", ""),)))
     assert not verdict.killers
     assert "the patch does not fit" in verdict.outcome
 

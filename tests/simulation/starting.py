@@ -120,7 +120,7 @@ class Starter:
 
 
 class _Peers:
-    """Stands for `raftkv.client.cluster.Cluster`."""
+    """Stands for `raftkv.client.discovery.cluster.Cluster`."""
 
     search = SimpleNamespace(members=())
     timeout = 0.0

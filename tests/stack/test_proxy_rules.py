@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv import OutcomeUnknown
-from raftkv.client.known_member import KnownMember
+from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.pipeline.connection import GREETING
 from raftkv.client.pipeline.supervisor import Supervisor
 from raftkv.protocol.member_call import MemberCall

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.client.backup_file import BackupInfo, earlier_backups
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.errors import NotApplied
-from raftkv.client.known_member import KnownMember
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest

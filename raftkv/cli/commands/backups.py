@@ -23,7 +23,7 @@ from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied, OutcomeUnknown
 from raftkv.client.internal import cluster_of
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.protocol.metric_table import METRICS
 from raftkv.protocol.progress import TransientLine
 from raftkv.protocol.shell import path_problem

@@ -10,11 +10,11 @@ from raftkv.cli.commands.programs import Held, environment_of
 from raftkv.cli.responses import Value
 from raftkv.cli.words import UsageError, to_text
 from raftkv.client.client import Client
-from raftkv.client.clock import now
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.internal import run_on_store
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import sleep
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import sleep
 
 ACTIONS: Final = """\
 LEASE GRANT seconds   create a lease, and print its id

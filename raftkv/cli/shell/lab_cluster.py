@@ -17,12 +17,12 @@ from raftkv.cli.responses import Value
 from raftkv.cli.shell.command_table import ParsedCommand, find
 from raftkv.cli.words import UsageError, to_text
 from raftkv.client.client import Client, NodeStatus, NotApplied, OutcomeUnknown
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.search import Backoff, gave_up
 from raftkv.client.errors import NOT_DONE, NOT_READ
 from raftkv.client.failures import NO_EFFECT, Cause, member_failure, received_error
 from raftkv.client.internal import cluster_of
-from raftkv.client.known_member import KnownMember
-from raftkv.client.search import Backoff, gave_up
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.protocol.addresses import are_same
 from raftkv.protocol.lab import LAB_STATUS, LAB_VERSION
 from raftkv.rpc import StatusCode

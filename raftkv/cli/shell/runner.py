@@ -26,7 +26,7 @@ from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
 from raftkv.client.failures import Cause
 from raftkv.client.internal import cluster_of, parts_of, reopened, settings_of
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.doctor.report import Report
 from raftkv.protocol.progress import TransientLine
 

@@ -18,9 +18,9 @@ from raftkv.cli.streams import enable_escape_sequences, is_terminal, open_keyboa
 from raftkv.cli.top.picture import Screen, draw, leader_of
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.client import Client
+from raftkv.client.discovery.routes import ATTEMPTS_PER_MEMBER
 from raftkv.client.errors import NotApplied
 from raftkv.client.internal import cluster_of
-from raftkv.client.routes import ATTEMPTS_PER_MEMBER
 from raftkv.protocol.member_call import Done, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError

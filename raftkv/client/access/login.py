@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftkv.client.failures import FailureKind, is_token_refused, kind_of
-from raftkv.client.interrupts import call_locked
+from raftkv.client.runtime.interrupts import call_locked
 from raftkv.protocol import status_login
 from raftkv.protocol.member_call import MemberCall, OpenedStream
 from raftkv.rpc import StatusCode

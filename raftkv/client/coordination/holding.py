@@ -18,9 +18,9 @@ from raftkv.client.coordination.leases import INHERITED, LeaseRenewer, OnLost
 from raftkv.client.coordination.tickets import Stop, Ticket, WaitQueue
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.inheritance import keep, renewal_lock
-from raftkv.client.interrupts import call_locked
 from raftkv.client.portal import Blocking, Portal
-from raftkv.client.tasks import asyncio_loop
+from raftkv.client.runtime.interrupts import call_locked
+from raftkv.client.runtime.tasks import asyncio_loop
 from raftkv.rpc.sockets.portable import current_caller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 

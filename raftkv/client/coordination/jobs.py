@@ -17,12 +17,12 @@ from raftkv.client.arguments import Seconds, as_seconds, checked_ttl
 from raftkv.client.coordination.holding import AsyncHolding, Holding, closing
 from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, OnLost
 from raftkv.client.coordination.tickets import Ticket
+from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import NOT_DONE, Error, OutcomeUnknown, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec, Functions
 from raftkv.client.pipeline.calls import CALL
-from raftkv.client.search import Backoff
+from raftkv.client.runtime.tasks import Signal
 from raftkv.client.store import StoreCall
-from raftkv.client.tasks import Signal
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import encode_arguments
 from raftkv.protocol.queue_keys import (

@@ -30,18 +30,18 @@ from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final, cast
 
-from raftkv.client.background import poll
-from raftkv.client.clock import now
 from raftkv.client.coordination.activity import Reporter
 from raftkv.client.coordination.loop_monitor import LoopMonitor
 from raftkv.client.coordination.loss import AsyncLoss, Loss
+from raftkv.client.discovery.outage import STALL
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
 from raftkv.client.failures import REFUSALS
-from raftkv.client.outage import STALL
 from raftkv.client.portal import Blocking, Portal
+from raftkv.client.runtime.background import poll
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import Signal, running_loop, sleep
+from raftkv.client.runtime.waiting import call_soon
 from raftkv.client.store import RemoteStore, new_lease_id
-from raftkv.client.tasks import Signal, running_loop, sleep
-from raftkv.client.waiting import call_soon
 from raftkv.protocol.requests import NOT_RENEWED, REPORT_INTERVAL_S
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.portable import start_thread

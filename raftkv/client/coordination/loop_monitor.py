@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final, Generic, TypeVar
 
-from raftkv.client.waiting import call_soon
+from raftkv.client.runtime.waiting import call_soon
 
 T = TypeVar("T")
 

@@ -11,8 +11,8 @@ import threading
 from collections.abc import Callable
 from typing import Literal
 
-from raftkv.client.tasks import Signal
-from raftkv.client.waiting import NEVER
+from raftkv.client.runtime.tasks import Signal
+from raftkv.client.runtime.waiting import NEVER
 
 
 class _LossEvent:

@@ -11,8 +11,8 @@ from typing import Final
 from raftkv.client.arguments import check_function
 from raftkv.client.coordination.locks import AsyncLock
 from raftkv.client.errors import Error
+from raftkv.client.runtime.tasks import sleep
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import sleep
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _AGAIN_S: Final = 0.2

@@ -17,14 +17,14 @@ from typing import Final
 from uuid import uuid4
 
 from raftkv.client.arguments import check_function
-from raftkv.client.clock import now
 from raftkv.client.coordination.activity import Activity
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.coordination.locks import AsyncLock
 from raftkv.client.coordination.tickets import POLL_S, Stop, checked_stop
+from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotHeld, WrongType
-from raftkv.client.search import Backoff
-from raftkv.client.tasks import Signal, Task, sleep
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import Signal, Task, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import SCHEDULE_MARK
 from raftkv.rpc.sockets.portable import has_green_threads

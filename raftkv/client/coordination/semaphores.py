@@ -17,8 +17,8 @@ from raftkv.client.coordination.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.locks import AsyncLock, Lock
 from raftkv.client.errors import NotHeld
 from raftkv.client.inheritance import renewal_lock
-from raftkv.client.interrupts import call_locked
 from raftkv.client.keys.entries import checked_number
+from raftkv.client.runtime.interrupts import call_locked
 from raftkv.protocol.lock_keys import PERMIT, Claim
 
 

@@ -16,14 +16,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
-from raftkv.client.clock import now
 from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, Undo
+from raftkv.client.discovery.search import Backoff, gave_up
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld, WrongType
 from raftkv.client.failures import REFUSALS
 from raftkv.client.pipeline.calls import CALL, Applied
-from raftkv.client.search import Backoff, gave_up
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import Signal, sleep
 from raftkv.client.store import StoreCall, new_lease_id, this_process
-from raftkv.client.tasks import Signal, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.operations import encode_arguments
 from raftkv.rpc import StatusCode

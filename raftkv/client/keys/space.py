@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from raftkv.client.arguments import as_bytes
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.runtime.tasks import sleep
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import sleep
 from raftkv.protocol.key_ranges import LARGE_DELETION, describe_keys, prefix_range
 from raftkv.protocol.operations import OUTDATED, Code, encode_arguments
 from raftkv.protocol.signatures import SetQuota

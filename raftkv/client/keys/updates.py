@@ -20,8 +20,8 @@ from raftkv.client.arguments import Seconds, checked_key, checked_ttl
 from raftkv.client.errors import NotApplied, WrongType
 from raftkv.client.keys.entries import Entry, entries_of
 from raftkv.client.keys.transactions import Absent, Delete, Put, Text, Unchanged, transaction_request
+from raftkv.client.runtime.tasks import Signal, sleep
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import Signal, sleep
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 

@@ -8,11 +8,11 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall, as_lone
 from raftkv.client.pipeline.driver import IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
-from raftkv.client.tasks import EVENT_LOOP, RUNNER, asyncio_loop, wake_tasks
-from raftkv.client.waiting import NEVER, call_soon
+from raftkv.client.runtime.tasks import EVENT_LOOP, RUNNER, asyncio_loop, wake_tasks
+from raftkv.client.runtime.waiting import NEVER, call_soon
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
 

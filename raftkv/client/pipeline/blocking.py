@@ -17,14 +17,14 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
 
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall, as_lone, call_of
 from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, QUIET_S, TICK_S, Driver
 from raftkv.client.pipeline.futures import CallFuture, Futures
-from raftkv.client.tasks import CALLERS_THREAD, RUNNER
-from raftkv.client.threads import why_own_thread
-from raftkv.client.waiting import NEVER, Mailbox, Wakeup, callers_wakeup
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.tasks import CALLERS_THREAD, RUNNER
+from raftkv.client.runtime.threads import why_own_thread
+from raftkv.client.runtime.waiting import NEVER, Mailbox, Wakeup, callers_wakeup
+from raftkv.client.runtime.worker import Worker
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import received_error
-from raftkv.client.tasks import Signal
+from raftkv.client.runtime.tasks import Signal
 from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftkv.client.known_member import KnownMember, Route
+from raftkv.client.discovery.known_member import KnownMember, Route
 from raftkv.client.pipeline.session import ClientSession
-from raftkv.client.waiting import NEVER
+from raftkv.client.runtime.waiting import NEVER
 from raftkv.protocol.member_call import OpenedStream
 from raftkv.protocol.relay import PING
 from raftkv.wire.raft_pb2 import ClientRequest

@@ -30,18 +30,18 @@ from typing import Any, Final, TypeVar, cast
 from google.protobuf.message import DecodeError
 
 from raftkv.client.arguments import NO_TIMEOUT_S
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.discovery.outage import Outage
 from raftkv.client.errors import NotApplied
 from raftkv.client.failures import CodeName
-from raftkv.client.interrupts import IoState
-from raftkv.client.outage import Outage
 from raftkv.client.pipeline.calls import CALL, KINDS, PENDING, READ, WRITE, LoneCall, PendingCall
 from raftkv.client.pipeline.circuit_breaker import CircuitBreaker
 from raftkv.client.pipeline.connection import GREETING, Connection
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
 from raftkv.client.pipeline.supervisor import SLOW_S, Supervisor
-from raftkv.client.waiting import NEVER
-from raftkv.client.worker import CLOSED
+from raftkv.client.runtime.interrupts import IoState
+from raftkv.client.runtime.waiting import NEVER
+from raftkv.client.runtime.worker import CLOSED
 from raftkv.protocol.operations import Code
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic

@@ -20,7 +20,7 @@ from weakref import WeakSet
 
 from raftkv.client.errors import Error
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.worker import Worker
 from raftkv.rpc.sockets.portable import has_green_threads
 
 _LOG: Final = logging.getLogger("concurrent.futures")

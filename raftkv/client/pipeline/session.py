@@ -34,6 +34,7 @@ from itertools import chain, takewhile
 from math import inf
 from typing import Any, Final
 
+from raftkv.client.discovery.search import Backoff
 from raftkv.client.failures import NO_EFFECT, CodeName, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
 from raftkv.client.pipeline.calls import (
@@ -56,7 +57,6 @@ from raftkv.client.pipeline.calls import (
     keys_of,
 )
 from raftkv.client.pipeline.responses import CODE_NAMES
-from raftkv.client.search import Backoff
 from raftkv.protocol import errors
 from raftkv.protocol.operations import (
     ASK_AGAIN,

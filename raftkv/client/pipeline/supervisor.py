@@ -14,17 +14,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.client.debug_log import loggable
+from raftkv.client.discovery.debug_log import loggable
+from raftkv.client.discovery.known_member import KnownMember, Route
+from raftkv.client.discovery.race import MAX_CANDIDATES, ConnectionRace, TimeoutBackoff
+from raftkv.client.discovery.search import SHORTEST_ATTEMPT_S, Search, gave_up
 from raftkv.client.failures import CodeName, FailureKind, kind_of
-from raftkv.client.known_member import KnownMember, Route
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.connection import GREETING, Connection
 from raftkv.client.pipeline.responses import CODE_NAMES
 from raftkv.client.pipeline.session import ClientSession
-from raftkv.client.race import MAX_CANDIDATES, ConnectionRace, TimeoutBackoff
-from raftkv.client.search import SHORTEST_ATTEMPT_S, Search, gave_up
-from raftkv.client.waiting import NEVER
-from raftkv.client.worker import CLOSED
+from raftkv.client.runtime.waiting import NEVER
+from raftkv.client.runtime.worker import CLOSED
 from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from raftkv.client.errors import Compacted, Error
+from raftkv.client.runtime.tasks import Signal
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import Signal
 from raftkv.client.watches.hub import RemoteWatcher, Replaced, hub_of
 from raftkv.wire.etcd.kv_pb2 import Event
 

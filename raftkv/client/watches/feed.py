@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final, Literal, NamedTuple
 
-from raftkv.client.clock import now
+from raftkv.client.discovery.search import gave_up
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.keys.entries import checked_number
-from raftkv.client.search import gave_up
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import Signal, spawn
+from raftkv.client.runtime.waiting import NEVER
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import Signal, spawn
-from raftkv.client.waiting import NEVER
 from raftkv.client.watches.hub import RemoteWatcher, RemoteWatchHub, Replaced, hub_of
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import kv_pb2 as kv

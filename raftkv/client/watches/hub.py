@@ -18,16 +18,16 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakMethod
 
-from raftkv.client.background import poll
-from raftkv.client.clock import now
+from raftkv.client.discovery.outage import STALL
+from raftkv.client.discovery.race import TimeoutBackoff
+from raftkv.client.discovery.routes import may_be_relayed, watch_address
+from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.failures import IF_REPLACED, OTHER_CLUSTER, Cause, FailureKind, kind_of, plain, received_error
-from raftkv.client.outage import STALL
-from raftkv.client.race import TimeoutBackoff
-from raftkv.client.routes import may_be_relayed, watch_address
-from raftkv.client.search import Backoff
+from raftkv.client.runtime.background import poll
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import Signal, Task, current_scheduler, sleep, spawn
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import Signal, Task, current_scheduler, sleep, spawn
 from raftkv.client.watches.stream import MemberStream, StreamEnded, race_streams
 from raftkv.protocol.key_ranges import describe_keys, quoted
 from raftkv.protocol.operations import DENIED

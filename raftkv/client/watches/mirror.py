@@ -14,8 +14,8 @@ from raftkv.client.arguments import Seconds, as_bytes, check_function, checked_m
 from raftkv.client.errors import NOT_READ, Error, NotApplied
 from raftkv.client.inheritance import WITH_CALLBACKS, keep
 from raftkv.client.portal import Portal
-from raftkv.client.tasks import Signal, Task, spawn
-from raftkv.client.threads import in_thread
+from raftkv.client.runtime.tasks import Signal, Task, spawn
+from raftkv.client.runtime.threads import in_thread
 from raftkv.client.watches.feed import Event, Feed
 
 _LOG: Final = logging.getLogger(__name__)

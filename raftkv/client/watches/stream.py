@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from raftkv.client.debug_log import loggable
-from raftkv.client.race import MAX_CANDIDATES, ConnectionRace
-from raftkv.client.tasks import Signal, current_scheduler
-from raftkv.client.waiting import Wakeup
+from raftkv.client.discovery.debug_log import loggable
+from raftkv.client.discovery.race import MAX_CANDIDATES, ConnectionRace
+from raftkv.client.runtime.tasks import Signal, current_scheduler
+from raftkv.client.runtime.waiting import Wakeup
 from raftkv.protocol.member_call import CONNECT_S, OpenStream
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError

@@ -10,7 +10,7 @@ from typing import Any, cast
 from raftkv.client.arguments import Seconds, as_seconds
 from raftkv.client.errors import NotApplied
 from raftkv.client.portal import Blocking, Portal
-from raftkv.client.tasks import Scheduler, current_scheduler
+from raftkv.client.runtime.tasks import Scheduler, current_scheduler
 from raftkv.client.watches.feed import Event, Feed
 from raftkv.rpc.clock import monotonic
 

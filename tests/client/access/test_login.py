@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import AsyncClient, Client, NotApplied
-from raftkv.client import search
 from raftkv.client.access import login
 from raftkv.client.access.access import make_access
+from raftkv.client.discovery import search
 from raftkv.client.failures import is_token_refused
 from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
@@ -139,7 +139,7 @@ def test_status_waits_for_members_that_check_the_password_slowly(cluster, users,
         return really_wait(worker, mailbox, until - skipped_s)
 
     users.before_login = lambda: (is_checking.set(), may_respond.wait(60))
-    for module in "cluster", "access.login":
+    for module in "discovery.cluster", "access.login":
         monkeypatch.setattr(f"raftkv.client.{module}.monotonic", lambda: monotonic() + skipped_s)
     with Client(cluster.addresses, timeout=120, user="alice", password=SECRET) as client:
         really_wait = type(client._cluster.worker).wait

@@ -49,7 +49,7 @@ class Site:
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     for name in "_FILES_S", "_FILES_IN_OUTAGE_S":
-        monkeypatch.setattr(f"raftkv.client.search.{name}", 0.05)
+        monkeypatch.setattr(f"raftkv.client.discovery.search.{name}", 0.05)
     with ExitStack() as stack:
         yield Site(tmp_path, stack)
 

@@ -11,9 +11,9 @@ import pytest
 
 from raftkv import AsyncClient, NotApplied
 from raftkv.cli.commands.options import lease_id
-from raftkv.client import clock as clock_module
 from raftkv.client.coordination import leases
 from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer
+from raftkv.client.runtime import clock as clock_module
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.real_nodes import call_lease
 from tests.support.long_tests import quick_test, slow_test

@@ -15,9 +15,9 @@ from raftkv import AsyncClient, Client, NotApplied
 from raftkv.cli.admin import CONFIRMATION
 from raftkv.client.access import login
 from raftkv.client.coordination import leases
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.outage import Outage
 from raftkv.client.failures import CONNECTION_REFUSED, NO_FAILURE, OTHER_CLUSTER
-from raftkv.client.known_member import KnownMember
-from raftkv.client.outage import Outage
 from raftkv.client.pipeline import driver
 from raftkv.client.pipeline.supervisor import Supervisor
 from tests.client.timeouts import timeout_of

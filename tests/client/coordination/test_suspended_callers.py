@@ -8,8 +8,8 @@ from uuid import uuid4
 import pytest
 
 from raftkv import Client
-from raftkv.client import worker
 from raftkv.client.coordination import leases
+from raftkv.client.runtime import worker
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 

@@ -4,12 +4,12 @@ from contextlib import contextmanager
 from functools import partial
 
 from raftkv import Client, Error
-from raftkv.client import clock
 from raftkv.client.access import access
 from raftkv.client.coordination.leases import TTL_S, KeptLease
 from raftkv.client.pipeline import blocking
 from raftkv.client.pipeline.calls import PendingCall
-from raftkv.client.tasks import sleep
+from raftkv.client.runtime import clock
+from raftkv.client.runtime.tasks import sleep
 from raftkv.client.watches.hub import RemoteWatcher, hub_of
 from raftkv.protocol.operations import Code
 from tests.client.failover.network import ModelStream, Network

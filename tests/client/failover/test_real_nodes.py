@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from raftkv import Client
-from raftkv.client.search import Search
+from raftkv.client.discovery.search import Search
 from raftkv.testing import RaftCluster
 from tests.support.hung_disks import hung_disk, node_with_hanging_disk
 from tests.support.long_tests import slow_test

@@ -28,7 +28,7 @@ def node():
 @pytest.fixture
 def proxy(node, monkeypatch):
     monkeypatch.setattr(supervisor, "_SILENCE_S", 0.2)
-    monkeypatch.setattr("raftkv.client.search.Search.learn", lambda *_: None)  # the proxy is the only route
+    monkeypatch.setattr("raftkv.client.discovery.search.Search.learn", lambda *_: None)  # the proxy is the only route
     monkeypatch.setattr(Stream, "_max_silent_intervals", 10**6)  # the transport's own, later timeout
     monkeypatch.setattr("raftkv.rpc.grpcio.stream._PING_TIMEOUT_MS", 10**6)
     with stalling_proxy(node.addresses[0]) as proxy:

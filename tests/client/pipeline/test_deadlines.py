@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-import raftkv.client.search
+import raftkv.client.discovery.search
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
 from raftkv.rpc.stream import Stream
 from tests.client.pipeline.together import script
@@ -30,7 +30,7 @@ def way(request: pytest.FixtureRequest) -> type[Client]:
 @pytest.fixture(autouse=True)
 def slow_searches(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("FIRST_ROUND_S", "LONGEST_ROUND_S", "_SILENCE_S"):
-        monkeypatch.setattr(raftkv.client.search, name, ENDLESS)
+        monkeypatch.setattr(raftkv.client.discovery.search, name, ENDLESS)
     monkeypatch.setattr(Stream, "_max_silent_intervals", 3600)  # a connection that was given up would end a call too
 
 

@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from raftkv.client.client import Client, NotApplied, OutcomeUnknown
-from raftkv.client.search import Backoff
+from raftkv.client.discovery.search import Backoff
 from raftkv.protocol import errors
 from raftkv.protocol.operations import ASK_AGAIN, Result, Status, decode_batch
 from raftkv.rpc.errors import RpcError

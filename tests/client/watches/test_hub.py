@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.client.access.access import PLAIN
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.outage import Outage
 from raftkv.client.errors import NotApplied
-from raftkv.client.known_member import KnownMember
-from raftkv.client.outage import Outage
 from raftkv.client.watches import hub as hub_module
 from raftkv.client.watches.hub import RemoteWatcher, RemoteWatchHub
 from raftkv.client.watches.stream import StreamEnded

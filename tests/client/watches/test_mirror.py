@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 from raftkv import AsyncClient, Delete, NotApplied, OutcomeUnknown, Put
-from raftkv.client.clock import now
+from raftkv.client.runtime.clock import now
 from raftkv.client.watches.hub import hub_of
 from tests.client.watches.compaction import compact
 from tests.support.long_tests import LONG, slow_test

@@ -13,15 +13,15 @@ from contextvars import Context
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-import raftkv.client.background
-import raftkv.client.clock
-import raftkv.client.cluster
+import raftkv.client.discovery.cluster
+import raftkv.client.discovery.search
 import raftkv.client.pipeline.driver
-import raftkv.client.search
+import raftkv.client.runtime.background
+import raftkv.client.runtime.clock
 import raftkv.client.watches.stream
 import raftkv.protocol.member_call
-from raftkv.client.waiting import NEVER, Mailbox
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.waiting import NEVER, Mailbox
+from raftkv.client.runtime.worker import Worker
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from tests.simulation.world import World, replaced
@@ -62,10 +62,10 @@ def client_surroundings(world: World) -> Iterator[None]:
     changes += [(module, "monotonic", time.monotonic) for module in modules if hasattr(module, "monotonic")]
     changes += [(module, "random", randomness) for module in modules if hasattr(module, "random")]
     changes += [
-        (raftkv.client.clock, "_read", lambda: present().clock.with_suspends()),
-        (raftkv.client.cluster, "Worker", ClientThread),
-        (raftkv.client.background, "Worker", ClientThread),
-        (raftkv.client.search, "avoid", lambda _: None),  # a simulated name has one address
+        (raftkv.client.runtime.clock, "_read", lambda: present().clock.with_suspends()),
+        (raftkv.client.discovery.cluster, "Worker", ClientThread),
+        (raftkv.client.runtime.background, "Worker", ClientThread),
+        (raftkv.client.discovery.search, "avoid", lambda _: None),  # a simulated name has one address
         (raftkv.client.pipeline.driver, "TICK_S", _WORKER_TICK_S),
         *((module, "Stream", SimulatedStream) for module in modules if hasattr(module, "Stream")),
         # The real one has the host's name and the process id, whose lengths would change the sizes of entries.

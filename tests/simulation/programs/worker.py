@@ -10,9 +10,9 @@ from random import Random
 
 from raftkv.client.access.access import Access
 from raftkv.client.async_client import AsyncClient
-from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.holding import AsyncHolding
+from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotHeld
 from raftkv.state.auth.auth import Auth
 from tests.simulation.programs.cache import use_cache

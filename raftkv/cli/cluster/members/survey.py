@@ -9,10 +9,10 @@ from typing import Final
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.client.access.access import Access
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.failures import REFUSALS, Cause, member_failure
-from raftkv.client.known_member import KnownMember
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError

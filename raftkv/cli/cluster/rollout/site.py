@@ -50,7 +50,7 @@ from raftkv.client.access.layout import ADMIN
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
 from raftkv.client.internal import add_new_member
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 
 _INSPECTOR: Final = "inspect_python.py"
 

@@ -20,7 +20,7 @@ from typing import Final
 from raftkv.cli.arguments import WrongUsage, ssh_options
 from raftkv.cli.cluster.ssh.connections import Connection, Connections, SshFailed, spawn
 from raftkv.cli.program import Failed
-from raftkv.client.threads import start
+from raftkv.client.runtime.threads import start
 from raftkv.doctor.remedies import commands_with_route
 from raftkv.protocol.addresses import is_loopback, is_numeric
 from raftkv.protocol.platforms import Unsupported, require_posix

@@ -46,7 +46,7 @@ async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
     """Like `asyncio.to_thread`, but always in a new thread. If the caller is cancelled, the function still runs to its
     end. With `to_thread`, it would occupy a thread of the event loop's pool until then. Raises NotApplied if the system
     cannot start a thread. `to_thread` would fail too, but only after queueing the function, which might run later."""
-    from raftkv.client.tasks import (
+    from raftkv.client.runtime.tasks import (
         EVENT_LOOP,
         RUNNER,
         Signal,

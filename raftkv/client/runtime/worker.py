@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raftkv.client.inheritance import forks
-from raftkv.client.waiting import NEVER, Mailbox, Wakeup
+from raftkv.client.runtime.waiting import NEVER, Mailbox, Wakeup
 from raftkv.rpc.clock import monotonic
 
 T = TypeVar("T")
@@ -30,7 +30,7 @@ _LONGEST_S: Final = 3600.0
 """The longest time that the thread waits for `wake`."""
 _PAUSE_S: Final = 0.1
 """How long the thread pauses after an exception in a step or a job."""
-_LOG: Final = logging.getLogger(__name__)
+_LOG: Final = logging.getLogger("raftkv.client.worker")
 
 
 class Worker:

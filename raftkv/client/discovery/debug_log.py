@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.client.access.relay import RelayAddress
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.worker import Worker
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 

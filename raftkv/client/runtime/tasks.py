@@ -17,13 +17,13 @@ from functools import partial
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from raftkv.client.errors import NotApplied
-from raftkv.client.waiting import NEVER, Mailbox, call_soon
+from raftkv.client.runtime.waiting import NEVER, Mailbox, call_soon
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import has_greenlets
 
 T = TypeVar("T")
 
-_LOG: Final = logging.getLogger(__name__)
+_LOG: Final = logging.getLogger("raftkv.client.tasks")
 
 
 class Runner(Protocol):

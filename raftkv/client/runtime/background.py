@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.client.errors import NOT_DONE, NotApplied
-from raftkv.client.tasks import RUNNER, Signal, Task
-from raftkv.client.waiting import NEVER, Mailbox
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.tasks import RUNNER, Signal, Task
+from raftkv.client.runtime.waiting import NEVER, Mailbox
+from raftkv.client.runtime.worker import Worker
 from raftkv.rpc.clock import monotonic
 
 _END_S: Final = 1.0

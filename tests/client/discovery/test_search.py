@@ -14,9 +14,9 @@ import grpc
 import pytest
 
 from raftkv.client.client import Client, NotApplied
+from raftkv.client.discovery.search import Search
 from raftkv.client.failures import Cause, member_failure
-from raftkv.client.search import Search
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.worker import Worker
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.stream import Stream
@@ -61,7 +61,7 @@ def test_addresses_where_nobody_listens_are_skipped(cluster: FakeCluster, way: t
 
 def test_hanging_member_does_not_delay_the_search(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in "search.FIRST_ROUND_S", "search.LONGEST_ROUND_S", "known_member._FIRST_SILENCE_S":
-        monkeypatch.setattr(f"raftkv.client.{name}", 3600.0)
+        monkeypatch.setattr(f"raftkv.client.discovery.{name}", 3600.0)
     cluster.members[2].pause()
     with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "value")
@@ -91,7 +91,7 @@ def asked_at(client: Client, monkeypatch: pytest.MonkeyPatch) -> Callable[[], fl
 def test_overloaded_leader_is_still_followed(
     cluster: FakeCluster, client: Client, asked_at: Callable[[], float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftkv.client.search._TRUST_S", 60.0)
+    monkeypatch.setattr("raftkv.client.discovery.search._TRUST_S", 60.0)
     client.set("key", "1")
     before = asked_at()
     cluster.next_calls(refuse(grpc.StatusCode.RESOURCE_EXHAUSTED), refuse(grpc.StatusCode.RESOURCE_EXHAUSTED))
@@ -195,7 +195,7 @@ def test_client_stays_with_a_slow_leader(cluster: FakeCluster, client: Client) -
 def test_leader_of_an_old_term_loses_to_the_present_one(cluster: FakeCluster, client: Client, monkeypatch) -> None:
     """A leader that was stopped comes back and still thinks that it leads."""
     for name in "FIRST_ROUND_S", "_SILENCE_S":  # a round that ends before the present one responds takes the old one
-        monkeypatch.setattr(f"raftkv.client.search.{name}", 60.0)
+        monkeypatch.setattr(f"raftkv.client.discovery.search.{name}", 60.0)
     cluster.elect(2)
     client.set("key", "1")
     cluster.deluded = 1

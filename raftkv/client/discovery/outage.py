@@ -11,15 +11,15 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from raftkv.client.cluster import Cluster
+from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.failures import OTHER_CLUSTER, Cause
-from raftkv.client.search import Backoff
-from raftkv.client.tasks import sleep
+from raftkv.client.runtime.tasks import sleep
 
 T = TypeVar("T")
 
-_LOG: Final = logging.getLogger(__name__)
+_LOG: Final = logging.getLogger("raftkv.client.outage")
 _TRANSIENT: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED", "DATA_LOSS")
 """The codes of errors after which a later attempt may succeed. DATA_LOSS: the response of a transaction was lost."""
 _OF_LAST_ATTEMPT: Final = ("CANCELLED", "FAILED_PRECONDITION", "INTERNAL", "UNKNOWN")

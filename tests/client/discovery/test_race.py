@@ -8,10 +8,10 @@ import pytest
 from raftkv import Client, NotApplied
 from raftkv.client.access import access
 from raftkv.client.access.relay import RelayAddress
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.race import MAX_CANDIDATES, ConnectionRace
+from raftkv.client.discovery.routes import is_bypassed, search_address
 from raftkv.client.failures import NO_FAILURE, TIMED_OUT
-from raftkv.client.known_member import KnownMember
-from raftkv.client.race import MAX_CANDIDATES, ConnectionRace
-from raftkv.client.routes import is_bypassed, search_address
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.stream import Stream
 from tests.support.hidden_cluster import hidden_cluster

@@ -31,10 +31,11 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.client import routes
 from raftkv.client.access.access import Access
 from raftkv.client.arguments import NO_TIMEOUT_S
-from raftkv.client.debug_log import DebugLog
+from raftkv.client.discovery import routes
+from raftkv.client.discovery.debug_log import DebugLog
+from raftkv.client.discovery.known_member import STATUS_MARGIN_S, KnownMember, Route
 from raftkv.client.failures import (
     CERTAIN,
     IF_REPLACED,
@@ -46,9 +47,8 @@ from raftkv.client.failures import (
     count_refusals,
     member_failure,
 )
-from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
-from raftkv.client.waiting import NEVER
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.waiting import NEVER
+from raftkv.client.runtime.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.protocol.member_call import CONNECT_S, MemberCall

@@ -13,8 +13,8 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.client.discovery.known_member import KnownMember, Route, is_own_address
 from raftkv.client.failures import NOT_ASKED, Cause, MemberFailure
-from raftkv.client.known_member import KnownMember, Route, is_own_address
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply
 

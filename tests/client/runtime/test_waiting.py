@@ -4,8 +4,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from raftkv.client.waiting import Mailbox
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.waiting import Mailbox
+from raftkv.client.runtime.worker import Worker
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.long_tests import quick_test
 from tests.support.processes import wait_until
@@ -36,7 +36,7 @@ def test_wait_ends_while_the_clock_is_frozen(monkeypatch):
 
 
 def test_no_wakeup_is_missed(monkeypatch):
-    monkeypatch.setattr("raftkv.client.waiting._SIGNALS_S", 60.0)
+    monkeypatch.setattr("raftkv.client.runtime.waiting._SIGNALS_S", 60.0)
     there, back = Mailbox(), Mailbox()
 
     def echo():

@@ -12,13 +12,13 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.client.access.access import PLAIN, Access
+from raftkv.client.discovery.known_member import KnownMember
+from raftkv.client.discovery.routes import cut_off_from_leader, next_relay
+from raftkv.client.discovery.search import SHORTEST_ATTEMPT_S, Backoff, Search
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied
-from raftkv.client.known_member import KnownMember
-from raftkv.client.routes import cut_off_from_leader, next_relay
-from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, Search
-from raftkv.client.threads import why_own_thread
-from raftkv.client.waiting import NEVER, Mailbox, Wakeup
-from raftkv.client.worker import Worker
+from raftkv.client.runtime.threads import why_own_thread
+from raftkv.client.runtime.waiting import NEVER, Mailbox, Wakeup
+from raftkv.client.runtime.worker import Worker
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
