@@ -3,7 +3,7 @@
 
     .venv/bin/python scripts/generate_blocking.py
 
-The section "operations" of `Client` is that of `AsyncClient` without `async` and `await`.
+The section "operations" of `Client` is that of `AsyncClient` without `async` and `await`. So is that of `View`.
 
 Locks, leases and the like are written once, as coroutines (tasks.py). A blocking object holds its asyncio twin,
 and runs the twin's methods on the caller's thread. Such a class ends with a comment that lists these methods:
@@ -27,8 +27,8 @@ from importlib.util import find_spec
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "raftkv" / "client"
-OPERATIONS = re.compile(r"    # ---- operations -+\n(?:    # .*\n)*(\n(?:.*\n)*?)    # ---- ")
-"""The group is the code of the section."""
+OPERATIONS = re.compile(r"    # ---- operations -+\n(?:    # .*\n)*(\n(?:.*\n)*?)(?:    # ---- |class |\Z)")
+"""The group is the code of the section, which ends at the next section or with its class."""
 MARKER = re.compile(
     r"    # Generated from (\w+) by scripts/generate_blocking\.py.*\n((?:    # .*\n)+)(?:(?:    .*)?\n)*"
 )
@@ -40,10 +40,10 @@ def without_async(text: str) -> str:
     return re.sub(r"\bAsync(?=[A-Z])", "", text.replace("async def ", "def "))
 
 
-def blocking_client(client: str, source: str) -> str:
-    """Return client.py with the operations of `source`, which is async_client.py. Docstrings stay as they are."""
-    tree, lines = ast.parse(source), source.splitlines()
-    for node in ast.walk(tree):
+def with_operations(target: str, source: str) -> str:
+    """Replace the first operations of `target` by the last ones of `source`, made blocking. Docstrings stay."""
+    lines = source.splitlines()
+    for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Await):
             lines[node.lineno - 1] = lines[node.lineno - 1].replace("await ", "", 1)
         elif isinstance(node, Function):
@@ -52,9 +52,14 @@ def blocking_client(client: str, source: str) -> str:
                 lines[number] = without_async(lines[number])
             if twin := re.match(r"Async(?!Client)(\w+)", ast.unparse(node.returns)):
                 return_blocking_object(node, twin[1], lines)
-    start, end = OPERATIONS.search(client).span(1)
-    client = client[:start] + OPERATIONS.search("\n".join(lines))[1] + client[end:]
-    imports = [ast.unparse(node) for node in tree.body if isinstance(node, ast.Import | ast.ImportFrom)]
+    start, end = OPERATIONS.search(target).span(1)
+    return target[:start] + OPERATIONS.findall("\n".join(lines) + "\n")[-1] + target[end:]
+
+
+def blocking_client(client: str, source: str) -> str:
+    """Return client.py with the operations and the imports of `source`, which is async_client.py."""
+    client = with_operations(client, source)
+    imports = [ast.unparse(node) for node in ast.parse(source).body if isinstance(node, ast.Import | ast.ImportFrom)]
     imports += [without_async(each) for each in imports if "raftkv" in each]  # ruff removes the unused ones
     return client.replace("from __future__ import annotations", "\n".join(imports), 1)
 
@@ -114,6 +119,8 @@ def generate() -> dict[Path, str]:
         return "\n".join([marker.string[marker.start() : marker.end(2)], *methods, "\n"])
 
     generated = {path: MARKER.sub(rest_of_class, source) for path, source in sources.items() if MARKER.search(source)}
+    views = CLIENT / "keys" / "views.py"
+    generated[views] = with_operations(sources[views], sources[views])
     client = CLIENT / "client.py"
     return {**generated, client: blocking_client(sources[client], sources[CLIENT / "async_client.py"])}
 

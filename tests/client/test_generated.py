@@ -1,10 +1,14 @@
 """The blocking classes are plain source that is current, and tools that read source understand them."""
 
 import ast
+import inspect
 import runpy
 import subprocess
 import sys
 
+import pytest
+
+import raftkv
 from raftkv import Client
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
@@ -37,9 +41,23 @@ def statements(source):
 
 def test_blocking_methods_are_current():
     generated = runpy.run_path(str(ROOT / "scripts/generate_blocking.py"))["generate"]()
-    assert {"client.py", "locks.py", "users.py"} <= {path.name for path in generated}
+    assert {"client.py", "locks.py", "users.py", "views.py"} <= {path.name for path in generated}
     for path, source in generated.items():
         assert statements(path.read_text("utf-8")) == statements(source), f"{path}: run scripts/generate_blocking.py"
+
+
+@pytest.mark.parametrize("name", [name for name in raftkv.__all__ if name.startswith("Async")])
+def test_twin_for_asyncio_has_the_same_members(name):
+    blocking, twin = getattr(raftkv, name.removeprefix("Async")), getattr(raftkv, name)
+    members = {member for member in dir(blocking) if not (member.startswith("_") or member.endswith("_async"))}
+    assert members - {*dir(twin)} == set()
+    for member, method in inspect.getmembers(blocking, inspect.isfunction):
+        if member in members and method.__module__.startswith("raftkv."):
+            assert parameters(getattr(twin, member)) == parameters(method), member
+
+
+def parameters(method):
+    return [(each.name, each.kind) for each in inspect.signature(method).parameters.values()]
 
 
 @long_test

@@ -464,6 +464,18 @@ def test_failed_jobs_exclude_the_keys_of_a_nested_queue(client, name, suffix):
         assert replace(nested.stats(), oldest_age=0) == QueueStats(waiting=1, running=1, failed=1)
 
 
+async def test_asyncio_discards_only_the_failed_jobs_of_its_own_queue(addresses, name):
+    async with AsyncClient(addresses) as client:
+        outer, nested = client.queue(name, max_attempts=1), client.queue(name + "/.failed")
+        await nested.put("waiting")
+        await outer.put("failing")
+        await (await outer.take(0)).release()
+        assert [*await outer.failed.values()] == ["failing"]
+        await outer.failed.clear()
+        assert await outer.stats() == QueueStats()
+        assert await nested.count() == 1
+
+
 def test_jobs_of_one_transaction_keep_their_order(client, name):
     queue = client.queue(name)
     client.transaction(then=[queue.putting(number) for number in range(12)])

@@ -265,3 +265,19 @@ async def test_asyncio_has_the_same(addresses):
             assert (await view.delete("t"), await view.get("t", 0), await view.get("n")) == (True, 0, 6)
             await mirror.refresh()
             assert dict(mirror) == dict(await view.items()) == {"d": {"a": 1}, "n": 6}
+
+
+async def test_view_for_asyncio_has_the_methods_of_a_dict(addresses):
+    async with AsyncClient(addresses, timeout=30) as client:
+        view = client.view("awaited/")
+        await client.set("awaited-neighbour", "1")
+        await view.update({"a": 1, "b": 2}, c=3)
+        assert [await view.setdefault("a", 9), await view.setdefault("d", 4)] == [1, 4]
+        assert [*await view.keys()] == ["a", "b", "c", "d"]
+        assert [await view.pop("b"), await view.pop("b", None), await view.popitem()] == [2, None, ("a", 1)]
+        assert [*await view.values()] == [3, 4]
+        await view.clear()
+        for missing in view.pop("c"), view.popitem():
+            with pytest.raises(KeyError):
+                await missing
+        assert await client.keys("awaited") == [b"awaited-neighbour"]
