@@ -64,6 +64,7 @@ from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import AsyncView
 from raftkv.client.pipeline.awaiting import LoopDriver
 from raftkv.client.pipeline.calls import EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
+from raftkv.client.runtime.ending import await_task
 from raftkv.client.runtime.tasks import asyncio_loop
 from raftkv.client.runtime.threads import in_thread
 from raftkv.client.store import StoreCall
@@ -689,11 +690,7 @@ class AsyncClient(BaseClient):
             return None
 
         task = asyncio.create_task(call())
-        try:
-            await asyncio.wait({task})
-        finally:
-            if task.cancel():
-                await asyncio.wait({task})
+        await await_task(task)
         return asyncio.CancelledError() if task.cancelled() else task.result()
 
     async def _backup(self, path: FilePath, progress: Progress, saving: Progress) -> BackupInfo:

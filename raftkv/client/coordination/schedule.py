@@ -11,6 +11,7 @@ from __future__ import annotations
 import inspect
 import logging
 import math
+import sys
 import threading
 from collections.abc import Callable
 from typing import Final
@@ -24,6 +25,7 @@ from raftkv.client.coordination.tickets import POLL_S, Stop, checked_stop
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.ending import hidden_interrupt
 from raftkv.client.runtime.tasks import Signal, Task, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import SCHEDULE_MARK
@@ -131,6 +133,8 @@ class Schedule:
             if _ends_schedule(failure):
                 raise failure
             _LOG.error("raftkv: the function of the schedule %r has failed", self._name, exc_info=failure)
+            if (interrupt := hidden_interrupt(failure, sys.exc_info()[1])) is not None and _ends_schedule(interrupt):
+                raise interrupt
 
     def log_end(self, error: Error) -> None:
         """The error is raised too, but a program may never look at the result of a task or a future."""

@@ -25,6 +25,7 @@ from raftkv.client.coordination.jobs import LOG, AsyncJob, Job, Jobs
 from raftkv.client.coordination.tickets import Stop, checked_stop
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.portal import Portal
+from raftkv.client.runtime.ending import await_task, hidden_interrupt
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.versions import DEADLINES_VERSION
 
@@ -45,6 +46,7 @@ class _LoopJob(AsyncJob[V]):
     """A job that the loop settles, unless its handler does."""
 
     _has_release_call = False
+    _is_cancelled = False
 
     def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> Coroutine[Any, Any, None]:
         """This is no coroutine function, so that it notices a call that the handler forgets to await."""
@@ -52,8 +54,11 @@ class _LoopJob(AsyncJob[V]):
         return super().release(delay, count_attempt=count_attempt)
 
     async def _end_block(self, has_failed: bool) -> None:
-        """A handler's own `with job` must not bypass the delay."""
-        await (self.retry_later() if has_failed else super()._end_block(has_failed))
+        """A handler's own `with job` must not bypass the delay, nor acknowledge a cancelled job."""
+        if has_failed:
+            await self.retry_later()
+        elif not self._is_cancelled:
+            await super()._end_block(has_failed)
 
     async def retry_later(self) -> None:
         if not self._is_settled:
@@ -62,9 +67,14 @@ class _LoopJob(AsyncJob[V]):
     def start(self) -> None:
         self._ticket.mark_started()
 
+    def note_cancellation(self) -> None:
+        self._is_cancelled = True
+
     def accept(self, result: object) -> Exception | None:
         """Mark the job as finished with the handler's result, or return why it has failed. Raises WrongType if the
         result shows that the handler cannot be used."""
+        if self._is_cancelled:
+            return None
         if result is not None:
             self._check_result(result)
         if not self._is_settled:
@@ -100,7 +110,6 @@ class WorkLoop(Generic[V]):
         self._store = jobs.renewer.store
         self._stop = checked_stop(stop)
         self._through_outages = through_outages
-        self._is_cancelled = False
         self._current: _LoopJob[V] | None = None
         self._next: _LoopJob[V] | None = None
         """The job that is being taken, or has been taken and not started."""
@@ -118,8 +127,7 @@ class WorkLoop(Generic[V]):
                     job.start()
                     result = handler(blocking)
                 except Exception as error:
-                    if _hides_interrupt(error, callers_error):
-                        raise KeyboardInterrupt from error
+                    _raise_hidden_interrupt(job, error, callers_error)
                     portal.call(self._settle(job, error))
                 else:
                     portal.call(self._settle(job, job.accept(result)))
@@ -147,8 +155,6 @@ class WorkLoop(Generic[V]):
         the loop's cancellation, nor end the loop by awaiting something that was cancelled."""
 
         async def call() -> BaseException | None:
-            if outcome is not None and outcome.cancelled():  # before the job has started
-                return None
             try:
                 job.start()
                 result = handler(job)
@@ -156,22 +162,21 @@ class WorkLoop(Generic[V]):
                     result = await result
             except BaseException as error:  # a task that raises SystemExit would stop the whole event loop
                 return error
-            return None if self._is_cancelled else job.accept(result)
+            return job.accept(result)
 
-        outcome: asyncio.Future[BaseException | None] | None = None  # an eager task starts at once
         task = asyncio.create_task(call())
-        outcome = asyncio.shield(task)
         try:
-            failure = await outcome
+            await await_task(task, job.note_cancellation)  # the job stays held while the handler cleans up
         except asyncio.CancelledError:
-            self._is_cancelled = True
-            task.cancel()
-            if isinstance(failure := await task, Exception):  # the job stays held while the handler cleans up
+            if not task.cancelled() and isinstance(failure := task.exception() or task.result(), Exception):
                 _log_failure(job, failure)
             raise
-        if failure is None or isinstance(failure, Exception | asyncio.CancelledError):
-            return failure
-        raise failure
+        failure = task.result()
+        if isinstance(failure, Exception):
+            _raise_hidden_interrupt(job, failure, sys.exc_info()[1])
+        elif not isinstance(failure, asyncio.CancelledError | None):
+            raise failure
+        return failure
 
     def _is_stopped(self) -> bool:
         return self._stop is not None and self._stop.is_set()
@@ -236,16 +241,11 @@ def _check_handler(handler: Callable[..., object]) -> None:
             raise WrongType(f"the handler must take the job as its only argument: {error}") from None
 
 
-def _hides_interrupt(error: BaseException | None, callers_error: BaseException | None) -> bool:
-    """Whether the error was raised while the handler cleaned up after Ctrl-C. The chain of contexts continues with
-    the error that the caller of `work` is handling, which does not count."""
-    seen = {id(callers_error)}
-    while error is not None and id(error) not in seen:
-        if isinstance(error, KeyboardInterrupt):
-            return True
-        seen.add(id(error))
-        error = error.__context__
-    return False
+def _raise_hidden_interrupt(job: AsyncJob[Any], failure: Exception, callers_error: BaseException | None) -> None:
+    """A handler whose cleanup fails after Ctrl-C or `sys.exit()` must not keep the loop running."""
+    if (interrupt := hidden_interrupt(failure, callers_error)) is not None:
+        _log_failure(job, failure)
+        raise interrupt
 
 
 def _log_failure(job: AsyncJob[Any], failure: BaseException) -> None:

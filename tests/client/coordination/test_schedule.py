@@ -107,6 +107,19 @@ def test_exit_in_the_main_thread_ends_the_program(addresses, name):
         assert run([sys.executable, "-c", f"{program}; {call}"], ROOT, 60).status == 7
 
 
+def test_failing_cleanup_of_a_run_does_not_hide_an_exit(client, name):
+    def run():
+        stop.set()
+        try:
+            sys.exit(3)
+        finally:
+            raise OSError
+
+    stop = threading.Event()
+    with pytest.raises(SystemExit, match="3"):
+        client.every(name, 600, run, stop=stop)
+
+
 async def test_cancelled_error_from_inside_a_run_is_logged(addresses, name, caplog):
     stop, runs = asyncio.Event(), []
 

@@ -250,16 +250,79 @@ async def test_handler_cannot_swallow_a_cancellation(addresses, name, queue, cle
     assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
 
 
-def test_failing_cleanup_does_not_hide_ctrl_c(queue):
+async def test_handlers_own_block_does_not_acknowledge_a_cancelled_job(addresses, name, queue):
+    async def handle(job):
+        async with job:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+
+    async with AsyncClient(addresses) as client:
+        task = asyncio.create_task(client.queue(name).work(handle))
+        with pytest.raises(asyncio.CancelledError):
+            await task
+    assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
+
+
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
+def test_failing_cleanup_does_not_hide_an_interrupt(work, queue, kind, caplog):
     def handle(job):
         try:
-            raise KeyboardInterrupt
+            raise kind(3)
         finally:
-            raise OSError
+            raise OSError("no rollback")
 
-    handler = Handler(3, handle)
-    with pytest.raises(KeyboardInterrupt):
-        queue.work(handler, stop=handler.stop)
+    with pytest.raises(kind, match="3"):
+        work(Handler(3, handle))
+    assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
+    assert "no rollback" in caplog.text
+
+
+def test_exit_that_the_handler_converts_fails_only_the_job(work, queue, long_delay):
+    def handle(job):
+        try:
+            raise SystemExit(2)
+        except SystemExit as error:
+            raise ValueError("wrong arguments") from error
+
+    work(Handler(3, handle))
+    assert queue.stats().delayed == 3
+
+
+async def test_second_cancellation_reaches_the_handler_too(addresses, name, queue):
+    async def handle(job):
+        for message in "first", "second":
+            task.cancel(message)
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError as error:
+                seen.append(str(error))
+
+    seen = []
+    async with AsyncClient(addresses) as client:
+        task = asyncio.create_task(client.queue(name).work(handle))
+        with pytest.raises(asyncio.CancelledError):
+            await task
+    assert seen == ["first", "second"]
+    assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
+
+
+@pytest.mark.parametrize("is_handler_first", [False, True])
+async def test_handler_that_is_cancelled_along_with_the_loop_cleans_up(addresses, name, queue, is_handler_first):
+    """`asyncio.run` cancels all tasks at its end, in any order."""
+
+    async def handle(job):
+        for each in (asyncio.current_task(), task)[:: 1 if is_handler_first else -1]:
+            asyncio.get_running_loop().call_soon(each.cancel)
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await job.set(f"{name}-cleanup", "done")
+
+    async with AsyncClient(addresses) as client:
+        task = asyncio.create_task(client.queue(name).work(handle))
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        assert await client.get(f"{name}-cleanup") == b"done"
     assert remaining(queue) == [(0, 1), (1, 0), (2, 0)]
 
 
