@@ -439,8 +439,8 @@ class AsyncClient(BaseClient):
         """Return the work queue with this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is
         free again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
         kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
-        if kept and kept[0] is codec and kept[1] is ttl and kept[2] is max_attempts:
-            return kept[3]  # type: ignore[no-any-return]
+        if kept and kept.codec is codec and kept.ttl is ttl and kept.max_attempts is max_attempts:
+            return kept.queue  # type: ignore[no-any-return]
         return self._keep_queue(name, codec, ttl, max_attempts, self._new_queue(name, codec, ttl, max_attempts))
 
     def _new_queue(self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None) -> AsyncQueue[Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, ClassVar, Final, Literal, TypeVar, cast
+from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeVar, cast
 
 from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.access.profile import addresses_in, choose_target
@@ -23,6 +23,15 @@ from raftkv.client.store import RemoteStore
 
 T = TypeVar("T")
 _MAX_KEPT_QUEUES: Final = 256
+
+
+class _KeptQueue(NamedTuple):
+    """A result of `queue`, and the arguments with which it was called."""
+
+    codec: object
+    ttl: object
+    max_attempts: object
+    queue: Any
 
 
 class BaseClient:
@@ -82,8 +91,8 @@ class BaseClient:
         """Create the client's parts. `_cluster` must be the last: other threads then use the client."""
         cluster = Cluster(self._addresses, self._timeout, access, before)
         self._driver = self._driver_type(cluster, self._fails_fast)
-        self._queues: dict[object, tuple[object, object, object, Any]] = {}
-        """Name -> the other arguments of the latest `queue`, and its result. Programs call that for each job."""
+        self._queues: dict[object, _KeptQueue] = {}
+        """Name -> the latest result of `queue`. Programs call that for each job."""
         if renewer := self._used_renewer:
             keep(renewer)
             renewer.reset()
@@ -113,7 +122,7 @@ class BaseClient:
     def _keep_queue(self, name: str | bytes, codec: object, ttl: object, max_attempts: object, queue: T) -> T:
         if len(self._queues) >= _MAX_KEPT_QUEUES:
             self._queues.clear()
-        self._queues[type(name), name] = codec, ttl, max_attempts, queue
+        self._queues[type(name), name] = _KeptQueue(codec, ttl, max_attempts, queue)
         return queue
 
     def _close_parts(self) -> None:

@@ -70,7 +70,6 @@ from raftkv.client.pipeline.calls import (
     ManyKeysCall,
     PendingCall,
     UnattendedCall,
-    call_of,
 )
 from raftkv.client.portal import Portal
 from raftkv.client.runtime.threads import start
@@ -466,8 +465,8 @@ class Client(BaseClient):
         """Return the work queue with this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is
         free again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
         kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
-        if kept and kept[0] is codec and kept[1] is ttl and kept[2] is max_attempts:
-            return kept[3]  # type: ignore[no-any-return]
+        if kept and kept.codec is codec and kept.ttl is ttl and kept.max_attempts is max_attempts:
+            return kept.queue  # type: ignore[no-any-return]
         return self._keep_queue(name, codec, ttl, max_attempts, self._new_queue(name, codec, ttl, max_attempts))
 
     def _new_queue(self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None) -> Queue[Any]:
@@ -724,9 +723,9 @@ class Client(BaseClient):
     ) -> Any:
         if TEST_ADDRESSES:
             self._renew()
-        lone: LoneCall = code, key, value, expected, monotonic() + self._timeout, kind or PendingCall, []
+        lone = LoneCall(code, key, value, expected, monotonic() + self._timeout, kind or PendingCall, [])
         result = self._driver.exchange(lone, self._timeout)
-        return self._send(call_of(lone)) if result is PENDING else result
+        return self._send(lone.as_pending()) if result is PENDING else result
 
     def _send(self, call: PendingCall) -> Any:
         if TEST_ADDRESSES:

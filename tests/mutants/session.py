@@ -102,10 +102,10 @@ SESSION = [
     ),
     _mutant(
         "a client gives a lone write that it repeats a new number",
-        *("ClientSession.adopt_exchange", "True, True, 1, sequence", "True, True, 1, 0"),
+        *("ClientSession.adopt_exchange", "call.sequence = lone.sequence", "call.sequence = 0"),
     ),
     _mutant(
         "a client reports a lone write without a response as not applied",
-        *("ClientSession.adopt_exchange", "True, True, 1, sequence", "True, True, 0, sequence"),
+        *("ClientSession.adopt_exchange", "call.in_doubt = 1", "call.in_doubt = 0"),
     ),
 ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final, Generic, TypeVar
 
+from raftkv.client.runtime.atomics import Flag
 from raftkv.client.runtime.waiting import call_soon
 
 T = TypeVar("T")
@@ -19,19 +20,20 @@ class LoopMonitor(Generic[T]):
         """Those that depend on the loop."""
         self.stalled_s = 0.0
         self._loop, self._checked_at = loop, at
-        self._unanswered: list[None] = []
+        self._awaits_callback = Flag()
+        """Set until the loop has run the latest callback."""
         self._task_id = 0
 
     def check(self, at: float) -> None:
         """Update `stalled_s`. Call this several times a second."""
-        if self._unanswered:
+        if self._awaits_callback:
             # The callback waits behind all tasks that are ready, so a change of the running task counts as well.
             before, self._task_id = self._task_id, id(asyncio.current_task(self._loop))
             earlier_s = self.stalled_s if self._task_id == before else 0.0
             self.stalled_s = earlier_s + min(at - self._checked_at, _LONGEST_INTERVAL_S)
         else:
             self.stalled_s = 0.0
-            self._unanswered = [None]
+            self._awaits_callback = Flag(is_set=True)
             for _ in range(2):  # interrupts.py, rule 6
-                call_soon(self._loop, self._unanswered.clear)
+                call_soon(self._loop, self._awaits_callback.clear)
         self._checked_at = at

@@ -9,8 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 from raftkv.client.discovery.cluster import Cluster
-from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall, as_lone
+from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
 from raftkv.client.pipeline.driver import IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
+from raftkv.client.runtime.atomics import Flag
 from raftkv.client.runtime.tasks import EVENT_LOOP, RUNNER, asyncio_loop, wake_tasks
 from raftkv.client.runtime.waiting import NEVER, call_soon
 from raftkv.rpc.clock import monotonic
@@ -59,7 +60,7 @@ class LoopDriver(Driver):
         if (reader := self._readers.get(loop)) is None:
             reader = self._readers[loop] = _LoopReader(self, loop)
             self._find_reader()
-        if reader.next_step:
+        if reader.has_scheduled_step:
             return
         if needs_step and self._ended_together <= 1:
             reader.run_step(reads=False)
@@ -70,10 +71,11 @@ class LoopDriver(Driver):
 
     def _try_exchange(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> bool:
         """Returns whether the call has been sent. The loop's reader ends the exchange."""
-        reader, stream = self._readers.get(loop), self._readable
-        if reader is None or stream is None or reader.next_step or call.is_submitted or self.worker.loss():
+        reader = self._readers.get(loop)
+        stream = self._readable
+        if reader is None or stream is None or reader.has_scheduled_step or call.is_submitted or self.worker.loss():
             return False
-        is_sent = self._locked(self._begin_exchange, as_lone(call), stream, 0) is True
+        is_sent = self._locked(self._begin_exchange, call.as_lone(), stream, 0) is True
         reader.plan_steps()
         return is_sent
 
@@ -114,8 +116,8 @@ class _LoopReader:
 
     def __init__(self, driver: LoopDriver, loop: asyncio.AbstractEventLoop) -> None:
         self.stream: Stream | None = None
-        self.next_step: list[None] = []
-        """Has an item while a step is scheduled for the next iteration of the loop."""
+        self.has_scheduled_step = Flag()
+        """Set while a step is scheduled for the next iteration of the loop."""
         self._driver, self._loop = driver, loop
         self._socket: socket.socket | None = None
         """A duplicate. Another thread may close the original, and the program could get its descriptor again."""
@@ -124,9 +126,9 @@ class _LoopReader:
 
     def send_soon(self) -> None:
         """Run a step after the tasks that are ready have run."""
-        for callback in self.next_step.clear, self._send, self._send:  # twice: interrupts.py, rule 6
+        for callback in self.has_scheduled_step.clear, self._send, self._send:  # twice: interrupts.py, rule 6
             self._loop.call_soon(callback)
-        self.next_step.append(None)
+        self.has_scheduled_step.set()
 
     def _send(self) -> None:
         if self._driver._inbox or self._driver._has_new_holder:

@@ -18,9 +18,10 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.client.discovery.cluster import Cluster
-from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall, as_lone, call_of
+from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall
 from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, QUIET_S, TICK_S, Driver
 from raftkv.client.pipeline.futures import CallFuture, Futures
+from raftkv.client.runtime.atomics import Role
 from raftkv.client.runtime.tasks import CALLERS_THREAD, RUNNER
 from raftkv.client.runtime.threads import why_own_thread
 from raftkv.client.runtime.waiting import NEVER, Mailbox, Wakeup, callers_wakeup
@@ -43,8 +44,8 @@ class BlockingDriver(Driver):
         self._supervisor.served_at = _SERVED_AT
         self._callers: dict[PendingCall, Wakeup | None] = {}
         """The calls whose threads are ready to read. A thread that sleeps has a wakeup."""
-        self._reader: dict[None, object] = {}
-        """Holds the reader's call, a `LoneCall`, or the reader thread. `setdefault` takes the role atomically."""
+        self._reader = Role()
+        """Its holder is the reader's `PendingCall` or `LoneCall`, or the reader thread."""
         self._futures = Futures(self.worker, cluster.timeout)
         self._reader_thread = self._new_reader_thread()
         self._spare: BlockingDriver | None = None
@@ -56,23 +57,25 @@ class BlockingDriver(Driver):
 
     def exchange(self, lone: LoneCall, seconds: float) -> Any:
         """If the driver is idle, send the call, and wait for at most this time. Returns the result of a plain response.
-        Otherwise it returns PENDING, and `call_of(lone)` tells whether the call has begun, and how it has ended."""
-        stream, worker, reader = self._readable, self.worker, self._reader
+        Otherwise it returns PENDING, and `lone.as_pending()` tells whether the call has begun, and how it has ended."""
+        stream = self._readable
+        worker = self.worker
         if self._is_busy or stream is None or self.io.owners or self._diverted or self._futures.pending:
             return PENDING
         if len(self._callers) >= _FEW_CALLERS or threading.get_ident() in worker.threads or worker.loss():
             return PENDING
         result = PENDING
         try:
-            if reader.setdefault(None, lone) is not lone:
+            if self._reader.claim(lone) is not lone:
                 return PENDING
             if self._locked(self._begin_exchange, lone, stream, 0) is True:
-                began, tick_s = monotonic(), self._spaced(TICK_S) if _WAITING else TICK_S
+                began = monotonic()
+                tick_s = self._spaced(TICK_S) if _WAITING else TICK_S
                 stream.wait(min(max(QUIET_S, tick_s), seconds), tick_s)
                 if (result := self._locked(self._end_exchange, lone, stream, LONG_TICK_S)) is PENDING:
                     self._attend(self._leave_exchange(lone), began + seconds - monotonic())
                     return PENDING
-            reader.clear()
+            self._reader.vacate()
             if self._callers or self._is_busy or self.waits:
                 self._find_reader()
         except BaseException:
@@ -83,12 +86,12 @@ class BlockingDriver(Driver):
 
     def _leave_exchange(self, lone: LoneCall) -> PendingCall:
         """Become an ordinary caller. This needs no lock: the next step adopts the call, unless one has done so."""
-        call = call_of(lone)
+        call = lone.as_pending()
         if self._session.exchange is lone:
             call.claim()
             call.is_submitted = True
         self._callers[call] = None
-        self._resign(lone)
+        self._reader.resign(lone)
         return call
 
     def run(self, call: PendingCall) -> Any:
@@ -121,7 +124,7 @@ class BlockingDriver(Driver):
         """Begin the call unless it has begun, and return whether it ends within this time."""
         is_new = not call.is_submitted
         if is_new and not self._is_busy and seconds > 0:
-            self.exchange(as_lone(call), seconds)
+            self.exchange(call.as_lone(), seconds)
             if call.is_submitted:
                 return call.outcome is not PENDING
         if threading.get_ident() in self.worker.threads and not self.worker.is_inherited():
@@ -145,7 +148,7 @@ class BlockingDriver(Driver):
             until, tick_s = monotonic() + seconds, TICK_S
             while call.outcome is PENDING and seconds > 0:
                 stream = self._readable
-                if stream is not None and self._reader.setdefault(None, call) is call:
+                if stream is not None and self._reader.claim(call) is call:
                     is_woken = self._await_data(stream, call, seconds, self._spaced(tick_s))
                     self.run_step(reads=True)
                 elif not (is_woken := self._sleep(call, min(seconds, tick_s + LONG_TICK_S))):
@@ -172,24 +175,22 @@ class BlockingDriver(Driver):
 
     def _sleep(self, call: PendingCall, seconds: float) -> bool:
         """Wait until the call ends, or a reader is needed. Returns False if the time is over first."""
-        self._resign(call)
+        self._reader.resign(call)
         wakeup = self._callers[call] = callers_wakeup()
-        return call.outcome is not PENDING or bool(self._readable and not self._reader) or wakeup.wait(seconds)
-
-    def _resign(self, reader: object) -> None:
-        if self._reader.get(None) is reader:
-            self._reader.clear()
+        if call.outcome is not PENDING or (self._readable and self._reader.holder() is None):
+            return True
+        return wakeup.wait(seconds)
 
     def _leave(self, call: PendingCall) -> None:
         self._callers.pop(call, None)
         if _WAITING:
             _WAITING.discard(id(self))
-        self._resign(call)
+        self._reader.resign(call)
         if self._callers or self._is_busy or self.waits:
             self._find_reader()
 
     def _find_reader(self) -> None:
-        if self._readable and not self._reader and not self._wake_caller() and self._expects_data():
+        if self._readable and self._reader.holder() is None and not self._wake_caller() and self._expects_data():
             self._reader_thread.try_wake()
 
     def _expects_data(self) -> bool:
@@ -205,7 +206,7 @@ class BlockingDriver(Driver):
         return False
 
     def _is_attended(self) -> bool:
-        return bool(self._callers) or type(self._reader.get(None)) is tuple
+        return bool(self._callers) or isinstance(self._reader.holder(), LoneCall)
 
     def _notify(self, calls: list[PendingCall]) -> None:
         futures = self._futures
@@ -249,13 +250,13 @@ class BlockingDriver(Driver):
         stream = self._readable
         if thread.is_over or stream is None or not self._expects_data():
             return NEVER
-        if self._wake_caller() or self._reader.setdefault(None, thread) is not thread:
+        if self._wake_caller() or self._reader.claim(thread) is not thread:
             return NEVER
         try:
             stream.wait(TICK_S if self._futures.pending else IDLE_TICK_S)
             self.run_step(reads=True)
         finally:
-            self._resign(thread)
+            self._reader.resign(thread)
             self._wake_caller()
         return 0.0
 
@@ -277,8 +278,8 @@ class BlockingDriver(Driver):
         if self.worker.refusal() is None and not self.is_nested():
             until = monotonic() + self.cluster.timeout + sum(GRACE_S)
             adopted: list[PendingCall] = []
-            if type(lone := self._reader.get(None)) is tuple:
-                adopted = [call for call in self.unfinished_calls() if call in lone[-1]]
+            if isinstance(lone := self._reader.holder(), LoneCall):
+                adopted = [call for call in self.unfinished_calls() if call in lone.pending]
             for call in [*adopted, *self._futures.pending.copy(), *self._callers.copy()]:
                 call.wait(until - monotonic())
         if self._spare is not None:

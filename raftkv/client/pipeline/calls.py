@@ -10,6 +10,7 @@ A call has no lock (interrupts.py). Two rules replace it:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongValue
@@ -102,6 +103,10 @@ class PendingCall:
         self.is_void: Callable[[], bool] | None = None
         """Whether the lock or job in whose name the call is made is lost. It is checked before each attempt."""
 
+    def as_lone(self) -> LoneCall:
+        """Return the form in which this call may take an exchange."""
+        return LoneCall(self.code, self.key, self.value, self.expected, self.deadline, PendingCall, [self])
+
     def claim(self) -> bool:
         """Claim the call for the session. Returns False if the caller has withdrawn it."""
         self._claims.append(True)
@@ -160,21 +165,34 @@ class ManyKeysCall(PendingCall):
         self.keys, self.size = keys, sum(map(len, keys))
 
 
-LoneCall = tuple[int, bytes, bytes, bytes, float, type[PendingCall], list[PendingCall]]
-"""A call that may take an exchange (driver.py), and so may never need an object: the arguments of `PendingCall`, the
-class for the object, and a list whose first item is the object once it exists."""
+@dataclass(slots=True, eq=False)
+class LoneCall:
+    """A call that may take an exchange (driver.py). It has only what that needs, so it is much cheaper to create and to
+    finish than a `PendingCall`. It becomes one if the exchange cannot begin, or gets no plain response."""
 
+    code: int
+    key: bytes
+    value: bytes
+    expected: bytes
+    deadline: float
+    pending_type: type[PendingCall]
+    """The class that `as_pending` creates."""
+    pending: list[PendingCall]
+    """Empty until the call has a `PendingCall`. Several threads may append one at once, and only the first counts."""
 
-def as_lone(call: PendingCall) -> LoneCall:
-    return call.code, call.key, call.value, call.expected, call.deadline, PendingCall, [call]
+    # The session sets these when it begins the exchange.
+    request_id: int = 0
+    sequence: int = 0
+    """The number of a write in the session; 0 for other calls."""
+    sent_at: float = 0.0
+    response_head: bytes = b""
+    """The bytes with which the plain response begins."""
 
-
-def call_of(lone: LoneCall) -> PendingCall:
-    """All threads get the same object, even if they ask at once."""
-    code, key, value, expected, deadline, call_type, calls = lone
-    if not calls:
-        calls.append(call_type(code, key, value, expected, deadline))
-    return calls[0]
+    def as_pending(self) -> PendingCall:
+        """Return the call's `PendingCall`. All threads get the same object, even if they ask at once."""
+        if not self.pending:
+            self.pending.append(self.pending_type(self.code, self.key, self.value, self.expected, self.deadline))
+        return self.pending[0]
 
 
 def keys_of(calls: Sequence[PendingCall]) -> list[bytes]:

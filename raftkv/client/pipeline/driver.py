@@ -383,12 +383,11 @@ class Driver(ABC):
         if not 0 < now - self._supervisor.responded_at < _FRESH_S:
             stream.read()
         if (request := self._session.begin_exchange(lone, now)) is not None:
-            code, _, _, _, deadline, _, _ = lone
             self._is_busy = True
             self._breaker.waiting_since = now
             self._batches_until = now + TICK_S
-            self._quiet_until = min(now + QUIET_S, deadline)
-            self._responses_due = _BATCHED_KINDS.get(code, _WRITES)
+            self._quiet_until = min(now + QUIET_S, lone.deadline)
+            self._responses_due = _BATCHED_KINDS.get(lone.code, _WRITES)
             stream.send_now(request)
         io.step = "complete"
         return request is not None

@@ -17,6 +17,7 @@ from raftkv.client.pipeline.calls import (
     READS,
     WRITE,
     Applied,
+    LoneCall,
     PendingCall,
     RequestOutcome,
     keys_of,
@@ -68,13 +69,14 @@ def matches(reply: ClientReply, calls: Sequence[PendingCall]) -> bool:
     return True
 
 
-def lone_result(code: int, calls: Sequence[PendingCall], id: int, data: bytes) -> Any:
-    """The result of a `LoneCall` with this code and list. PENDING unless `data` is the plain success of its request."""
+def lone_result(lone: LoneCall, data: bytes) -> Any:
+    """Return the call's result, or PENDING unless `data` is the plain success of its request."""
+    code = lone.code
     try:
         reply = ClientReply.FromString(data)
     except DecodeError:
         return PENDING
-    if reply.id != id or reply.code or reply.wakeups:
+    if reply.id != lone.request_id or reply.code or reply.wakeups:
         return PENDING
     if code >= 0:
         if (is_done := _IS_DONE.get(reply.statuses)) is None or len(results := reply.results) > 1:
@@ -85,7 +87,7 @@ def lone_result(code: int, calls: Sequence[PendingCall], id: int, data: bytes) -
         return results[0].response if len(results := reply.results) == 1 and not results[0].status else PENDING
     found, values = reply.found, reply.values
     if code == GET_MANY:
-        if REFUSED in found or ASK_AGAIN in found or not matches(reply, calls):
+        if REFUSED in found or ASK_AGAIN in found or not matches(reply, lone.pending):
             return PENDING
         rest = iter(values[:])
         return [next(rest) if each == FOUND else None for each in found]

@@ -53,7 +53,6 @@ from raftkv.client.pipeline.calls import (
     ManyKeysCall,
     PendingCall,
     UnattendedCall,
-    call_of,
     keys_of,
 )
 from raftkv.client.pipeline.responses import CODE_NAMES
@@ -206,8 +205,6 @@ class ClientSession:
         """How long the last response took."""
         self.exchange: LoneCall | None = None
         """The lone call that may have been sent. It is in no queue, and not `in_flight`."""
-        self._exchanged = 0, 0, 0.0, b""
-        """The id of its request, its sequence number or 0, when it was sent, and how its response begins."""
         self._timeout = timeout
         self._backoff = Backoff()
         self._stream: _Stream | None = None
@@ -439,9 +436,10 @@ class ClientSession:
     def begin_exchange(self, lone: LoneCall, now: float) -> bytes | None:
         """Return the request for the only call of an idle session. Returns None, and has done nothing, if the call
         has to wait or to fail."""
-        code, key, value, expected, deadline, _, calls = lone
-        stream, sequence = self._stream, 0
-        if stream is None or stream.is_draining or stream.reads_paused_until or now >= deadline:
+        code = lone.code
+        stream = self._stream
+        sequence = 0
+        if stream is None or stream.is_draining or stream.reads_paused_until or now >= lone.deadline:
             return None
         if code in _VERSIONS and self.state_version < _VERSIONS[code]:
             return None
@@ -452,23 +450,25 @@ class ClientSession:
             sequence = self._next_sequence
         elif code not in READS and not (code == CALL and self.etcd_api_enabled):
             return None
-        if calls:
-            call = calls[0]
+        if lone.pending:
+            call = lone.pending[0]
             if (call.is_void is not None and call.is_void()) or not call.claim():
                 return None
             call.is_submitted = True
         stream.last_id = id = stream.last_id + 1
         if sequence:
-            batch = encode_only_pending(code, key, value, expected, self.id, sequence)
-            request, head = client_request(id, BATCH_TAG, batch)
+            batch = encode_only_pending(code, lone.key, lone.value, lone.expected, self.id, sequence)
+            request, lone.response_head = client_request(id, BATCH_TAG, batch)
         elif code == GET:
-            request, head = client_request(id, GET_TAG, key)
+            request, lone.response_head = client_request(id, GET_TAG, lone.key)
         elif code in READS:
-            keys = keys_of(calls) if calls else [key]
-            request, head = ClientRequest(id=id, get=keys, read=READS[code]).SerializeToString(), b""
+            keys = keys_of(lone.pending) if lone.pending else [lone.key]
+            request = ClientRequest(id=id, get=keys, read=READS[code]).SerializeToString()
         else:
-            request, head = ClientRequest(id=id, call=key.decode(), message=value).SerializeToString(), b""
-        self._exchanged = id, sequence, now, head
+            request = ClientRequest(id=id, call=lone.key.decode(), message=lone.value).SerializeToString()
+        lone.request_id = id
+        lone.sequence = sequence
+        lone.sent_at = now
         self.exchange = lone  # before the number is used up, so that an interrupt leaves no gap
         if sequence:
             self._next_sequence = sequence + 1
@@ -476,34 +476,42 @@ class ClientSession:
 
     def end_exchange(self, lone: LoneCall, data: bytes, now: float) -> Any:
         """Return the call's result. Returns PENDING, and has done nothing, unless `data` is its plain response."""
-        code, key, value, expected, _, _, calls = lone
-        id, _, sent_at, head = self._exchanged
+        code = lone.code
         stream = self._stream
         assert stream is not None
-        if code in _IF_DONE and data == head + ONE_DONE:
+        if code in _IF_DONE and data == lone.response_head + ONE_DONE:
             result = _IF_DONE[code]
-        elif code != GET or (result := only_value(data, head)) is None:
-            result = responses.lone_result(code, calls, id, data)
+        elif code != GET or (result := only_value(data, lone.response_head)) is None:
+            result = responses.lone_result(lone, data)
             if result is PENDING:
                 return PENDING
-        stream.responded_at, self.response_s, self.failure = now, now - sent_at, None
-        if value and (size := len(key) + len(value) + len(expected)) > SMALL_BYTES:
-            self._measure_link(stream, _Request(WRITE, [], sent_at, 0, size, sent_at, size), id, now)
-        if calls:
-            self._finish(calls[0], result)
+        sent_at = lone.sent_at
+        stream.responded_at = now
+        self.response_s = now - sent_at
+        self.failure = None
+        if lone.value and (size := len(lone.key) + len(lone.value) + len(lone.expected)) > SMALL_BYTES:
+            self._measure_link(stream, _Request(WRITE, [], sent_at, 0, size, sent_at, size), lone.request_id, now)
+        if lone.pending:
+            self._finish(lone.pending[0], result)
         self.exchange = None
         return result
 
     def adopt_exchange(self) -> None:
         """Make the lone call an ordinary one that has been sent. After an interrupt, this may be repeated."""
-        assert self.exchange is not None
+        lone = self.exchange
+        assert lone is not None
         assert self._stream is not None
-        call, (id, sequence, sent_at, _) = call_of(self.exchange), self._exchanged
+        call = lone.as_pending()
         call.claim()
-        call.is_submitted, call.was_sent, call.in_doubt, call.sequence = True, True, 1, sequence
+        call.is_submitted = True
+        call.was_sent = True
+        call.in_doubt = 1
+        call.sequence = lone.sequence
         self._submitted = call.order = self._submitted + 1
-        self._next_sequence, self.next_deadline = max(self._next_sequence, sequence + 1), call.deadline
-        self._stream.in_flight[id] = _Request(call.kind, [call], sent_at, sequence, call.size, sent_at, call.size)
+        self._next_sequence = max(self._next_sequence, lone.sequence + 1)
+        self.next_deadline = call.deadline
+        request = _Request(call.kind, [call], lone.sent_at, lone.sequence, call.size, lone.sent_at, call.size)
+        self._stream.in_flight[lone.request_id] = request
         self.exchange = None
 
     # ---- requests ----------------------------------------------------------------------------------------------------

@@ -78,18 +78,20 @@ class Background:
         self.call_soon(partial(self._ready.append, (task, cancels)))
 
     async def wait(self, signal: Signal, seconds: float) -> None:
-        number, woken = next(self._numbers), list[None]()
+        number = next(self._numbers)
+        is_woken = False
         task = self._sleepers[number] = self._current
 
         def wake() -> None:
-            woken.append(None)
+            nonlocal is_woken
+            is_woken = True
             self._resume(task)
 
         signal.wakers[wake] = None
         if seconds != NEVER:
             heapq.heappush(self._timers, (monotonic() + seconds, number))
         try:
-            while number in self._sleepers and not (woken or signal.is_set()):
+            while number in self._sleepers and not (is_woken or signal.is_set()):
                 await _suspend()
         finally:
             del signal.wakers[wake]

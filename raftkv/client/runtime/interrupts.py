@@ -4,8 +4,8 @@ An *interrupt* is a signal handler (Ctrl-C, a time limit) or a finalizer. It may
 and it may come between any two instructions: also in a `finally` block, and on Python 3.14 between a lock's `__enter__`
 and its block (CPython issue 148874). Therefore:
 
-1. Callers share state by single atomic operations on lists, dicts and deques, and wait only for objects of their own
-   (waiting.py). An item is added to its new place before it is removed from the old one.
+1. Callers share state by single atomic operations on lists, dicts and deques (atomics.py), and wait only for objects
+   of their own (waiting.py). An item is added to its new place before it is removed from the old one.
 2. A lock that a caller has to take is an RLock, which knows its owner. After an exception the caller releases it if it
    holds it. `with` alone does not do that, so `threading.Event` and `Condition` are unsafe too.
 3. Cleanup never waits, and is idempotent. It stands at the end of the `try` block and again in `except BaseException`.

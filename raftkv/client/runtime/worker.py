@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raftkv.client.inheritance import forks
+from raftkv.client.runtime.atomics import Flag, Role
 from raftkv.client.runtime.waiting import NEVER, Mailbox, Wakeup
 from raftkv.rpc.clock import monotonic
 
@@ -62,10 +63,10 @@ class Worker:
         """`wake` has been called, so there may be a thread and connections to close."""
         self._jobs: deque[Callable[[], object]] = deque()
         self._wakeup = Wakeup()
-        self._start_token = [None]
-        """Callers may start several threads at once: the one that pops the item runs, and the others end."""
-        self._starting: list[None] = []
-        """Has an item until the last thread that was started has begun."""
+        self._runner = Role()
+        """Callers may start several threads at once: the one that gets this role runs, and the others end."""
+        self._is_starting = Flag()
+        """Set until the last thread that was started has begun."""
         self._forks = forks()
         self._make_lock = threading.Lock
         """gevent and eventlet replace it when they patch the program."""
@@ -95,10 +96,11 @@ class Worker:
         """Any thread may call this at any time. Raises RuntimeError if the system cannot start a thread."""
         self.is_used = True
         self._wakeup.set()
-        if not (self.is_running or self._starting or self.is_over or self.is_inherited()):
+        if not (self.is_running or self._is_starting or self.is_over or self.is_inherited()):
             # Not a `threading.Thread`: after an exception in its `start`, threading.enumerate() may list it for ever.
-            _thread.start_new_thread(self._run, (starting := [None],))
-            self._starting = starting
+            is_starting = Flag(is_set=True)
+            _thread.start_new_thread(self._run, (is_starting,))
+            self._is_starting = is_starting  # only now: if the thread does not start, nothing would clear it
 
     def try_wake(self) -> None:
         """Like `wake`. If the system cannot start a thread, the work waits for the next attempt."""
@@ -127,21 +129,20 @@ class Worker:
             while True:
                 self.at_end.popleft()()
 
-    def _run(self, starting: list[None]) -> None:
-        starting.clear()
+    def _run(self, is_starting: Flag) -> None:
+        is_starting.clear()
+        thread = threading.get_ident()
         while self._wakeup.is_set() and self._may_run():  # a `wake` may have come while the thread was ending
-            try:
-                self._start_token.pop()
-            except IndexError:
+            if self._runner.claim(thread) != thread:
                 return
             self.is_running = True
-            self.threads.add(thread := threading.get_ident())
+            self.threads.add(thread)
             try:
                 self._serve()
             finally:
                 self.threads.discard(thread)
                 self.is_running = False
-                self._start_token.append(None)
+                self._runner.vacate()
 
     def _may_run(self) -> bool:
         return not (self.is_over or self.is_inherited())  # a greenlet goes on in a forked process

@@ -61,7 +61,7 @@ def patient(monkeypatch):
 def settle(client):
     def is_idle():
         has_worker = driver.worker._wakeup.is_set() or driver.worker.is_running
-        return not (has_worker or driver._is_busy or driver._reader)
+        return not (has_worker or driver._is_busy or driver._reader.holder())
 
     driver = client._driver
     wait_until(lambda: driver._readable and not driver.io.owners and is_idle(), "the client is idle")

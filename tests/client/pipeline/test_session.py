@@ -11,7 +11,7 @@ import pytest
 from raftkv import NotApplied, OutcomeUnknown
 from raftkv.api.native.replies import reply_with_results
 from raftkv.client import old_nodes
-from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, PendingCall, as_lone
+from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, LoneCall, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_METHODS, MIN_BYTES, ClientSession
 from raftkv.protocol import errors
 from raftkv.protocol.operations import Code, Result, Status, decode_batch
@@ -62,7 +62,7 @@ class Network:
     def exchange(self, is_plain):
         """Try a lone write. Unless its plain response arrives, it becomes an ordinary one."""
         call = PendingCall(Code.SET, b"%04d" % len(self.calls), b"", b"", self.now + TIMEOUT)
-        if self.session.is_idle() and (data := self.session.begin_exchange(lone := as_lone(call), self.now)):
+        if self.session.is_idle() and (data := self.session.begin_exchange(lone := call.as_lone(), self.now)):
             self.calls.append(call)
             self.stream.append(ClientRequest.FromString(data))
             reply = self.apply(self.stream.popleft()) if is_plain else ClientReply()
@@ -166,7 +166,7 @@ def test_random_faults_keep_writes_in_order_applied_once_and_truthfully_reported
 def test_exchange_encodes_as_protobuf_does_and_takes_only_its_own_response(net, id, size):
     data, session = random.Random(size).randbytes(size), net.session
     session._stream.last_id = id - 1
-    lone = GET, data, b"", b"", net.now + TIMEOUT, PendingCall, []
+    lone = LoneCall(GET, data, b"", b"", net.now + TIMEOUT, PendingCall, [])
     assert session.begin_exchange(lone, net.now) == ClientRequest(id=id, get=[data]).SerializeToString()
     own, foreign = (ClientReply(id=each, found=b"\1", values=[data]).SerializeToString() for each in (id, id + 1))
     for other in foreign, own[:-1], own + ClientReply(values=[b""]).SerializeToString(), b"":
@@ -177,7 +177,7 @@ def test_exchange_encodes_as_protobuf_does_and_takes_only_its_own_response(net, 
 def test_write_for_a_lost_hold_takes_no_exchange(net):
     call = PendingCall(Code.SET, b"key", b"", b"", net.now + TIMEOUT)
     call.is_void = lambda: True
-    assert net.session.begin_exchange(as_lone(call), net.now) is None
+    assert net.session.begin_exchange(call.as_lone(), net.now) is None
     assert call.withdraw()
 
 
@@ -194,7 +194,7 @@ def test_write_that_has_to_wait_or_fail_takes_no_exchange(net, obstacle):
         session.drain()
     elif obstacle == "no session":
         session.id = 0
-    assert session.begin_exchange(as_lone(call), now) is None
+    assert session.begin_exchange(call.as_lone(), now) is None
     assert call.withdraw()
 
 
@@ -205,7 +205,7 @@ def test_interrupt_of_an_exchange_skips_no_number_and_uses_none_twice(is_plain):
         session, lone = net.session, PendingCall(Code.SET, b"0001", b"", b"", net.now + TIMEOUT)
         net.calls.append(lone)
         with suppress(Interrupted), at_line(line, interrupt):
-            request = session.begin_exchange(fields := as_lone(lone), net.now)
+            request = session.begin_exchange(fields := lone.as_lone(), net.now)
             reply = net.apply(ClientRequest.FromString(request)).SerializeToString()
             session.end_exchange(fields, reply, net.now) if is_plain else session.adopt_exchange()
             is_complete = True
