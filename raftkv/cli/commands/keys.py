@@ -6,15 +6,13 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
-from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import Error
 from raftkv.client.internal import run_on_store
 from raftkv.client.keys.entries import Entries
-from raftkv.client.store import RemoteStore
+from raftkv.client.keys.scan import KeyScan
 from raftkv.client.watches.feed import Event
 from raftkv.wire.etcd.kv_pb2 import KeyValue
-from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _SCANNED_KEYS: Final = 5000
 _FEW_KEYS: Final = 4
@@ -63,12 +61,7 @@ def read_pages(client: Client, start: bytes, end: bytes, revision: int | None = 
 
 
 def scan_keys(client: Client, prefix: bytes) -> Iterator[KeyValue]:
-    """Yield all keys with the prefix, without their values. Each page is read at the latest revision."""
-    start, end = range_of_prefix(prefix)
-    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_SCANNED_KEYS)
-    while True:
-        found = run_on_store(client, RemoteStore.range, request)
-        yield from found.kvs
-        if not found.more:
-            return
-        request.key = found.kvs[-1].key + b"\0"
+    """Yield the keys with the prefix, without their values. Keys that are created meanwhile are left out."""
+    scan = KeyScan(prefix, _SCANNED_KEYS)
+    while keys := run_on_store(client, scan.next_page):
+        yield from keys

@@ -1,4 +1,4 @@
-"""Removes jobs that no worker holds: one, or all of a queue.
+"""Removes jobs that no worker holds: one, all of a queue, or failed ones.
 
 A transaction deletes a job only if its key and its key in `.taken` are still as they were read, so it never deletes a
 job that a worker has taken meanwhile. To clear a queue, one transaction covers a group of jobs. If one of them has
@@ -12,7 +12,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.client.errors import NotApplied
-from raftkv.protocol.lock_keys import bounds
+from raftkv.client.keys.scan import KeyScan
+from raftkv.client.keys.transactions import Exists
+from raftkv.protocol.operations import Code
 from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, is_delayed, is_failed_job
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -50,24 +52,30 @@ async def cancel_all(store: RemoteStore, name: bytes, progress: Callable[[int], 
     return await _remove_pages(store, name + JOBS, partial(_cancel_page, store, name), progress)
 
 
-async def discard_failed(store: RemoteStore, name: bytes) -> None:
-    """Delete all failed jobs. Their prefix may cover the keys of other queues, which stay."""
+async def discard_failed(store: RemoteStore, name: bytes, progress: Callable[[int], None] = lambda _: None) -> int:
+    """Delete all failed jobs, and return their number. `progress` gets the number so far."""
+    return await _remove_pages(store, name + FAILED, lambda jobs: discard_jobs(store, name, [*jobs]), progress)
 
-    async def discard(keys: Sequence[bytes]) -> int:
-        request = rpc.TxnRequest()
-        for key in keys:
-            _add_deletion(request, key)
-        if len(keys) == 1:
-            await store.transact(request)
-        elif not await _try_group(store, request):
-            await store.gather(discard([key]) for key in keys)
-        return len(keys)
 
-    async def discard_page(jobs: _KeysById) -> int:
-        keys = [job.key for job in jobs.values() if is_failed_job(name, job.key)]
-        return sum(await store.gather(map(discard, _in_groups(keys))))
+async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> int:
+    """Delete the failed jobs with these ids, and return how many existed. Their prefix may cover the keys of other
+    queues, which stay."""
 
-    await _remove_pages(store, name + FAILED, discard_page, lambda _: None)
+    async def discard(ids: list[bytes]) -> int:
+        if len(ids) > 1:
+            request = rpc.TxnRequest()
+            for id in ids:
+                request.compare.append(Exists(name + FAILED + id).compare())
+                _add_deletion(request, name + FAILED + id)
+            if await _try_group(store, request):
+                return len(ids)
+        return sum(await store.gather(map(discard_one, ids)))
+
+    async def discard_one(id: bytes) -> bool:
+        return bool(await store.apply(Code.DELETE, name + FAILED + id, b"", b""))
+
+    own = [id for id in dict.fromkeys(ids) if is_failed_job(name, name + FAILED + id)]
+    return sum(await store.gather(map(discard, _in_groups(own))))
 
 
 async def _remove_pages(
@@ -77,13 +85,11 @@ async def _remove_pages(
     progress: Callable[[int], None],
 ) -> int:
     """Call `remove` with each page of the keys that have the prefix, and add up its results."""
-    start, end = bounds(prefix[:-1])
-    request = rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE)
+    scan = KeyScan(prefix, _PAGE)
     count = 0
-    while page := (await store.range(request)).kvs:
+    while page := await scan.next_page(store):
         count += await remove(_by_id(prefix, page))
         progress(count)
-        request.key = page[-1].key + b"\0"
     return count
 
 

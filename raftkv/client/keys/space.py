@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from raftkv.client.arguments import as_bytes
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.keys.scan import KeyScan
 from raftkv.client.runtime.tasks import sleep
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.key_ranges import LARGE_DELETION, describe_keys, prefix_range
@@ -141,20 +142,18 @@ async def delete_in_steps(
         except Error as error:  # the others of its step may still be applied
             return error
 
-    (start, end), deleted = prefix_range(prefix), 0
+    scan = KeyScan(prefix, _STEP_KEYS)
+    deleted = 0
     try:
-        while True:
-            page = await store.range(rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_STEP_KEYS))
-            if page.kvs and not deleted:
+        while keys := await scan.next_page(store):
+            if not deleted:
                 report(prefix, await before_deletion(store, wire.BeforeDeletionRequest(prefix=prefix)))
-            outcomes = await store.gather(delete(each.key) for each in page.kvs)
+            outcomes = await store.gather(delete(each.key) for each in keys)
             deleted += outcomes.count(True)
             if failures := [each for each in outcomes if isinstance(each, Error)]:
                 raise max(failures, key=lambda each: isinstance(each, OutcomeUnknown))
             progress(deleted)
-            if not page.more:
-                return deleted
-            start = page.kvs[-1].key + b"\0"
+        return deleted
     except Error as error:
         if not deleted:
             raise

@@ -6,7 +6,10 @@ from uuid import uuid4
 
 import pytest
 
-from raftkv import QueueStats
+from raftkv import Put, QueueStats
+from raftkv.cli.commands import keys
+from raftkv.client.coordination import cancellation
+from raftkv.client.keys import space
 from raftkv.client.store import RemoteStore
 from tests.support.processes import Cluster
 
@@ -39,7 +42,7 @@ def test_clear_takes_a_call_for_many_jobs_and_leaves_no_key(client, name, monkey
     before_each(monkeypatch, "range", lambda: calls.update(reads=1))
     before_each(monkeypatch, "transact", lambda: calls.update(writes=1))
     assert queue.clear() == 500
-    assert calls == {"reads": 7, "writes": 16}
+    assert calls == {"reads": 6, "writes": 16}
     assert client.keys(name) == []
 
 
@@ -84,3 +87,36 @@ def test_clear_adapts_to_lower_limits(tmp_path, settings):
             assert queue.clear() == 40
             queue.failed.clear()
             assert client.keys() == []
+
+
+@pytest.mark.parametrize("new_ids", ["a", "m", "z"], ids=["before", "among", "after"])
+@pytest.mark.parametrize("call", ["clear", "failed.clear", "delete_prefix", "scan_keys"])
+def test_bulk_call_does_not_follow_a_producer(nodes, client, name, monkeypatch, call, new_ids):
+    """Before each read of the call but the first, the producer adds more than a page of keys."""
+
+    def produce():
+        reads.append(None)
+        assert len(reads) < 50, "the call follows the producer"
+        if len(reads) > 1:
+            puts = [Put(f"{prefix}{new_ids}{len(reads):02}-{number}", "") for number in range(5)]
+            thread.submit(producer.transaction, then=puts).result()
+
+    for module, constant in (cancellation, "_PAGE"), (space, "_STEP_KEYS"), (keys, "_SCANNED_KEYS"):
+        monkeypatch.setattr(module, constant, 2)
+    queue = client.queue(name)
+    prefix = f"{name}/.failed/" if call == "failed.clear" else f"{name}/.jobs/"
+    old = [f"{prefix}{id}".encode() for id in "bcdxy"]
+    client.transaction(then=[Put(key, "") for key in old])
+    reads = []
+    with nodes.client() as producer, ThreadPoolExecutor(1) as thread, monkeypatch.context() as patch:
+        before_each(patch, "range", produce)
+        if call == "scan_keys":
+            assert [each.key for each in keys.scan_keys(client, prefix.encode())] == old
+            return
+        if call == "failed.clear":
+            queue.failed.clear()
+        else:
+            assert (queue.clear() if call == "clear" else client.delete_prefix(prefix)) == len(old)
+    left = client.keys(prefix)
+    assert {*old} & {*left} == set()
+    assert len(left) == 5 * (len(reads) - 1)
