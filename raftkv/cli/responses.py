@@ -16,6 +16,7 @@ from dataclasses import asdict
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple, TextIO
 
+from raftkv.cli.streams import is_terminal
 from raftkv.cli.top.live import text_of
 from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
@@ -169,14 +170,16 @@ class TextPrinter:
                 pass  # only the program writes output
             case int():  # a bool too
                 self._write(b"%d\n" % value)
+            case JsonLines():
+                _write_json_lines(self._out, value)
             case bytes():
                 self._write(value + b"\n")
             case str():
                 self._write(to_bytes(value) + b"\n")
             case Report():
                 self._write(to_bytes(value.text()) + b"\n")
-            case dict():
-                self._write(to_bytes(text_of(value)) + b"\n")
+            case dict():  # a picture with colours
+                _write_unchanged(self._out, to_bytes(text_of(value)) + b"\n")
 
     def error(self, error: Error) -> None:
         self._write(to_bytes(f"ERROR {error.code}: {' '.join(str(error).split())}\n"))
@@ -248,18 +251,18 @@ class TextPrinter:
         from rich.console import Console
         from rich.table import Table
 
-        is_terminal = self._out.isatty()
+        has_terminal = self._out.isatty()
         # Each member is one line, however long: to fit a narrow terminal, rich would cut digits off.
         # In an IPv6 address, rich would take [fd00::1] for markup, and :ab: for an emoji.
         console = Console(file=self._out, width=1000, markup=False, emoji=False, highlight=False, soft_wrap=False)
         # The box puts a blank between columns; with padding too, a row would be wider than 80 characters.
-        box, padding = (SIMPLE_HEAD, 0) if is_terminal else (None, 1)
+        box, padding = (SIMPLE_HEAD, 0) if has_terminal else (None, 1)
         table = Table(box=box, show_edge=False, pad_edge=False, padding=(0, padding))
         for heading in headings:
             is_text = heading in _TEXT_COLUMNS
             table.add_column(heading, justify="left" if is_text else "right", overflow="fold", no_wrap=True)
         for words, style in rows:
-            table.add_row(*words, style=style if is_terminal else None)
+            table.add_row(*(_escape_for(self._out, word) for word in words), style=style if has_terminal else None)
         console.print(table)
         self._out.flush()
 
@@ -306,7 +309,7 @@ class JsonPrinter:
 
     def value(self, value: Value) -> None:
         if isinstance(value, JsonLines):
-            write(self._out, value + b"\n")
+            _write_json_lines(self._out, value)
         else:
             self._write({"ok": True, "value": _as_json(value)})
 
@@ -399,8 +402,29 @@ def _as_json(value: Value | Row) -> Any:
     return value
 
 
+_UNSAFE: Final = re.compile(r"[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\udc80-\udc9f]|\r(?!\n)")
+"""The control characters except line breaks and tabs. The surrogates are the bytes that some terminals obey too."""
+
+
+def _escape_for(out: TextIO, text: str) -> str:
+    """Escape the control characters if `out` is a terminal. Stored text could otherwise erase lines, or change the
+    window's title or the clipboard. Programs get the text unchanged."""
+    return _UNSAFE.sub(lambda found: printable(to_bytes(found[0])), text) if is_terminal(out) else text
+
+
 def write(out: TextIO, data: bytes) -> None:
-    """Write bytes, after the text that is still buffered."""
+    """Write bytes, after the text that is still buffered. For a terminal, control characters are escaped."""
+    _write_unchanged(out, to_bytes(_escape_for(out, to_text(data))) if is_terminal(out) else data)
+
+
+def _write_json_lines(out: TextIO, lines: bytes) -> None:
+    """JSON's own escapes keep the lines valid, in case they are saved from a terminal."""
+    if is_terminal(out):
+        lines = to_bytes(_UNSAFE.sub(lambda found: json.dumps(found[0])[1:-1], to_text(lines)))
+    _write_unchanged(out, lines + b"\n")
+
+
+def _write_unchanged(out: TextIO, data: bytes) -> None:
     out.flush()
     out.buffer.write(data)
     out.buffer.flush()
@@ -409,7 +433,7 @@ def write(out: TextIO, data: bytes) -> None:
 def notify(text: str) -> None:
     """Print a line on standard error. If that fails, the command goes on."""
     with suppress(OSError):
-        print(text, file=sys.stderr, flush=True)
+        print(text if sys.stderr is None else _escape_for(sys.stderr, text), file=sys.stderr, flush=True)
 
 
 def has_reader(out: TextIO) -> bool:
