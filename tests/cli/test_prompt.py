@@ -318,6 +318,12 @@ def test_keys_are_offered_where_a_key_stands_and_only_there(known):
         assert offered(known, text) == []
 
 
+def test_ids_of_members_are_not_offered_as_ids_of_jobs(known):
+    assert offered(known, "transfer 1") == offered(known, "member remove 1") == ["1", "13"]
+    for command in ("CANCEL", "RETRY", "DISCARD", "RELEASE"):
+        assert offered(known, f"{command} mail ") == []
+
+
 def test_names_that_are_no_keys_are_not_offered_as_keys(known):
     for line in ("LEASE LIST", "USER LIST", "ROLE LIST"):
         learn(known, line, [b"other"])

@@ -1,8 +1,9 @@
-"""The commands QUEUES, ENQUEUE, CANCEL, FAILED and RETRY, for work queues."""
+"""The commands QUEUES, ENQUEUE, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -11,6 +12,7 @@ from raftkv.cli.commands.keys import scan_keys
 from raftkv.cli.responses import HeldJob, QueueRow, notify
 from raftkv.cli.words import UsageError, printable, shown
 from raftkv.client.client import Client
+from raftkv.client.coordination.cancellation import discard_failed, discard_jobs
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
@@ -33,15 +35,18 @@ def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
         return [_row(queue)._replace(holds=[]) for queue in read_queues(client)]
     client.queue(name)  # checks the name
     found = read_queues(client, name, _HOLDS_SHOWN)
-    if not found and (similar := _similar_queues(client, printable(name))):
-        notify(f"no queue with this name has jobs, but these have: {', '.join(similar)}")
+    if not found:
+        _suggest_queues(client, name)
     return [*map(_row, found or [QueuesResponse.Queue(name=name)])]
 
 
-def _similar_queues(client: Client, name: str) -> list[str]:
+def _suggest_queues(client: Client, name: bytes) -> None:
     """A misspelt name, or a part of one such as Celery's name for its queue, looks like an idle queue."""
+    given = printable(name)
     names = [printable(each) for each in client.queues()]
-    return [each for each in names if name in each][:_SIMILAR_SHOWN] or get_close_matches(name, names, 1, 0.85)
+    similar = [each for each in names if given in each][:_SIMILAR_SHOWN] or get_close_matches(given, names, 1, 0.85)
+    if similar and given not in names:
+        notify(f"no queue with this name has jobs, but these have: {', '.join(similar)}")
 
 
 def _row(queue: QueuesResponse.Queue) -> QueueRow:
@@ -89,6 +94,14 @@ def cancel(client: Client, name: bytes, id: bytes, force: bool = False) -> bool:
 
 def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:
     """The key of each entry is the id of a job."""
+    jobs = _failed_jobs(client, name, limit)
+    if not jobs:
+        with suppress(Error):  # a hint must not make the command fail
+            _suggest_queues(client, name)
+    return jobs
+
+
+def _failed_jobs(client: Client, name: bytes, limit: int) -> list[Entry]:
     prefix, end = bounds(name + FAILED[:-1])
     start, size = prefix, limit
     jobs: list[Entry] = []
@@ -139,3 +152,32 @@ def _failed_ids(client: Client, name: bytes) -> list[bytes]:
     """In the order in which the jobs have failed. All are read first, since a worker may set a job aside again."""
     jobs = sorted((job.mod_revision, job.key) for job in scan_keys(client, name + FAILED))
     return [key.removeprefix(name + FAILED) for _, key in jobs if is_failed_job(name, key)]
+
+
+def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
+    """Returns how many failed jobs are deleted."""
+    if all == bool(given):
+        raise UsageError("expected DISCARD name id ..., or DISCARD name --all")
+    client.queue(name)  # checks the name
+    if given:
+        return run_on_store(client, discard_jobs, name, given)
+    count = 0
+
+    def note_progress(so_far: int) -> None:
+        nonlocal count
+        count = so_far
+        progress(count)
+
+    with counting("jobs discarded") as progress:
+        try:
+            return run_on_store(client, discard_failed, name, note_progress)
+        except Error as error:
+            if not count:
+                raise
+            raise partly_done(error, f"at least {count} jobs are deleted: run it again for the others") from None
+
+
+def preview_discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> str:
+    """Say what DISCARD --all would delete."""
+    count = client.queue(name).stats().failed if all and not given else 0
+    return f"this deletes all failed jobs of the queue '{printable(name)}' ({count})" if count else ""

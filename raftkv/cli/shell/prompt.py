@@ -103,7 +103,7 @@ class CompletionWords(Completer):
             case "action":
                 actions = [line.split()[1] for line in command.details.splitlines() if line.startswith(command.name)]
                 return [name for name in dict.fromkeys(actions) if name.startswith(typed.upper())]
-            case "id":
+            case "id" if usage[0] != "name":  # after a queue's name, it is the id of a job
                 words: Iterable[str] = map(str, sorted(self._members))
             case "id=address":
                 words = (f"{id}={address}" for id, address in sorted(self._addresses.items()))

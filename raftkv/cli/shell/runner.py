@@ -36,7 +36,7 @@ _SLOW_S: Final = 1.0
 """How long a call may take before the terminal shows why it waits, and how often that text is updated."""
 _NOT_WAITING: Final = ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")
 """Commands that need no leader."""
-_WITH_PROGRESS: Final = ("BACKUP", "DELPREFIX", "IMPORT", "RETRY")
+_WITH_PROGRESS: Final = ("BACKUP", "DELPREFIX", "DISCARD", "IMPORT", "RETRY")
 """Commands that show their own progress before they respond."""
 _WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s.*--stdout)", re.IGNORECASE)
 """The output of such a line is saved as data, even if the line is not valid."""
@@ -72,7 +72,7 @@ class Shell:
 
         `learn` gets the request and its response (None after a failure), if there is a single one. `program_input` is
         the standard input of a program that the command runs; None: that of this program. `confirm` asks the user
-        before a command deletes a prefix or a part of it, or ADD moves a member."""
+        before a command deletes a prefix, a part of it or all failed jobs, or ADD moves a member."""
         request: ParsedCommand | None = None
         value: Value | Iterator[Value] | Held | ObservedCluster = None
         try:

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import Put
 from raftkv.cli.commands.exports import export_keys, import_keys
-from raftkv.cli.commands.queues import retry
+from raftkv.cli.commands.queues import discard, retry
 from raftkv.cli.commands.space import delete_prefix
 
 
@@ -22,6 +22,7 @@ COMMANDS = {
     "EXPORT --revision": (lambda client: [*export_keys(client, revision=client.range().revision)], "2 keys read"),
     "IMPORT": (lambda client: import_keys(client, b"lines"), "1 of 1 keys done"),
     "IMPORT --missing": (lambda client: import_keys(client, b"lines", missing=True), "1 of 1 keys done"),
+    "DISCARD": (lambda client: discard(client, b"q", all=True), "2 jobs discarded"),
     "RETRY": (lambda client: retry(client, b"q", all=True), "2 jobs retried"),
 }
 

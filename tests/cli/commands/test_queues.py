@@ -1,4 +1,4 @@
-"""The commands QUEUES, ENQUEUE, CANCEL, FAILED and RETRY."""
+"""The commands QUEUES, ENQUEUE, CANCEL, FAILED, RETRY and DISCARD."""
 
 import re
 
@@ -83,6 +83,27 @@ def test_failed_and_retry_leave_out_a_nested_queue(say, client, mail):
     assert nested.count() == 3
 
 
+def test_failed_suggests_a_queue_for_a_misspelt_name(run, say, client, mail):
+    done = run("FAILED", "mai")
+    assert (done.status, done.out) == (0, b"")
+    assert done.errors.strip() == b"no queue with this name has jobs, but these have: mail"
+    client.queue("mai").put(1)
+    assert say("FAILED mai") == ""
+
+
+def test_discard_deletes_failed_jobs_and_no_others(run, say, client, mail):
+    mail.put("waits", id="waits")
+    client.queue("mail/.failed").put(1, id="nested")
+    assert say("DISCARD mail b none b waits .jobs/nested") == "1\n"
+    assert [*mail.failed] == ["a", "c"]
+    assert queues.preview_discard(client, b"mail", all=True) == "this deletes all failed jobs of the queue 'mail' (2)"
+    assert say("DISCARD mail --all") == "2\n"
+    assert client.keys() == [b"mail/.failed/.jobs/nested", b"mail/.jobs/waits"]
+    done = run("DISCARD", "mail", "waits")
+    assert (done.status, done.out) == (0, b"0\n")
+    assert b"no such failed job" in done.errors
+
+
 def test_retry_puts_back_the_named_jobs(say, mail):
     assert say("RETRY mail b none a") == "2\n"
     assert ([*mail.failed], mail.count()) == (["c"], 2)
@@ -106,7 +127,13 @@ def test_repeated_retry_changes_nothing_and_explains_its_zero_on_stderr(run, say
     assert mail.count() == count
 
 
-@pytest.mark.parametrize("line", ["RETRY mail", "RETRY mail a --all", "RETRY --all", "RETRY mail a --al", "QUEUES ''"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("RETRY mail", "RETRY mail a --all", "RETRY --all", "RETRY mail a --al", "QUEUES ''"),
+        *("DISCARD mail", "DISCARD mail a --all", "DISCARD --all", "DISCARD mail a --al"),
+    ],
+)
 def test_unclear_line_changes_nothing(refusal, mail, line):
     assert refusal(line).startswith("ERROR INVALID_ARGUMENT")
     assert len(mail.failed) == 3
