@@ -19,6 +19,7 @@ _NAMED: Final[dict[str, Functions[Any]]] = {
     "json": (json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode, json.loads),
 }
 """There is no codec for pickle: with it, every client that may write a key could run code in all readers."""
+_FOR_OTHER_VALUES: Final = "; for values that JSON lacks, pass codec=(encode, decode)"
 
 
 class Codec(Generic[V]):
@@ -36,7 +37,8 @@ class Codec(Generic[V]):
             data = self._encode(value)
         except Exception as error:
             kind = WrongType if isinstance(error, TypeError) else WrongValue
-            raise kind(f"the value can't be encoded: {error}; {NOT_DONE}") from error
+            advice = _FOR_OTHER_VALUES if self._encode == _NAMED["json"][0] else ""
+            raise kind(f"the value can't be encoded: {error}{advice}; {NOT_DONE}") from error
         return as_bytes("the result of encode", data)
 
     def decode(self, key: bytes, data: bytes) -> V:

@@ -236,8 +236,9 @@ def test_codecs_are_text_json_or_two_functions(client):
         with pytest.raises(WrongValue, match="codec must be"):
             client.view("codec/", codec)
     for codec, value, error in [("text", 1, WrongType), ("json", {1}, WrongType), ("json", float("nan"), WrongValue)]:
-        with pytest.raises(error, match="can't be encoded"):
+        with pytest.raises(error, match="can't be encoded") as refusal:
             client.view("codec/", codec)["a"] = value
+        assert ("codec=" in str(refusal.value)) == (codec == "json")
     with pytest.raises(WrongType, match=r"client\.view"):
         client.set("codec/a", {})
 
