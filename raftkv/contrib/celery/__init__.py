@@ -1,4 +1,4 @@
-"""Importing this package makes `raftkv://` a broker and a result backend of Celery.
+"""Importing this package makes `raftkv://` a broker and a result backend of Celery. `Scheduler` is for `celery beat`.
 
 Celery also imports it by itself: for the setting `broker_transport` before the signal `worker_init`, but for the
 backend's entry point only when it first needs a result. So a worker is also prepared if that signal has passed.
@@ -19,6 +19,7 @@ from celery.utils.log import current_process, current_process_index
 from kombu.transport import TRANSPORT_ALIASES
 
 from raftkv.contrib.celery import transport  # noqa: F401 - now, or each fork would import it before its first send
+from raftkv.contrib.celery.beat import Scheduler as Scheduler
 from raftkv.contrib.celery.broker import note_next_task
 from raftkv.contrib.celery.calls import unless_full
 from raftkv.contrib.common import become_worker, is_worker
