@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from typing import Any, Final
 
 PACKAGES: Final = {
-    **{name: name for name in ("bcrypt", "cryptography", "fastcrc", "h11", "prompt_toolkit", "rich")},
+    **{name: name for name in ("bcrypt", "cronsim", "cryptography", "fastcrc", "h11", "prompt_toolkit", "rich")},
     **{"grpc": "grpcio", "google": "protobuf", "yaml": "PyYAML"},
 }
 """The packages that `pip install .` installs: import name -> name at PyPI."""

@@ -33,13 +33,14 @@ from raftkv.client.arguments import (
     warn_if_pattern,
 )
 from raftkv.client.base import BaseClient
+from raftkv.client.coordination.cron import CronSchedule
 from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.leases import TTL_S, AsyncLease, OnLost
 from raftkv.client.coordination.locks import AsyncLock, plain_lock
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.queue_groups import AsyncQueueGroup, checked_names
 from raftkv.client.coordination.queues import AsyncQueue, Jobs, QueueStats, stats_of
-from raftkv.client.coordination.schedule import Schedule
+from raftkv.client.coordination.schedule import IntervalSchedule, Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
 from raftkv.client.discovery.cluster import Cluster
@@ -486,7 +487,36 @@ class AsyncClient(BaseClient):
         `AsyncClient`, `function` may be a coroutine function."""
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
-        schedule = Schedule(self._renewer, lock, name, checked_duration("interval", interval), function, stop)
+        seconds = checked_duration("interval", interval)
+        await self._follow(IntervalSchedule(self._renewer, lock, name, seconds, function, stop))
+
+    async def cron(
+        self,
+        name: str | bytes,
+        expression: str,
+        function: Callable[[], object],
+        ttl: Seconds = TTL_S,
+        on_lost: OnLost | None = None,
+        *,
+        timezone: str = "UTC",
+        grace: Seconds = 3600,
+        stop: Stop | None = None,
+    ) -> None:
+        """Call `function` at the times of a cron expression, such as "0 3 * * *", in only one of the processes that
+        make this call with this name. Exceptions, `stop`, `ttl` and `on_lost` are as for `every`.
+
+        The function begins at most once for each due time, even if the clocks of the machines differ. A missed run is
+        made up if it is at most `grace` seconds late, and no later one is due. Skipped runs are logged. A new name does
+        not run for times before its first start. A name whose expression changes may make up a time of the new one.
+
+        `timezone` is a name such as "Europe/Berlin". The expression has five fields, as for Debian's cron. With six,
+        the first is the second, and a time is skipped or due twice if daylight saving time skips or repeats it.
+        Raises WrongValue at once for a wrong expression, for one that never matches, and for an unknown zone."""
+        name = checked_name(name)
+        lock = plain_lock(self._renewer, name, ttl, on_lost)
+        await self._follow(CronSchedule(self._renewer, lock, name, expression, timezone, grace, function, stop))
+
+    async def _follow(self, schedule: Schedule) -> None:
         try:
             while await self._run(schedule.claim()):
                 schedule.report(await self._failure_of(schedule.run))

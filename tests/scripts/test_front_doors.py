@@ -17,7 +17,7 @@ from tests.support.processes import ROOT, Cluster, free_addresses, run, unexpect
 from tests.support.terminal import CTRL_D, ENTER, Terminal
 
 DOORS = ["raft_node.py", "client.py", "storage.py"]
-ABSENT = ["bcrypt", "cryptography", "fastcrc", "h11", "prompt_toolkit", "rich", "yaml"]
+ABSENT = ["bcrypt", "cronsim", "cryptography", "fastcrc", "h11", "prompt_toolkit", "rich", "yaml"]
 FIX = "to install all packages, run "
 
 

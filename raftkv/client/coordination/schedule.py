@@ -1,9 +1,10 @@
-"""Runs a function at intervals in one of several processes (`client.every`), without comparing their clocks.
+"""Runs a function repeatedly in one of several processes. `Schedule` has what `client.every` and cron.py share.
 
-The process that holds the name's lock times the runs on its own monotonic clock. It *claims* each run beforehand:
-it writes the marker `<name>/tick`, guarded by the lock, with a time to live a little longer than the interval. The next
-holder of the lock waits until the cluster has deleted this key. A run begins only while its claim is sure to last for
-another whole interval, so the first run of a successor is at least an interval after the last one of its predecessor.
+`every` compares no clocks. The process that holds the name's lock times the runs on its own monotonic clock, and
+*claims* each run beforehand: it writes the marker `<name>/tick`, guarded by the lock, with a time to live a little
+longer than the interval. The next holder of the lock waits until the cluster has deleted this key. A run begins only
+while its claim is sure to last for another whole interval, so the first run of a successor is at least an interval
+after the last one of its predecessor.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import HoldReport
 
-_LOG: Final = logging.getLogger(__name__)
+LOG: Final = logging.getLogger(__name__)
 _CLAIM_S: Final = 0.5
 """The least time that a claim may take. A slower one is repeated with more time."""
 _DENIED_S: Final = 1.0
@@ -52,34 +53,24 @@ def _ends_schedule(failure: BaseException) -> bool:
 
 
 class Schedule:
+    """The client calls `claim`, `run` and `report` in a loop, and finally `end`. A subclass decides when to run."""
+
     def __init__(
-        self,
-        renewer: LeaseRenewer,
-        lock: AsyncLock,
-        name: bytes,
-        interval: float,
-        function: Callable[[], object],
-        stop: Stop | None,
+        self, renewer: LeaseRenewer, lock: AsyncLock, name: bytes, function: Callable[[], object], stop: Stop | None
     ) -> None:
         check_function("function", function)
         if renewer.for_threads and inspect.iscoroutinefunction(function):
             raise WrongType("function is a coroutine function: use an AsyncClient")
-        self._store, self._lock, self._interval, self._stop = renewer.store, lock, interval, checked_stop(stop)
-        self._name, self._key = name, name + SCHEDULE_MARK
+        self._store = renewer.store
+        self._lock = lock
+        self._name = name
         self._function = function
+        self._stop = checked_stop(stop)
         self._run_ended = Signal()
         self._running_since: float | None = None
-        self._due = -math.inf
-        self._claim_s = _CLAIM_S
-        self._begin_by = -math.inf
-        """The latest time at which the claimed run may begin."""
-        self._claim_id = uuid4().hex.encode()
-        """The value of the key in the claims for the next run. A key with this value stands for no run so far."""
         self._established_at = now() + self._store.timeout
         """A right that is missing from the start is a mistake, and raises. A schedule that has run, or has stood by
         until this time, waits for the right to return: otherwise it would end in all processes at once."""
-        self._is_successor = True
-        """Another process may have held the lock since this one has last looked at the key."""
 
     async def claim(self) -> bool:
         """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
@@ -95,6 +86,81 @@ class Schedule:
             await sleep(_DENIED_S)
 
     async def _claim(self) -> bool:
+        raise NotImplementedError
+
+    def run(self) -> object:
+        """Begin the claimed run. Call this in the program's thread."""
+        self._running_since = now()
+        return self._function()
+
+    def report(self, failure: BaseException | None) -> None:
+        """Log what a run has raised, or raise it again. Call this in the program's thread."""
+        if failure is not None:
+            if _ends_schedule(failure):
+                raise failure
+            LOG.error("raftkv: the function of the schedule %r has failed", self._name, exc_info=failure)
+            if (interrupt := hidden_interrupt(failure, sys.exc_info()[1])) is not None and _ends_schedule(interrupt):
+                raise interrupt
+
+    def log_end(self, error: Error) -> None:
+        """The error is raised too, but a program may never look at the result of a task or a future."""
+        LOG.error("raftkv: the schedule %r ends in this process: %s", self._name, error)
+
+    async def end(self) -> None:
+        self._run_ended.set()
+        await self._lock.release()
+
+    async def _take_lock(self, value: bytes = b"") -> None:
+        """Wait until this process holds the lock, or is stopped."""
+        if await self._lock.take(self, True, -1, value, self._stop):
+            ticket = self._lock.holder()
+            ticket.lease._report_with(ticket.revision, self._activity)
+
+    def _note_success(self) -> None:
+        self._store.outage.end()
+        self._established_at = -math.inf
+
+    def _watch_run(self, interval: float) -> None:
+        """Warn if the claimed run takes many intervals."""
+        self._run_ended = Signal()
+        self._store.spawn(self._warn_unless(self._run_ended, max(_LONG_RUN * interval, 1)))
+
+    async def _warn_unless(self, ended: Signal, seconds: float) -> None:
+        if not await ended.wait(seconds):
+            text = "raftkv: a run of the schedule %r has taken %g s so far; no process begins another until it ends"
+            LOG.warning(text, self._name, seconds)
+
+    def _activity(self) -> Activity:
+        since = self._running_since
+        return Activity(HoldReport.RESERVED) if since is None else Activity(HoldReport.RUNNING, now() - since)
+
+    def _is_stopped(self) -> bool:
+        return self._stop is not None and self._stop.is_set()
+
+
+class IntervalSchedule(Schedule):
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        lock: AsyncLock,
+        name: bytes,
+        interval: float,
+        function: Callable[[], object],
+        stop: Stop | None,
+    ) -> None:
+        super().__init__(renewer, lock, name, function, stop)
+        self._interval = interval
+        self._key = name + SCHEDULE_MARK
+        self._due = -math.inf
+        self._claim_s = _CLAIM_S
+        self._begin_by = -math.inf
+        """The latest time at which the claimed run may begin."""
+        self._claim_id = uuid4().hex.encode()
+        """The value of the key in the claims for the next run. A key with this value stands for no run so far."""
+        self._is_successor = True
+        """Another process may have held the lock since this one has last looked at the key."""
+
+    async def _claim(self) -> bool:
         backoff = Backoff()
         while await self._await_run():
             ttl, sent = math.ceil(self._interval + self._claim_s), now()
@@ -106,63 +172,29 @@ class Schedule:
                 if error.code != "NOT_FOUND":  # else, in old_nodes.py, the claim's lease has expired during a stall
                     await self._store.outage.pause(error, backoff)
                 continue
-            self._store.outage.end()
-            self._established_at = -math.inf
+            self._note_success()
             self._begin_by = sent + ttl - self._interval
             # In steps: after a stall of an hour, the next claim must not keep a successor waiting for two.
             self._claim_s = max(_CLAIM_S, min(2 * (now() - sent), 4 * self._claim_s))
-            self._run_ended = Signal()
-            self._store.spawn(self._warn_unless(self._run_ended))
+            self._watch_run(self._interval)
             return True
         return False
 
     def run(self) -> object:
-        """Call the function, unless it is too late for the claimed run. Call this in the program's thread."""
+        """Call the function, unless it is too late for the claimed run."""
         time = now()
         if time > self._begin_by or not self._lock.is_held():
             return None
         is_on_time = time - self._due < self._interval * _JITTER
         self._due = (self._due if is_on_time else time) + self._interval
         self._claim_id = uuid4().hex.encode()
-        self._running_since = time
-        return self._function()
-
-    def report(self, failure: BaseException | None) -> None:
-        """Log what a run has raised, or raise it again. Call this in the program's thread."""
-        if failure is not None:
-            if _ends_schedule(failure):
-                raise failure
-            _LOG.error("raftkv: the function of the schedule %r has failed", self._name, exc_info=failure)
-            if (interrupt := hidden_interrupt(failure, sys.exc_info()[1])) is not None and _ends_schedule(interrupt):
-                raise interrupt
-
-    def log_end(self, error: Error) -> None:
-        """The error is raised too, but a program may never look at the result of a task or a future."""
-        _LOG.error("raftkv: the schedule %r ends in this process: %s", self._name, error)
-
-    async def end(self) -> None:
-        self._run_ended.set()
-        await self._lock.release()
-
-    async def _warn_unless(self, ended: Signal) -> None:
-        if not await ended.wait(seconds := max(_LONG_RUN * self._interval, 1)):
-            text = "raftkv: a run of the schedule %r has taken %g s so far; no process begins another until it ends"
-            _LOG.warning(text, self._name, seconds)
-
-    def _activity(self) -> Activity:
-        since = self._running_since
-        return Activity(HoldReport.RESERVED) if since is None else Activity(HoldReport.RUNNING, now() - since)
-
-    def _is_stopped(self) -> bool:
-        return self._stop is not None and self._stop.is_set()
+        return super().run()
 
     async def _await_run(self) -> bool:
         while not self._is_stopped():
             if not self._lock.is_held():
                 self._is_successor = True
-                if await self._lock.take(self, True, -1, stop=self._stop):
-                    ticket = self._lock.holder()
-                    ticket.lease._report_with(ticket.revision, self._activity)
+                await self._take_lock()
             elif self._is_successor:
                 task = self._store.spawn(self._store.outage.outlast(self._await_predecessor), Task(is_awaited=True))
                 try:

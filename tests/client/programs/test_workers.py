@@ -1,28 +1,29 @@
-"""The programs of docs/programming/queues.md, run with the commands on that page."""
+"""The programs of docs/programming/queues.md and schedules.md, run with the commands on these pages."""
 
 import re
 import shlex
 import signal
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
 import pytest
 
 from tests.client.programs.test_web_servers import environment, serving
-from tests.support.long_tests import long_test, slow_test
+from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, wait_until
 
 PAGE = ROOT / "docs/programming/queues.md"
-GUNICORN, WORKER, BEAT = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.M | re.S)).splitlines()
+GUNICORN, WORKER = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.M | re.S)).splitlines()
 
 
 @pytest.fixture
 def place(tmp_path, addresses):
     write_programs(PAGE, tmp_path)
-    return {"cwd": tmp_path, "env": environment(tmp_path, addresses) | {"BROKER_URL": "memory://"}}
+    return {"cwd": tmp_path, "env": environment(tmp_path, addresses)}
 
 
 @pytest.fixture
@@ -31,9 +32,7 @@ def start(place):
     with ExitStack() as stack:
 
         def start(command, name):
-            modules = {"python": [sys.executable], "raftkv": [sys.executable, "-m", "raftkv"]}
-            modules["celery"] = [sys.executable, "-m", "celery"]
-            words = [part for word in shlex.split(command) for part in modules.get(word, [word])]
+            words = [sys.executable if word == "python" else word for word in shlex.split(command)]
             output = stack.enter_context((place["cwd"] / name).open("w"))
             process = stack.enter_context(subprocess.Popen(words, **place, stdout=output, stderr=output))
             stack.callback(process.kill)
@@ -62,18 +61,21 @@ def test_service_limits_the_rate_does_its_jobs_and_stops_in_order(place, start, 
     assert (client.keys("mails/"), client.keys("report/")) == ([], [b"report/tick"])
 
 
-@long_test  # needs APScheduler and Celery
-@pytest.mark.parametrize(
-    ("command", "name", "sign"), [("python scheduler.py", "scheduler", "reported"), (BEAT, "beat", "Sending due task")]
-)
-def test_scheduler_runs_only_in_the_process_that_leads(start, client, command, name, sign):
-    first, first_output = start(command, "first")
-    wait_until(lambda: sign in first_output(), "the first one runs a job", 90)
-    _, second_output = start(command, "second")
-    wait_until(lambda: len(client.keys(f"{name}/")) == 2, "the second one waits", 60)
-    runs = first_output().count(sign)
-    wait_until(lambda: first_output().count(sign) > runs + 1, "the first one goes on", 60)
-    assert sign not in second_output()
-    first.send_signal(signal.SIGINT)
-    first.wait(60)
-    wait_until(lambda: sign in second_output(), "the second one takes over", 90)
+@slow_test
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_scheduler_that_ends_just_before_the_due_time_loses_no_run(place, start, client, number):
+    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
+    program = place["cwd"] / "scheduler.py"
+    due = int(time.time()) + 10
+    name = f"report-{number}"
+    expression = time.strftime("%S %M * * * *", time.gmtime(due))
+    program.write_text(program.read_text().replace("0 3 * * *", expression).replace('"report"', repr(name)))
+    first, first_output = start("python scheduler.py", "first")
+    wait_until(lambda: client.exists(f"{name}/.start/tick"), "the first one leads", 60)
+    second, second_output = start("python scheduler.py", "second")
+    wait_until(lambda: time.time() > due - 1, "the run is almost due", 60)
+    first.send_signal(number)
+    wait_until(lambda: "reported" in first_output() + second_output(), "the run", 60)
+    second.terminate()
+    assert (first.wait(60), second.wait(60)) == (0 if number == signal.SIGTERM else -number, 0)
+    assert first_output() + second_output() == "reported\n"

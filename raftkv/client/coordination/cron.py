@@ -1,0 +1,223 @@
+"""Runs a function at the times of a cron expression in one of several processes (`client.cron`).
+
+The process that holds the name's lock *claims* a due time before it begins the run: it writes a key whose name contains
+that time, unless the key exists. Only these claims prevent a second run. No process follows the clock of another one,
+so a clock that is wrong can't stop the schedule in the other processes.
+
+A claim is a read and then a write that the lock guards, both during the same hold. Since only the holder writes claims,
+that equals a conditional write. Unlike a transaction, it also works in a full store.
+
+docs/maintaining/formats.md describes the keys.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
+from uuid import uuid4
+
+from raftkv.client.arguments import Seconds, as_seconds, checked_duration
+from raftkv.client.coordination.due_times import DueTimes
+from raftkv.client.coordination.leases import LeaseRenewer
+from raftkv.client.coordination.locks import AsyncLock
+from raftkv.client.coordination.schedule import LOG, Schedule
+from raftkv.client.coordination.tickets import POLL_S, Stop
+from raftkv.client.discovery.search import Backoff
+from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import sleep
+from raftkv.protocol.lock_keys import SCHEDULE_MARK
+from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.rpc.clock import monotonic
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_HOUR_S: Final = 3600
+_DAY_S: Final = 24 * _HOUR_S
+_MIN_GRACE_S: Final = 2
+"""Even a run that is on time begins a little after its due time."""
+_KEPT_CLAIMS: Final = 100
+"""Claims outlive the grace period by so many intervals, but by at least an hour and at most a day. That is the error of
+the clocks that the schedule tolerates. A day's claims of a frequent schedule would take the space that a full store
+keeps for locks."""
+_PROGRESS: Final = b".start" + SCHEDULE_MARK
+_PROGRESS_TTL_S: Final = 366 * _DAY_S
+"""How long the cluster remembers a schedule that no process runs any more."""
+_WITHDRAWAL_S: Final = 0.5
+
+
+class _Progress(NamedTuple):
+    """What the processes of a schedule remember besides the claims, in seconds since the epoch."""
+
+    start: int
+    """The first start. It only ever moves back, so a correct clock overrules one that was ahead."""
+    handled: int
+    """The due times up to this one are claimed, or logged as skipped."""
+
+    def encode(self) -> bytes:
+        return b"%016x%016x" % self
+
+
+class _Claim(NamedTuple):
+    suffix: bytes
+    """The claim's key, after `<name>/`."""
+    value: bytes
+    ttl: int
+    lease: int
+    """The lease of the hold that guards the write."""
+
+
+class CronSchedule(Schedule):
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        lock: AsyncLock,
+        name: bytes,
+        expression: str,
+        timezone: str,
+        grace: Seconds,
+        function: Callable[[], object],
+        stop: Stop | None,
+    ) -> None:
+        super().__init__(renewer, lock, name, function, stop)
+        self._times = DueTimes(expression, timezone, time.time())
+        is_zero = not isinstance(grace, bool) and as_seconds("grace", grace) == 0
+        self._grace = _MIN_GRACE_S if is_zero else max(checked_duration("grace", grace), _MIN_GRACE_S)
+        self._called_at = now()
+        self._idle = range(0)
+        """While the wall clock shows one of these seconds, the holder of the lock has nothing to do."""
+        self._interval = 0
+        """The seconds from the latest claimed time to the next due time."""
+        self._pending: _Claim | None = None
+        """A claim that may be written, and whose run has not begun."""
+
+    async def _claim(self) -> bool:
+        backoff = Backoff()
+        while (in_doubt := self._pending) is not None or await self._await_due_time():
+            try:
+                is_claimed = await (self._claim_latest() if in_doubt is None else self._resolve(in_doubt))
+            except NotHeld:
+                continue
+            except Error as error:
+                if in_doubt is not None and self._is_stopped():
+                    return False
+                if error.code != "NOT_FOUND":  # else, in old_nodes.py, the claim's lease has expired during a stall
+                    await self._store.outage.pause(error, backoff)
+                continue
+            self._note_success()
+            if is_claimed:
+                self._watch_run(self._interval)
+                return True
+        return False
+
+    def run(self) -> object:
+        """Call the function, however late it is: no other process will begin a run that this one has claimed."""
+        self._pending = None
+        return super().run()
+
+    async def end(self) -> None:
+        try:
+            if self._pending is not None:
+                await self._withdraw(self._pending)
+        finally:
+            await super().end()
+
+    async def _await_due_time(self) -> bool:
+        """Wait until this process holds the lock, and a run may be due. Returns False if it is stopped first."""
+        while not self._is_stopped():
+            if not self._lock.is_held():
+                self._idle = range(0)
+                # A ticket with a value tells DOCTOR that this long hold is intended.
+                await self._take_lock(self._times.expression.encode())
+            elif int(wall_time := time.time()) in self._idle:
+                await sleep(min(self._idle.stop - wall_time, POLL_S))
+            else:
+                return True
+        return False
+
+    async def _claim_latest(self) -> bool:
+        """Claim the latest due time within the grace period, unless it is claimed. Log the runs that are skipped."""
+        stored = await self._read_progress()
+        wall_time = time.time()
+        called_at = max(int(wall_time - (now() - self._called_at)), 0)  # the clock may have been corrected since
+        start = called_at if stored is None else min(stored.start, called_at)
+        handled = start if stored is None else stored.handled
+        due = self._times.latest_between(max(start, wall_time - self._grace), wall_time)
+        if due is not None and due <= min(handled, wall_time - _HOUR_S) and handled <= wall_time:
+            due = None  # its claim may have expired, if the process that wrote it had a shorter grace period
+        if due is not None and await self._read(_suffix_of(due)) is not None:
+            due = None
+
+        progress = _Progress(start, int(wall_time) if due is None else due - 1)
+        unhandled = self._times.next_after(handled)
+        if stored is None or start < stored.start or handled > wall_time or unhandled <= progress.handled:
+            await self._record(progress, unhandled)
+
+        upcoming = self._times.next_after(wall_time)
+        if due is None:
+            self._idle = range(int(wall_time), upcoming)
+            return False
+        self._interval = upcoming - due
+        clock_error = min(max(_KEPT_CLAIMS * self._interval, _HOUR_S), _DAY_S)
+        ttl = min(int(self._grace) + clock_error, MAX_TTL_S)
+        claim = _Claim(_suffix_of(due), uuid4().hex.encode(), ttl, self._lock.holder().lease.id)
+        self._pending = claim
+        try:
+            await self._lock._mark(claim.suffix, claim.value, claim.ttl)
+        except NotApplied:
+            self._pending = None
+            raise
+        return True
+
+    async def _record(self, progress: _Progress, unhandled: int) -> None:
+        """Store the progress, and log the skipped runs from the due time `unhandled` up to it."""
+        while unhandled <= progress.handled and await self._read(_suffix_of(unhandled)) is not None:
+            unhandled = self._times.next_after(unhandled)
+        ttl = self._times.next_after(progress.handled) - progress.handled + _PROGRESS_TTL_S
+        await self._lock._mark(_PROGRESS, progress.encode(), ttl)
+        if (last := self._times.latest_between(unhandled - 1, progress.handled)) is not None:
+            first = self._times.show(unhandled)
+            runs = f"run of {first}" if last == unhandled else f"runs from {first} to {self._times.show(last)}"
+            text = "raftkv: the schedule %r skips the missed %s; it makes up only the latest run, for at most %g s"
+            LOG.warning(text, self._name, runs, self._grace)
+
+    async def _resolve(self, claim: _Claim) -> bool:
+        """Return whether a claim with an unknown outcome is written. If the lock is still held, write it again."""
+        is_held = self._lock.is_held()
+        if not is_held:
+            await self._store.revoke(claim.lease)  # else the write might still be applied after the read
+        value = await self._read(claim.suffix)
+        if value == claim.value:
+            return True
+        if value is None and is_held:
+            await self._lock._mark(claim.suffix, claim.value, claim.ttl)
+            return True
+        self._pending = None
+        return False
+
+    async def _withdraw(self, claim: _Claim) -> None:
+        """Leave the run to the next process, since this one was cancelled or stopped before it could begin."""
+        key = self._name + b"/" + claim.suffix
+        is_own = rpc.Compare(key=key, target=rpc.Compare.VALUE, value=claim.value)
+        deletion = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))
+        try:
+            await self._store.transact(
+                rpc.TxnRequest(compare=[is_own], success=[deletion]), monotonic() + _WITHDRAWAL_S
+            )
+        except Error as error:
+            LOG.warning("raftkv: the schedule %r may lose the run that it was about to begin: %s", self._name, error)
+
+    async def _read_progress(self) -> _Progress | None:
+        value = await self._read(_PROGRESS) or b""
+        with suppress(ValueError):
+            return _Progress(int(value[:16], 16), int(value[16:32], 16))
+        return None
+
+    async def _read(self, suffix: bytes) -> bytes | None:
+        found = await self._store.range(rpc.RangeRequest(key=self._name + b"/" + suffix))
+        return found.kvs[0].value if found.kvs else None
+
+
+def _suffix_of(due: int) -> bytes:
+    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(due)).encode() + SCHEDULE_MARK
