@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo
     from raftkv.client.client import Client
     from raftkv.client.coordination.elections import AsyncElection, Election
+    from raftkv.client.coordination.failure_records import JobFailure
     from raftkv.client.coordination.leases import AsyncLease, Lease
     from raftkv.client.coordination.locks import AsyncLock, Lock
     from raftkv.client.coordination.queue_groups import AsyncQueueGroup, QueueGroup
@@ -67,6 +68,7 @@ __all__ = [
     "Exists",
     "Get",
     "Job",
+    "JobFailure",
     "Lease",
     "Lock",
     "Mirror",
@@ -100,6 +102,7 @@ _NAMES = {
     "client": "Client",
     "errors": "Compacted Error NotApplied NotHeld OutcomeUnknown WrongType WrongValue",
     "coordination.elections": "AsyncElection Election",
+    "coordination.failure_records": "JobFailure",
     "coordination.leases": "AsyncLease Lease",
     "coordination.locks": "AsyncLock Lock",
     "coordination.queue_groups": "AsyncQueueGroup QueueGroup",

@@ -92,6 +92,13 @@ class QueueRow(NamedTuple):
     """How many of the `running` jobs only wait in their workers."""
 
 
+class FailedJobs(list[Entry]):
+    """The result of FAILED at a terminal. The key of each entry is the id of a job."""
+
+    reasons: list[str]
+    """For each job, a line that says why it has failed. The JSON output does not have them."""
+
+
 class BusyKey(NamedTuple):
     key: bytes
     rate: float
@@ -144,6 +151,9 @@ class TextPrinter:
 
     def value(self, value: Value) -> None:
         match value:
+            case FailedJobs():
+                for job, reason in zip(value, value.reasons, strict=True):
+                    self._write(_words(job.key, job.value) + to_bytes(f"  {reason}\n"))
             case list():
                 lines = (b"(nil)" if row is None else row for row in value)
                 self._write(b"".join(line + b"\n" for line in lines if isinstance(line, bytes)))

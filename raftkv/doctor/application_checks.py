@@ -81,7 +81,7 @@ def _returning(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
 
 
 def _failed(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
-    advice = "The workers' logs should say why. After you have fixed the cause, RETRY requeues the jobs. List them"
+    advice = "After you have fixed the cause, RETRY requeues the jobs. DISCARD deletes them. To see why, list them"
     for queue in sorted(queues, key=lambda each: -each.failed):
         if queue.failed:
             jobs = "job" if queue.failed == 1 else "jobs"

@@ -9,6 +9,9 @@ compared. A job that is set aside moves to `<name>/.failed/<id>`.
 
 A priority other than 0 is a decimal number at `<name>/.taken/.priority/<id>`, where a worker's rights cover it. It
 counts only if it is not older than the job. A job that expires has a time to live on its keys until it is first taken.
+
+A worker may record why a job was set aside at `<name>/.taken/.failed/<id>`. The state machine takes that for the hold
+of a job that does not exist, since no id has the segment `.failed`, and so ignores it.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import Final, NamedTuple
 
 JOBS, TAKEN, FAILED = b"/.jobs/", b"/.taken/", b"/.failed/"
 PRIORITY: Final = TAKEN + b".priority/"
+FAILURE_RECORDS: Final = TAKEN + b".failed/"
 MAX_PRIORITY: Final = 255
 """The lowest priority is the negative of this."""
 MAX_GROUP: Final = 1000

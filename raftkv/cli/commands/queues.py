@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from difflib import get_close_matches
@@ -9,10 +10,12 @@ from typing import Any, Final
 
 from raftkv.cli.commands.interventions import cancel_by_force
 from raftkv.cli.commands.keys import scan_keys
-from raftkv.cli.responses import HeldJob, QueueRow, notify
+from raftkv.cli.responses import FailedJobs, HeldJob, QueueRow, notify
+from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError, printable, shown
 from raftkv.client.client import Client
 from raftkv.client.coordination.cancellation import discard_failed, discard_jobs
+from raftkv.client.coordination.failure_records import JobFailure, decode_record
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
@@ -21,7 +24,7 @@ from raftkv.doctor.applications import read_queues, show_process, show_state
 from raftkv.protocol.celery_jobs import original_id
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.progress import counting
-from raftkv.protocol.queue_keys import FAILED, is_failed_job
+from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, is_failed_job
 from raftkv.wire.raft_pb2 import Hold, QueuesResponse
 
 FAILED_SHOWN: Final = 100
@@ -98,7 +101,25 @@ def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry
     if not jobs:
         with suppress(Error):  # a hint must not make the command fail
             _suggest_queues(client, name)
-    return jobs
+    if not (jobs and is_terminal(sys.stdout)):  # programs rely on a line for each job
+        return jobs
+    explained = FailedJobs(jobs)
+    try:
+        records = client.get_many([name + FAILURE_RECORDS + job.key for job in jobs])
+    except Error as error:
+        explained.reasons = [f"the record of its failure can't be read ({error.code})"] * len(jobs)
+    else:
+        pairs = zip(records, jobs, strict=True)
+        explained.reasons = [_reason(decode_record(record, job.created_revision)) for record, job in pairs]
+    return explained
+
+
+def _reason(failure: JobFailure | None) -> str:
+    if failure is None:
+        return "no record of its failure: see the workers' logs"
+    exception = ": ".join(filter(None, (failure.exception, failure.message))) or "the handler has released it"
+    when = f"{failure.time:%Y-%m-%d %H:%M:%S} UTC"
+    return printable(f"failed at {when} in attempt {failure.attempts} on {failure.process}: {exception}".encode())
 
 
 def _failed_jobs(client: Client, name: bytes, limit: int) -> list[Entry]:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.client.coordination.failure_records import delete_records
 from raftkv.client.errors import NotApplied
 from raftkv.client.keys.scan import KeyScan
 from raftkv.client.keys.transactions import Exists
@@ -62,6 +63,11 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
     queues, which stay."""
 
     async def discard(ids: list[bytes]) -> int:
+        count = await delete_jobs(ids)
+        await delete_records(store, name, ids)
+        return count
+
+    async def delete_jobs(ids: list[bytes]) -> int:
         if len(ids) > 1:
             request = rpc.TxnRequest()
             for id in ids:
@@ -69,9 +75,9 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
                 _add_deletion(request, name + FAILED + id)
             if await _try_group(store, request):
                 return len(ids)
-        return sum(await store.gather(map(discard_one, ids)))
+        return sum(await store.gather(map(delete_job, ids)))
 
-    async def discard_one(id: bytes) -> bool:
+    async def delete_job(id: bytes) -> bool:
         return bool(await store.apply(Code.DELETE, name + FAILED + id, b"", b""))
 
     own = [id for id in dict.fromkeys(ids) if is_failed_job(name, name + FAILED + id)]

@@ -47,6 +47,15 @@ def checked_delay(delay: Seconds) -> int | None:
     return checked_ttl(delay, "delay") if as_seconds("delay", delay) else None
 
 
+def log_fields(name: bytes, job: TakenJob) -> dict[str, object]:
+    """The attributes of a log record about a job. `logging` refuses a name that a program's record factory has set."""
+    return {
+        "raftkv_queue": name.decode(errors="backslashreplace"),
+        "raftkv_job_id": job.id.decode(errors="backslashreplace"),
+        "raftkv_attempt": job.attempts,
+    }
+
+
 def check_parts(what: str, text: bytes, *reserved: bytes) -> None:
     if text.find(b".") >= 0 and (found := {*reserved} & {*text.split(b"/")}):
         raise WrongValue(f"the part {min(found).decode()} of {what} is reserved for the keys of queues; {NOT_DONE}")
@@ -93,6 +102,8 @@ class _JobTicket(Ticket):
     """A worker's hold on a job."""
 
     job = _NO_JOB
+    is_set_aside = False
+    """The cluster has confirmed that `release` has moved the job to the failed jobs."""
     _is_finished = False
 
     def __init__(self, jobs: Jobs[Any], through_outages: bool) -> None:
@@ -153,7 +164,7 @@ class _JobTicket(Ticket):
 
     def _log_set_aside(self, job: TakenJob) -> None:
         text = "raftkv: job %s of the queue %r is set aside after %d attempts"
-        LOG.warning(text, repr(job.id)[2:-1], self._name, job.attempts)
+        LOG.warning(text, repr(job.id)[2:-1], self._name, job.attempts, extra=log_fields(self._name, job))
 
     def is_sent(self) -> bool:
         """Giving up now would take a job, only to return it."""
@@ -239,6 +250,7 @@ class _JobTicket(Ticket):
             self.lease.reserve(self.lease.id, partial(self._store.apply, *encode_arguments(operation)))
         is_costly = (sets_aside or not counts) and len(self.job.value) >= _LARGE_JOB_BYTES
         if await (self._leave_in_turn if is_costly else self._leave)(operation) and sets_aside:
+            self.is_set_aside = True
             self._log_set_aside(self.job)
 
     async def _leave_in_turn(self, operation: ops.ReturnJob) -> bool:

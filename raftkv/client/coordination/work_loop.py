@@ -20,8 +20,9 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.arguments import Seconds, check_function
+from raftkv.client.coordination.failure_records import write_record
 from raftkv.client.coordination.holding import closing
-from raftkv.client.coordination.jobs import LOG, AsyncJob, Job, Jobs
+from raftkv.client.coordination.jobs import LOG, AsyncJob, Job, Jobs, log_fields
 from raftkv.client.coordination.tickets import Stop, checked_stop
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.portal import Portal
@@ -215,7 +216,10 @@ class WorkLoop(Generic[V]):
             if not (isinstance(error, NotHeld) or self._store.outage.is_transient(error)):
                 raise
             consequence = "is done, but may run again" if failure is None else "returns without a delay"
-            LOG.warning("raftkv: job %r of the queue %s %s: %s", job.id, quoted(job.queue), consequence, error)
+            text = "raftkv: job %r of the queue %s %s: %s"
+            LOG.warning(text, job.id, quoted(job.queue), consequence, error, extra=log_fields(job.queue, job._job))
+        if job._ticket.is_set_aside:
+            await write_record(self._store, job.queue, job._job, job._ticket.revision, failure)
 
     def _should_take_next(self) -> bool:
         is_emulated = self._store.state_version < DEADLINES_VERSION  # by old_nodes.py, in several requests
@@ -250,4 +254,4 @@ def _raise_hidden_interrupt(job: AsyncJob[Any], failure: Exception, callers_erro
 
 def _log_failure(job: AsyncJob[Any], failure: BaseException) -> None:
     text = "raftkv: job %r of the queue %s has failed in attempt %d"
-    LOG.error(text, job.id, quoted(job.queue), job.attempts, exc_info=failure)
+    LOG.error(text, job.id, quoted(job.queue), job.attempts, exc_info=failure, extra=log_fields(job.queue, job._job))

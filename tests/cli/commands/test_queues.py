@@ -1,16 +1,20 @@
 """The commands QUEUES, ENQUEUE, CANCEL, FAILED, RETRY and DISCARD."""
 
+import os
 import re
+import sys
+import threading
 
 import pytest
 
-from raftkv import NotApplied, QueueStats
+from raftkv import Entry, NotApplied, QueueStats
 from raftkv.cli.client import main
 from raftkv.cli.commands import keys, queues
 from raftkv.client.coordination.queues import AsyncQueue
 from raftkv.testing import RaftCluster
-from tests.support.processes import wait_until
+from tests.support.processes import ROOT, wait_until
 from tests.support.programs import run_main
+from tests.support.terminal import Terminal
 
 
 def with_failed(client, name, ids):
@@ -81,6 +85,40 @@ def test_failed_and_retry_leave_out_a_nested_queue(say, client, mail):
         nested.put(number)
     assert say("FAILED mail --limit 2", "RETRY mail --all", "FAILED mail") == "a a\nb b\n3\n"
     assert nested.count() == 3
+
+
+def test_failed_says_why_only_at_a_terminal(node, say, values, client, mail, tmp_path):
+    def fail(job):
+        stop.set()
+        raise ValueError("two\nlines \x1b[2J")
+
+    stop = threading.Event()
+    mail.put("value", id="z")
+    mail.work(fail, stop=stop)
+    assert say("FAILED mail") == "a a\nb b\nc c\nz value\n"
+    [jobs] = values("FAILED mail")
+    assert [*jobs[-1]] == [*Entry._fields]
+    command = [sys.executable, str(ROOT / "client.py"), *node.addresses, "FAILED", "mail"]
+    with Terminal(command, {}, str(tmp_path)) as terminal:
+        assert terminal.wait() == 0
+    *_, without_record, job, reason = terminal.shown.splitlines()
+    assert (without_record, job) == ("  no record of its failure: see the workers' logs", "z value")
+    assert re.match(r"  failed at \d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC in attempt 1 on ", reason)
+    assert reason.endswith(rf", process {os.getpid()}: ValueError: two\nlines \x1b[2J")
+
+
+def test_failed_retry_and_discard_work_without_access_to_the_records(monkeypatch):
+    with RaftCluster(1, users={"ann": "secret"}) as cluster, cluster.client() as root:
+        with_failed(root, "mail", "abc")
+        root.users.add("bob", "secret")
+        root.users.add_role("operator")
+        for prefix in ("mail/.jobs/", "mail/.failed/"):
+            root.users.allow("operator", "readwrite", prefix=prefix)
+        root.users.grant("bob", "operator")
+        monkeypatch.setattr(queues, "is_terminal", lambda _: True)
+        lines = "RETRY mail a", "DISCARD mail b", "FAILED mail", "DISCARD mail --all"
+        done = run_main(main, cluster.nodes[0].address, "--user", "bob", "--password", "secret", "-c", *lines)
+        assert done.out == b"1\n1\nc c\n  the record of its failure can't be read (PERMISSION_DENIED)\n1\n"
 
 
 def test_failed_suggests_a_queue_for_a_misspelt_name(run, say, client, mail):

@@ -1,0 +1,135 @@
+"""Writes, reads and deletes the records that say why `work` has set a job aside.
+
+A record is only a help for the operator. So it is a separate write after the job has moved, and no error about a record
+fails another call. A record may outlive its job, and the id may be used again, so it names the revision at which the
+failed job's key was created. docs/maintaining/formats.md describes the format.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from typing import Final
+
+from raftkv.client.errors import Error
+from raftkv.client.keys.transactions import Absent, Delete
+from raftkv.client.store import RemoteStore, this_process
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.key_ranges import prefix_range
+from raftkv.protocol.operations import encode_arguments
+from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, TakenJob, is_failed_job
+from raftkv.rpc.clock import monotonic
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+
+_TTL_S: Final = 30 * 24 * 3600
+_MAX_NAME_BYTES: Final = 200
+_MAX_MESSAGE_BYTES: Final = 1000
+_SUFFIXES: Final = re.compile(rb"(~[0-9]+)+")
+"""What `with_revision` may have added to an id."""
+
+
+@dataclass(frozen=True)
+class JobFailure:
+    """Why `work` has set a job aside."""
+
+    time: datetime
+    """In UTC, by the worker's clock."""
+    process: str
+    """The worker's host and process id."""
+    attempts: int
+    """How often workers have taken the job."""
+    exception: str
+    """The type of the last attempt's exception, such as `json.decoder.JSONDecodeError`. It is empty if the handler has
+    released the job without raising one."""
+    message: str
+    """The first 1,000 bytes of the exception's message."""
+
+
+async def write_record(
+    store: RemoteStore, name: bytes, job: TakenJob, taken_at: int, failure: BaseException | None
+) -> None:
+    """Record the failure of a job that this process has taken at the revision `taken_at`, and has just set aside."""
+    fields = {
+        "time": time.time(),
+        "process": _bounded(this_process().decode(errors="replace"), _MAX_NAME_BYTES),
+        "attempts": job.attempts,
+        "exception": "" if failure is None else _bounded(_name_of(type(failure)), _MAX_NAME_BYTES),
+        "message": "" if failure is None else _bounded(_message_of(failure), _MAX_MESSAGE_BYTES),
+    }
+    deadline = monotonic() + store.timeout
+    with suppress(Error):
+        if failed := await _find_failed(store, name + FAILED + job.id, taken_at, deadline):
+            key = name + FAILURE_RECORDS + failed.key.removeprefix(name + FAILED)
+            value = json.dumps({"revision": failed.create_revision, **fields}, ensure_ascii=False).encode()
+            await store.apply(*encode_arguments(ops.SetWithTtl(key, value, _TTL_S)), deadline)
+
+
+async def _find_failed(store: RemoteStore, key: bytes, taken_at: int, deadline: float) -> KeyValue | None:
+    """The cluster does not report the key to which it has moved a job. That has a suffix if the id was in use."""
+    request = rpc.RangeRequest(key=key, keys_only=True, min_create_revision=taken_at)
+    found = [*(await store.range(request, deadline)).kvs]
+    if not found:
+        request.key, request.range_end = prefix_range(key + b"~")
+        found = [each for each in (await store.range(request, deadline)).kvs if _SUFFIXES.fullmatch(each.key, len(key))]
+    return min(found, key=lambda each: each.create_revision, default=None)
+
+
+async def read_record(store: RemoteStore, name: bytes, id: bytes) -> JobFailure | None:
+    """Returns None if there is no failed job with this id, or it has no record."""
+    if not is_failed_job(name, name + FAILED + id):
+        return None
+    deadline = monotonic() + store.timeout
+    jobs = (await store.range(rpc.RangeRequest(key=name + FAILED + id, keys_only=True), deadline)).kvs
+    records = (await store.range(rpc.RangeRequest(key=name + FAILURE_RECORDS + id), deadline)).kvs if jobs else ()
+    return decode_record(records[0].value, jobs[0].create_revision) if records else None
+
+
+def decode_record(value: bytes | None, create_revision: int) -> JobFailure | None:
+    """Returns None unless the value is the record of the failed job whose key was created at this revision."""
+    with suppress(ValueError, LookupError, TypeError, OverflowError, OSError, RecursionError):
+        fields = json.loads(value or b"")
+        if fields["revision"] == create_revision:
+            return JobFailure(
+                time=datetime.fromtimestamp(fields["time"], timezone.utc),
+                process=_bounded(str(fields["process"]), _MAX_NAME_BYTES),
+                attempts=int(fields["attempts"]),
+                exception=_bounded(str(fields["exception"]), _MAX_NAME_BYTES),
+                message=_bounded(str(fields["message"]), _MAX_MESSAGE_BYTES),
+            )
+    return None
+
+
+async def delete_records(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> None:
+    """Delete the records of a few jobs that have left the failed jobs. If one of them has failed again already, the
+    records stay, and those without a job expire."""
+    request = rpc.TxnRequest(
+        compare=[Absent(name + FAILED + id).compare() for id in ids],
+        success=[Delete(name + FAILURE_RECORDS + id).operation() for id in ids],
+    )
+    with suppress(Error):
+        await store.transact(request)
+
+
+def _name_of(kind: type[BaseException]) -> str:
+    """As in a traceback."""
+    return (
+        kind.__qualname__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__qualname__}"
+    )
+
+
+def _message_of(failure: BaseException) -> str:
+    try:
+        return str(failure)
+    except Exception:
+        return "<exception str() failed>"
+
+
+def _bounded(text: str, max_bytes: int) -> str:
+    """Return the beginning of the text as valid UTF-8."""
+    return text[:max_bytes].encode(errors="backslashreplace")[:max_bytes].decode(errors="ignore")
