@@ -26,7 +26,8 @@ _BLOCKED_S: Final = 1.0
 """A loop whose `work` has taken this long may get a substitute."""
 _READABLE: Final = system.READABLE
 _WRITABLE: Final = system.WRITABLE
-_HAS_EPOLL: Final = hasattr(select, "epoll")
+_NEW_EPOLL: Final[Any] = getattr(select, "epoll", None)  # mypyc refuses `select.epoll` on macOS
+_HAS_EPOLL: Final = _NEW_EPOLL is not None
 """Systems without epoll() have poll() or select(), whose cost grows with the number of connections. Python's
 `selectors` would make the same choice, but a client's write of a key would take 3% longer."""
 
@@ -78,7 +79,7 @@ class Loop:
         self._substitute_lock = threading.Lock()
 
     def start(self) -> None:
-        self._poll = select.epoll() if _HAS_EPOLL else system.new_poll()
+        self._poll = _NEW_EPOLL() if _HAS_EPOLL else system.new_poll()
         self._awaken, self._awoken = socket.socketpair()
         # Where the pair uses TCP, Nagle's algorithm would delay a wake-up until the previous one is acknowledged.
         system.tune(self._awaken, socket.IPPROTO_TCP, "TCP_NODELAY", 1)

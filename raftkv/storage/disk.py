@@ -162,7 +162,7 @@ class _OsFile:
 
     def _release_pages(self) -> bool:
         """Returns whether the system supports this."""
-        if sys.platform != "win32":
+        if sys.platform != "win32" and sys.platform != "darwin":
             with suppress(AttributeError, OSError):
                 os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
                 return True
