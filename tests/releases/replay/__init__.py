@@ -3,7 +3,7 @@
 The random logs of test_operations.py have only the keys and operations that their author thought of. The tests of a new
 feature have exactly the entries that use it, so they show whether a member of the last release would diverge.
 
-    plugin.py       chooses the tests, and reports a difference
+    plugin.py       replays the logs after each test, and reports a difference
     recording.py    collects the logs of state machines and of real nodes
     comparison.py   runs a log on both versions
     outcomes.py     the part that runs with either version

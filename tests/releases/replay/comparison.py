@@ -5,52 +5,90 @@ import pickle
 import subprocess
 import sys
 from dataclasses import replace
+from pathlib import Path
 
+import raftkv
 from raftkv.cli.dump import describe
 from raftkv.protocol.operations import OPERATIONS, Code
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import EntryKind
 from raftkv.state.entries import decode_writes, parts_of
+from raftkv.state.snapshot_format import encode
 from raftkv.state.term_settings import decode_version, encode_version
 from tests.releases.replay import outcomes
 
 
-class ReleasedMachine:
-    """A process that runs the state machine of the release in a directory."""
+class Comparison:
+    """Runs each version's state machine in a process of its own, where no test's patches reach it. The processes start
+    with the first log, so a run that has none does not wait for them."""
 
-    def __init__(self, directory):
-        self._environment = {**os.environ, "PYTHONPATH": str(directory)}
-        self._start()
-
-    def _start(self):
-        command = [sys.executable, outcomes.__file__]
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=self._environment)
-        self.version = pickle.load(self._process.stdout)
+    def __init__(self, unpack_release):
+        """`unpack_release` returns the directory of the release's source."""
+        self._unpack_release = unpack_release
+        self._environment = {**os.environ}
+        self._processes = []
+        self._released_version = 0
 
     def close(self):
-        self._process.kill()
-        self._process.communicate()
+        while self._processes:
+            process = self._processes.pop()
+            process.kill()
+            process.communicate()
 
-    def first_difference(self, log):
+    def first_difference(self, logs):
         """Describe the first entry after which the two versions differ. Returns None if they agree."""
-        entries = [in_mixed_cluster(entry, self.version) for entry in log.entries]
-        plain = [(entry.term, int(entry.kind), entry.payload, entry.time_ms) for entry in entries]
-        request = log.snapshot, plain, log.assigned
+        distinct = {(log.snapshot, repr(log.assigned), *log.entries): log for log in logs if log.entries}
         try:
-            outcomes.send(request, self._process.stdin)
-            present = outcomes.outcomes(*request)
-            released = pickle.load(self._process.stdout)
+            return next(filter(None, map(self._difference_in, distinct.values())), None)
         except BaseException:
             self.close()  # the next log must not get this one's response
-            self._start()
             raise
-        for entry, now, then in zip(entries, present, released, strict=True):
+
+    def _start(self):
+        for directory in (Path(raftkv.__file__).parents[1], self._unpack_release()):
+            process = subprocess.Popen(
+                [sys.executable, outcomes.__file__],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                env={**self._environment, "PYTHONPATH": str(directory)},
+                start_new_session=True,  # Ctrl-C must not end it before the interrupted test's logs are replayed
+            )
+            self._processes.append(process)
+        _, self._released_version = self._responses()
+
+    def _responses(self):
+        return [pickle.load(process.stdout) for process in self._processes]
+
+    def _difference_in(self, log):
+        if not self._processes:
+            self._start()
+        version = self._released_version
+        entries = [in_mixed_cluster(entry, version) for entry in log.entries[:]]
+        plain = [(entry.term, int(entry.kind), entry.payload, entry.time_ms) for entry in entries]
+        assigned = {position: _limit_fields(fields, version) for position, fields in log.assigned.copy().items()}
+        request = _limit_snapshot(log.snapshot, version), plain, assigned
+        for process in self._processes:
+            outcomes.send(request, process.stdin)
+        for entry, now, then in zip(entries, *self._responses(), strict=False):
             if now != then:
                 lines = [f"in {log.origin},", f"after entry {entry.index}: {'; '.join(describe(entry))[:500]}"]
-                for name in now:
-                    if now[name] != then[name]:
-                        lines.append(f"  {name}: {now[name]!s:.500} here, {then[name]!s:.500} in the release")
+                for name in now | then:
+                    if now.get(name) != then.get(name):
+                        lines.append(f"  {name}: {now.get(name)!s:.500} here, {then.get(name)!s:.500} in the release")
                 return "\n".join(lines)
         return None
+
+
+def _limit_fields(fields, version):
+    return {name: min(value, version) if name == "cluster_version" else value for name, value in fields.items()}
+
+
+def _limit_snapshot(snapshot, version):
+    """Return the snapshot with at most this version of the state machine."""
+    if not snapshot or version >= STATE_VERSION:
+        return snapshot
+    state = outcomes.state_in(snapshot)
+    return b"".join(encode(replace(state, cluster_version=min(state.cluster_version, version)), b""))
 
 
 def in_mixed_cluster(entry, version):

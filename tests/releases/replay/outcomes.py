@@ -22,17 +22,26 @@ def outcomes(snapshot, entries, assigned):
     """Return a dict for each entry, which is given as (term, kind, payload, time_ms). See `Log` in recording.py."""
     machine = StateMachine()
     if snapshot:
-        source = SimpleNamespace(name="snapshot", size=len(snapshot), read=lambda at, size: snapshot[at : at + size])
-        machine.restore(decode(source)[1])
+        machine.restore(state_in(snapshot))
     found = []
     for count, (term, kind, payload, time_ms) in enumerate(entries, 1):
         for name, value in assigned.get(count - 1, {}).items():
             setattr(machine, name, value)
         outcome = _apply(machine, Entry(machine.applied_index + 1, term, EntryKind(kind), payload, time_ms))
-        if count % 256 == 0 or count == len(entries):  # this visits every key
-            outcome |= _whole_state(machine)
+        if count == len(entries):
+            outcome |= _whole_state(machine.freeze())  # to thaw it would take longer than most logs do
+        elif count % (256 if count < 5000 else 4096) == 0:  # this visits every key
+            outcome |= _whole_state(machine.freeze())
+            machine.thaw()
+            while not machine.can_freeze:
+                machine.merge(1 << 20)
         found.append(outcome)
     return found
+
+
+def state_in(snapshot):
+    source = SimpleNamespace(name="snapshot", size=len(snapshot), read=lambda at, size: snapshot[at : at + size])
+    return decode(source)[1]
 
 
 def _apply(machine, entry):
@@ -59,19 +68,14 @@ def _shortened(response):
     return response if len(response) <= 100 else response[:100] + b"... checksum %d" % crc32(response)
 
 
-def _whole_state(machine):
+def _whole_state(state):
     """The hash that members compare, and the replicated state that it leaves out."""
-    state = machine.freeze()
-    described = {
+    return {
         "hash": _finish(hash_state(state)).hex(),
         "sessions": [(id, each.lowest_pending, sorted(each.all_results())) for id, each in state.sessions],
         "leases": sorted((id, each.renewed_ms, each.ends_with_keys) for id, each in state.leases.items()),
         "clock": clock_to_json(state.clock),
     }
-    machine.thaw()
-    while not machine.can_freeze:
-        machine.merge(1 << 20)
-    return described
 
 
 def _finish(steps):

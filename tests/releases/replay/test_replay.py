@@ -16,6 +16,7 @@ from tests.support.releases import LAST_RELEASE, has_commit
 from tests.support.workers import operation
 
 STATE_TEST = """
+import pytest
 from raftkv.protocol.versions import STATE_VERSION
 from tests.support.workers import Workplace
 
@@ -31,6 +32,17 @@ def test_version_that_is_set_without_an_entry():
     machine.put_jobs(b"1")
     machine.write(b"q/.paused")
     assert machine.take(lease=1) is None
+
+@pytest.fixture(scope="module")
+def shared():
+    return Workplace(STATE_VERSION)
+
+def test_machine_that_a_later_test_uses(shared):
+    shared.put_jobs(b"1")
+
+def test_machine_of_an_earlier_test(shared):
+    shared.write(b"q/.paused")
+    assert shared.take(lease=1) is None
 """
 CLIENT_TEST = """
 def test_paused_queue_hands_out_no_job(client):
@@ -38,7 +50,11 @@ def test_paused_queue_hands_out_no_job(client):
     client.set("q/.paused", "")
     assert client.queue("q").take(timeout=0) is None
 """
-TESTS = {"tests/state/test_pause.py": STATE_TEST, "tests/client/coordination/test_pause.py": CLIENT_TEST}
+NUMBER_TEST = """
+def test_number_may_end_with_a_newline(client):
+    client.set("n", "1\\n")
+    assert client.incr("n") == 2
+"""
 
 
 def edit(path, old, new):
@@ -47,34 +63,54 @@ def edit(path, old, new):
     path.write_text(text.replace(old, new))
 
 
-def run_contribution(directory, version):
-    """Run TESTS in a copy of the project, in which a key pauses a queue from this version of the state machine on."""
+@pytest.fixture
+def project(tmp_path):
+    """A copy of the project, with its history."""
     if not has_commit(LAST_RELEASE):
         pytest.skip("this checkout lacks the last release, so no test's entries are replayed")
-    project = copy_project(directory / "project", compiled=True)
+    project = copy_project(tmp_path / "project", compiled=True)
     (project / ".git").symlink_to(ROOT / ".git")
+    return project
+
+
+def run_tests(project, tests):
+    for name, source in tests.items():
+        (project / name).parent.mkdir(exist_ok=True)
+        (project / name).write_text(source)
+    environment = {**os.environ, "PYTHONPATH": str(project)}
+    return run([sys.executable, "-m", "pytest", "-q", "-rN", *tests], project, 240, env=environment)
+
+
+def contribute_pauses(project, version):
+    """Let a key pause a queue from this version of the state machine on, and run the tests of that."""
     edit(project / "raftkv/protocol/versions.py", "STATE_VERSION: Final = max(", f"STATE_VERSION = max({version}, ")
     choose = "def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:\n"
     pause = f"    names = [n for n in names if store.cluster_version < {version} or not store.find(n + b'/.paused')]\n"
     edit(project / "raftkv/state/coordination/queues.py", choose, choose + pause)
-    for name, source in TESTS.items():
-        (project / name).write_text(source)
-    environment = {**os.environ, "PYTHONPATH": str(project)}
-    return run([sys.executable, "-m", "pytest", "-q", "-rN", *TESTS], project, 240, env=environment)
+    tests = {"tests/new/test_pause.py": STATE_TEST, "tests/client/keys/test_pause.py": CLIENT_TEST}
+    return run_tests(project, tests)
 
 
-def test_changed_effect_is_reported_with_its_test_and_its_entry(tmp_path):
-    done = run_contribution(tmp_path, QUEUES_VERSION)
-    assert "3 passed, 3 errors" in done.stdout, done.stdout
-    assert "would diverge in tests/state/test_pause.py::test_paused_queue_hands_out_no_job" in done.stdout
-    assert "would diverge in the cluster that ended with tests/client/coordination/test_pause.py" in done.stdout
-    assert done.stdout.count(": TAKE") == 3
+def test_changed_effect_is_reported_with_its_test_and_its_entry(project):
+    done = contribute_pauses(project, QUEUES_VERSION)
+    assert "5 passed, 4 errors" in done.stdout, done.stdout
+    assert "would diverge in tests/new/test_pause.py::test_paused_queue_hands_out_no_job" in done.stdout
+    assert "would diverge in the cluster that ended with tests/client/keys/test_pause.py" in done.stdout
+    assert done.stdout.count(": TAKE") == 4
 
 
 @slow_test
-def test_effect_may_change_behind_a_new_version(tmp_path):
-    done = run_contribution(tmp_path, STATE_VERSION + 1)
+def test_effect_may_change_behind_a_new_version(project):
+    done = contribute_pauses(project, STATE_VERSION + 1)
     assert done.status == 0, done.stdout
+
+
+@slow_test
+def test_more_tolerant_parsing_of_a_stored_value_is_reported(project):
+    edit(project / "raftkv/state/effects.py", '"0|-?[1-9][0-9]{0,18}"', r'"(?:0|-?[1-9][0-9]{0,18})\n?"')
+    done = run_tests(project, {"tests/client/keys/test_number.py": NUMBER_TEST})
+    assert "1 passed, 1 error" in done.stdout, done.stdout
+    assert "would diverge in the cluster that ended with tests/client/keys/test_number.py" in done.stdout
 
 
 def test_only_operations_of_a_later_version_are_left_out():
