@@ -21,6 +21,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.generator import Generator
 from tests.support.processes import ROOT, Cluster, free_addresses
 from tests.support.settings import STEADY
+from tests.support.shared_memory import shared_memory
 
 METHODS = {
     rpc.RangeRequest: ("KV/Range", rpc.RangeResponse),
@@ -114,7 +115,7 @@ class Reference(Server):
 
     def __init__(self, snapshot=None, programs=None):
         """`programs`: a directory with etcd and etcdutl, instead of those on the path."""
-        self._directory = tempfile.mkdtemp(prefix="etcd-", dir="/dev/shm" if os.path.isdir("/dev/shm") else None)
+        self._directory = tempfile.mkdtemp(prefix="etcd-", dir=shared_memory())
         client, peer = (f"http://{address}" for address in free_addresses(2))
         members = ["--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"]
         data = ["--data-dir", f"{self._directory}/data"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -11,17 +10,16 @@ import pytest
 
 from raftkv.config import NodeConfig
 from tests.support.nodes import QUICK, STEADY, Members
-
-_MEMORY = Path("/dev/shm")
+from tests.support.shared_memory import shared_memory
 
 
 @pytest.fixture
 def tmp_path(tmp_path: Path) -> Iterator[Path]:
-    """In memory if there is space: on a disk, these tests spend half of their time in fsync."""
-    if not _MEMORY.is_dir() or shutil.disk_usage(_MEMORY).free < 1 << 30:
+    """In memory if there is space."""
+    if (memory := shared_memory()) is None:
         yield tmp_path
         return
-    with TemporaryDirectory(dir=_MEMORY) as directory:
+    with TemporaryDirectory(dir=memory) as directory:
         yield Path(directory)
 
 

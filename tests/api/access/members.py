@@ -25,6 +25,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission
 from tests.support.nodes import Members
 from tests.support.processes import wait_until
+from tests.support.shared_memory import shared_memory
 
 USERS = {"root": "root", "alice": "a", "bob": ""}
 """User -> its role."""
@@ -66,7 +67,7 @@ def change_users(leader: NodeRuntime, *settings: Setting) -> None:
 
 @contextmanager
 def members_with_users(size: int = 1, transport: str = "builtin") -> Iterator[Members]:
-    with TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as directory:
+    with TemporaryDirectory(dir=shared_memory()) as directory:
         members = Members(Path(directory), size, replace(_CONFIG, transport=transport))
         members.start()
         leader = members.elect(1) if size > 1 else members.leader()  # a single node is one at once

@@ -27,6 +27,7 @@ from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
+from tests.support.shared_memory import shared_memory
 
 METHODS = {
     method.name: method
@@ -197,7 +198,7 @@ def test_fields_without_an_effect_are_documented():
 @contextmanager
 def new_node(size=1, **settings):
     """The first member of a cluster, whose other members have stopped."""
-    with TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as directory:
+    with TemporaryDirectory(dir=shared_memory()) as directory:
         members = Members(Path(directory), size, replace(STEADY, bcrypt_cost=4, **settings))
         members.start()
         try:
