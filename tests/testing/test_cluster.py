@@ -182,7 +182,10 @@ def test_nodes_that_are_cut_off_together_reach_each_other(cluster):
     wait_until(lambda: three.status(60).role == "pre-candidate", "the third one misses the leader")
 
 
-@pytest.mark.parametrize("can_share", [True, False])
+_LINUX_ONLY = pytest.mark.skipif(not ports.can_share(), reason="only Linux lets a node bind a reserved port")
+
+
+@pytest.mark.parametrize("can_share", [pytest.param(True, marks=_LINUX_ONLY), False])
 def test_port_is_kept_while_its_node_does_not_run(monkeypatch, can_share):
     monkeypatch.setattr(ports, "can_share", lambda: can_share)
     port = ports.ReservedPort()

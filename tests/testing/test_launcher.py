@@ -8,8 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.local.forks import can_fork
 from tests.support.forks import PROGRAMS, Fork
 from tests.support.processes import free_port, wait_until
+
+pytestmark = pytest.mark.skipif(not can_fork(), reason="the launcher forks programs only on Linux")
 
 
 def test_signal_for_a_program_that_has_just_ended_does_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
