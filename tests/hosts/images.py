@@ -8,13 +8,15 @@ import shutil
 
 from tests.hosts.cache import cached, execute, release, this_tree
 from tests.hosts.hosts import FOR_CONTAINERS, Network
-from tests.support.releases import LAST_RELEASE
+from tests.support.releases import BEFORE_HUNG_STATE, LAST_RELEASE
 
 IMAGE = "registry.example.com/raftkv:1"
 """That of this tree, by the name that the manual gives it."""
 OLD_IMAGE = "registry.example.com/raftkv:old"
 LAST_IMAGE = "registry.example.com/raftkv:last"
 """That of the last release."""
+IMAGE_OF_1_6 = "registry.example.com/raftkv:1.6.0"
+"""The manifests of that release need the manual's upgrade steps for Kubernetes."""
 
 _IMPORT_PYTHON = """
     set -o pipefail; cd /
@@ -62,6 +64,11 @@ def _built(name):
             host.cut_power()
             (host.directory / "docker").rename(place / "docker")
 
-    program = {IMAGE: this_tree, OLD_IMAGE: release, LAST_IMAGE: lambda: release(LAST_RELEASE)}[name]()
+    program = {
+        IMAGE: this_tree,
+        OLD_IMAGE: release,
+        LAST_IMAGE: lambda: release(LAST_RELEASE),
+        IMAGE_OF_1_6: lambda: release(BEFORE_HUNG_STATE),
+    }[name]()
     earlier = None if name == OLD_IMAGE else _built(OLD_IMAGE)
     return cached("image", (name, program, earlier, _IMPORT_PYTHON, _BUILD), build)

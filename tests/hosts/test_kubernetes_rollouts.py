@@ -1,4 +1,4 @@
-"""The manual's rollouts in a cluster that the last release has created, under a real kubelet."""
+"""The manual's rollouts in a cluster that 1.6.0 has created, under a real kubelet."""
 
 import json
 import re
@@ -8,11 +8,11 @@ import pytest
 
 from tests.hosts.cache import release
 from tests.hosts.hosts import Network
-from tests.hosts.images import IMAGE, LAST_IMAGE
+from tests.hosts.images import IMAGE, IMAGE_OF_1_6
 from tests.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
 from tests.hosts.manual import blocks
 from tests.support.long_tests import long_test
-from tests.support.releases import LAST_RELEASE
+from tests.support.releases import BEFORE_HUNG_STATE
 
 pytestmark = long_test
 
@@ -23,8 +23,8 @@ NODES = "cluster/kubernetes/nodes.yaml"
 @pytest.fixture(scope="module")
 def kubernetes():
     with Network() as network:
-        node = Kubernetes(network, LAST_IMAGE)
-        node.create_released_cluster(release(LAST_RELEASE), LAST_IMAGE)
+        node = Kubernetes(network, IMAGE_OF_1_6)
+        node.create_released_cluster(release(BEFORE_HUNG_STATE), IMAGE_OF_1_6)
         yield node
 
 
