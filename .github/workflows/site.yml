@@ -1,4 +1,5 @@
-# Publishes the manual and its playground. In the repository's settings, the source of Pages has to be "GitHub Actions".
+# Builds the manual and its playground, and publishes them if the repository's variable PUBLISH_SITE is `true`. For that,
+# the source of Pages has to be "GitHub Actions" in the repository's settings.
 name: site
 
 on:
@@ -33,6 +34,7 @@ jobs:
 
   publish:
     needs: build
+    if: vars.PUBLISH_SITE == 'true'
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -30,11 +30,11 @@ jobs:
     # As root on Debian, .ci/run installs the programs that tests need. Some tests make network namespaces.
     container:
       image: buildpack-deps:bookworm
-      options: --init --privileged
+      options: --init --privileged --shm-size=2g # tests keep data directories in /dev/shm if it is large enough
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # the tests of upgrades run released commits
+          fetch-depth: 0 # with the tags; .ci/run fails without the released commits
           persist-credentials: false
       - run: git config --global --add safe.directory '*' # the checkout belongs to another user
       - run: apt-get update && apt-get install -y --no-install-recommends npm

@@ -119,12 +119,22 @@ def test_all_stages_run_and_the_last_line_names_those_that_failed(machine):
     readme = "the README's commands on Python"
     assert (done.status, done.stdout.splitlines()[-1]) == (
         1,
-        f"== FAILED: mypy and the manual; {readme} 3.15; {readme} 3.10",
+        f"== FAILED: mypy and the manual; mypy for macOS; {readme} 3.15; {readme} 3.10",
     )
 
 
 def test_a_broken_manual_fails_beside_mypy(machine):
     assert machine.run(failing="mkdocs").stdout.splitlines()[-1] == "== FAILED: mypy and the manual"
+
+
+@merge_test
+@pytest.mark.parametrize(
+    ("failing", "stage"),
+    [("mypy --platform darwin", "mypy for macOS"), ("tests.support.releases", "earlier releases in the history")],
+)
+def test_a_merge_needs_the_types_for_macos_and_the_earlier_releases(machine, failing, stage):
+    done = machine.run(failing=failing)
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, f"== FAILED: {stage}")
 
 
 KINDS = {

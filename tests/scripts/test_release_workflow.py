@@ -1,4 +1,4 @@
-"""What the release workflow's steps publish. Stand-ins record the commands of gh and docker."""
+"""What the workflows' steps publish. Stand-ins record the commands of gh and docker."""
 
 import os
 
@@ -69,3 +69,11 @@ def test_only_a_tag_publishes_and_the_image_needs_the_consent_of_the_owner():
 
     assert conditions("gh release") == {"github.ref_type == 'tag'"}
     assert conditions("docker login") == {"github.ref_type == 'tag' && vars.PUBLISH_IMAGE == 'true'"}
+
+
+def test_the_site_is_always_built_but_needs_the_consent_of_the_owner_to_be_published():
+    jobs = yaml.safe_load((ROOT / ".github/workflows/site.yml").read_text())["jobs"]
+    assert {name: job.get("if") for name, job in jobs.items()} == {
+        "build": None,
+        "publish": "vars.PUBLISH_SITE == 'true'",
+    }

@@ -1,7 +1,11 @@
-"""The programs of earlier versions, from the repository's history."""
+"""The programs of earlier versions, from the repository's history.
+
+As a program, it fails if the history lacks one of them. .ci/run runs it, since pytest only skips the tests then.
+"""
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -28,6 +32,8 @@ FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""
 OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42", "9add7d6282dd", BEFORE_QUEUES, BEFORE_DEADLINES]
 """The releases whose nodes are refused. Their clients and their data still work."""
+COMMITS = [*dict.fromkeys([*OLDER_RELEASES, *PEER_RELEASES, *FROZEN_MACHINES.values()])]
+"""All commits that tests may run."""
 
 
 def has_commit(commit):
@@ -38,9 +44,17 @@ def has_commit(commit):
 
 def program_of(commit, directory):
     """Unpack that version into the directory. Returns its raft_node.py."""
+    assert commit in COMMITS, f"add {commit} to COMMITS, so that .ci/run notices if it is missing"
     if not has_commit(commit):
         pytest.skip("this checkout lacks the release's commit")
     archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=True)
     directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
     return directory / "raft_node.py"
+
+
+if __name__ == "__main__" and (missing := [commit for commit in COMMITS if not has_commit(commit)]):
+    sys.exit(
+        f"the compatibility tests need commits that this checkout lacks ({' '.join(missing)}): run `git fetch --tags`, "
+        'in a shallow clone with --unshallow, or see "Tagging the earlier releases" in CONTRIBUTING.md'
+    )
