@@ -244,8 +244,8 @@ class NodeConfig:
             )
         if self.has_peer_tls_settings:
             raise ConfigError(
-                "with TRANSPORT = grpcio, TLS between members (PEER_TLS_*) would need a port of its own, and a member "
-                "has only one: use the transport builtin"
+                "with TRANSPORT = grpcio, members share the clients' port and files, so PEER_TLS_* can't be set: use "
+                "TLS_CERT, TLS_KEY, TLS_CA and CLIENT_CERTS = required, or the transport builtin"
             )
         if self.tls_ciphers or self.tls_min_version != "1.2":
             raise ConfigError("with TRANSPORT = grpcio, TLS_MIN_VERSION and TLS_CIPHERS can't be set: use builtin")

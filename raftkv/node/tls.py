@@ -7,18 +7,27 @@ import ssl
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from raftkv.config import ConfigError, NodeConfig
 from raftkv.node.settings import member_rules
 from raftkv.protocol.endpoints import parse_endpoints, split_list
 from raftkv.rpc.sockets.ports import SHARED, Port
 from raftkv.rpc.tls.contexts import Policy, offered_suites
-from raftkv.rpc.tls.files import Pair, PemFile, TlsError
+from raftkv.rpc.tls.der import parse_pem
+from raftkv.rpc.tls.files import Pair, PemFile, TlsError, read, wrong
 from raftkv.rpc.tls.members import MemberTls
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
 from raftkv.rpc.transports import BUILTIN
 
 log = logging.getLogger("raftkv")
+
+_KEYS_THAT_GRPCIO_REFUSES: Final = {
+    "Ed25519": "300506032b6570",
+    "Ed448": "300506032b6571",
+    "P-521": "301006072a8648ce3d020106052b81040023",
+}
+"""The type of a key -> its AlgorithmIdentifier in DER."""
 
 
 def server_tls(config: NodeConfig) -> ServerTls | None:
@@ -39,19 +48,34 @@ def server_tls(config: NodeConfig) -> ServerTls | None:
 
 def check_members_can_connect(config: NodeConfig, tls: ServerTls | None) -> None:
     """Raises ConfigError if a node with these settings could not be one of several members."""
+    if tls is not None and config.transport != BUILTIN and config.peer_scheme != "none":
+        # While any member has an http URL, members need no certificates.
+        raise ConfigError(
+            f"with TRANSPORT = {config.transport}, all members use TLS or none does: remove PEER_SCHEME, or set "
+            f"TRANSPORT = {BUILTIN}"
+        )
     if tls is not None and tls.members is None and not config.plain and config.peer_tls:
-        if config.transport != BUILTIN:
-            raise ConfigError(f"TRANSPORT = {config.transport} has no TLS between members: set TRANSPORT = {BUILTIN}")
+        if not _can_see_certificates(config):
+            raise ConfigError(
+                f"with TRANSPORT = {config.transport}, TLS between members needs a certificate from everyone who "
+                f"connects: set TLS_CA and CLIENT_CERTS = required, or TRANSPORT = {BUILTIN}"
+            )
         if config.tls_ca is not None:
             try:
                 _members(config, by_host=True)
             except TlsError as error:
-                raise ConfigError(f"{error}; or set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA") from None
+                or_own = "; or set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA" if config.transport == BUILTIN else ""
+                raise ConfigError(f"{error}{or_own}") from None
         or_off = ", or PEER_TLS = off" if config.client_listen else ""
         raise ConfigError(
             "members would connect without TLS, which TLS_CERT and PLAIN = off forbid: set TLS_CA, or "
             f"PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA, or PLAIN = on{or_off}"
         )
+
+
+def _can_see_certificates(config: NodeConfig) -> bool:
+    """Whether the transport can ask members for their certificates. grpcio asks either all callers or none."""
+    return config.transport == BUILTIN or config.client_certs == "required"
 
 
 def check_own_certificate(tls: ServerTls | None, address: str) -> None:
@@ -108,7 +132,7 @@ def member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls | 
     if not config.has_peer_tls_settings:
         # The only member of a cluster, or one with PLAIN = on, may have files that are good only for clients.
         with suppress(TlsError):
-            is_possible = clients is not None and config.tls_ca is not None and config.transport == BUILTIN
+            is_possible = clients is not None and config.tls_ca is not None and _can_see_certificates(config)
             return _members(config, by_host=True) if is_possible else None
         return None
     members = _members(config)
@@ -127,9 +151,21 @@ def _members(config: NodeConfig, by_host: bool = False) -> MemberTls:
         own = _pair("PEER_TLS_CLIENT", config.peer_tls_client_cert, config.peer_tls_client_key)
     crl = PemFile("PEER_TLS_CRL", config.peer_tls_crl) if config.peer_tls_crl else None
     has_plain = member_rules(config).has_plain_members({}, {})
-    return MemberTls(
+    members = MemberTls(
         *_member_files(config), name, config.plain, log.log, by_host, is_standard, _policy(config), own, crl, has_plain
     )
+    if config.transport != BUILTIN:
+        _check_key_for_grpcio(members.pair.certificate)
+        members.reloading.check = lambda new: _check_key_for_grpcio(members.pair.certificate)
+    return members
+
+
+def _check_key_for_grpcio(file: PemFile) -> None:
+    """Raises TlsError if other members could not finish a handshake with this certificate."""
+    for certificate in parse_pem(read(file))[:1]:
+        for kind, beginning in _KEYS_THAT_GRPCIO_REFUSES.items():
+            if certificate.public_key.startswith(bytes.fromhex(beginning)):
+                raise wrong(file, f"members on grpcio can't use a key of the type {kind}; use P-256, P-384 or RSA")
 
 
 def _member_files(config: NodeConfig) -> tuple[Pair, PemFile | None]:

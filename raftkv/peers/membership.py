@@ -35,6 +35,9 @@ JOINING_KEY: Final = b"\0raftkv-joining"
 CLUSTER_HEADER: Final = "raftkv-cluster"
 """The header with which a member names its cluster when it passes a client's request to the leader."""
 
+NOT_A_MEMBER: Final = "only members may ask for this, with the certificate of a member"
+"""The refusal of a caller that has not claimed to be a member in a way that the server understands."""
+
 
 class MisdirectedRequest(Exception):
     """This member must refuse the request, for example because it comes from another cluster or is for another member.

@@ -32,7 +32,7 @@ from raftkv.peers.conversion import (
     request_to_wire,
 )
 from raftkv.peers.link import LinkEstimate, SilenceTimeout
-from raftkv.peers.membership import Membership
+from raftkv.peers.membership import NOT_A_MEMBER, Membership
 from raftkv.peers.old_peers import OLD_REPLY, is_old_vote, shows_old_peer
 from raftkv.peers.wall_clock import PeerClock
 from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD
@@ -41,6 +41,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.connecting import avoid
 from raftkv.rpc.stream import Ended
+from raftkv.rpc.tls.members import SAME_TRANSPORT
 from raftkv.rpc.transports import TimedStream, stream_type
 from raftkv.storage.durations import FINE_LIMITS_S, Durations
 from raftkv.version import __version__
@@ -162,6 +163,7 @@ class PeerSender:
         self._name = f"node {peer} at {self.address}"
         self._tls = membership.tls
         self._open = stream_type(membership.transport)
+        self._has_tls = membership.tls is not None
         self.update_identity(membership)
         self._limits = limits
         self._clock = clock
@@ -474,6 +476,8 @@ class PeerSender:
             failure, is_refused = TOO_OLD, False
         elif status.code is StatusCode.PERMISSION_DENIED:
             failure += f": {status.details}"  # the TLS settings or certificates of the two nodes do not match
+            if self._has_tls and status.details.startswith(NOT_A_MEMBER):  # 1.7.0 says so only in words
+                failure += f"; {SAME_TRANSPORT}"
         if failure != _UNREACHABLE:
             avoid(self.address)
         with self._lock:

@@ -9,7 +9,6 @@ request is cached.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain
@@ -216,8 +215,20 @@ def end_with(code: StatusCode, details: str, had_no_effect: bool = False) -> byt
 
 
 def attach(data: bytes) -> bytes:
-    """Encode a further trailer, for `RpcError.attachment`; none if the caller could not receive it."""
-    return _encode([(_ATTACHMENT, data.hex())]) if 0 < len(data) < MAX_HEADER_BYTES // 3 else b""
+    """Encode the trailers for `RpcError.attachment`."""
+    return _encode(trailers_for(data))
+
+
+def trailers_for(attachment: bytes) -> tuple[tuple[str, str], ...]:
+    """The further trailer that carries `RpcError.attachment`; none if the caller could not receive it."""
+    return ((_ATTACHMENT, attachment.hex()),) if 0 < len(attachment) < MAX_HEADER_BYTES // 3 else ()
+
+
+def attachment_in(trailers: Mapping[str, str]) -> bytes:
+    try:
+        return bytes.fromhex(trailers.get(_ATTACHMENT, ""))
+    except ValueError:
+        return b""
 
 
 def shortened(details: str) -> str:
@@ -268,8 +279,7 @@ def status_in(pairs: Iterable[Field]) -> RpcError | None:
         code = _CODES.get(fields["grpc-status"], StatusCode.UNKNOWN)
         error = RpcError(code, unquote(fields.get("grpc-message", "")), had_no_effect=fields.get(TRAILER) == "none")
         if _ATTACHMENT in fields:
-            with suppress(ValueError):
-                error.attachment = bytes.fromhex(fields[_ATTACHMENT])
+            error.attachment = attachment_in(fields)
         return error
     status, kind = fields.get(":status", "200"), fields.get("content-type", _GRPC)
     if status.startswith("1") or (status == "200" and kind.startswith(_GRPC)):

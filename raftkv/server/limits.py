@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from raftkv.peers.membership import NOT_A_MEMBER
 from raftkv.protocol.checks import check_request
 from raftkv.protocol.operations import (
     OPERATIONS,
@@ -22,9 +23,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.server.member_rules import MemberRules
 
-ONLY_MEMBERS: Final = no_effect(
-    StatusCode.PERMISSION_DENIED, "only members may ask for this, with the certificate of a member"
-)
+ONLY_MEMBERS: Final = no_effect(StatusCode.PERMISSION_DENIED, NOT_A_MEMBER)
 _REQUEST: Final = int(Code.REQUEST)
 
 

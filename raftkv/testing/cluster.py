@@ -77,7 +77,7 @@ class RaftCluster:
         transport = os.environ.get("RAFTKV_TRANSPORT") or self._settings.get("TRANSPORT")
         self._uses_grpcio = str(transport).lower() == "grpcio"
         if tls and size > 1 and self._uses_grpcio:
-            raise ValueError("the transport grpcio has no TLS between members: use size=1, or the transport builtin")
+            raise ValueError("on grpcio, several nodes with TLS need client certificates: use size=1, or builtin")
         self._users = None if users is None else {_ROOT: _ROOT, **users}
         self.ca: Path | None = None
         """The path of the CA certificate, for clients that you create yourself; None without TLS."""
@@ -123,7 +123,7 @@ class RaftCluster:
     def _tls_settings(self, directory: Path) -> dict[str, str]:
         has_own_files = {"TLS_CERT", "TLS_KEY", "TLS_CA"} <= self._settings.keys()
         settings = tls_settings(Path(str(self._settings["TLS_CERT"])) if has_own_files else make_certificate(directory))
-        if self._uses_grpcio:  # it has neither TLS between members nor optional certificates of clients
+        if self._uses_grpcio:  # it has neither PEER_TLS_* nor optional certificates of clients
             del settings["PEER_TLS_NAME"]
             settings["CLIENT_CERTS"] = "off"
         return settings

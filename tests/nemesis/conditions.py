@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import json
 import math
+import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from raftkv.client.access.layout import PROFILE_ADDRESSES
+from tests.nemesis.application import Application
 from tests.nemesis.network import Link, Network, all_pairs
 from tests.nemesis.node_program import MACHINE, PROGRAM
 from tests.support.certificates import Authority
@@ -84,12 +87,21 @@ class Conditions:
             file.write(json.dumps({"sync": self.sync / 1000, "quota": self.quota / 100}).ljust(100))
 
 
-def prepare(cluster: Cluster) -> dict[str, object]:
-    """Let the cluster's nodes obey `Conditions.impose`. Returns the settings for TLS between them."""
+def prepare(cluster: Cluster, on_grpcio: bool) -> dict[str, object]:
+    """Let the cluster's nodes obey `Conditions.impose`. Returns the settings for TLS between them. On grpcio, clients
+    need certificates too, so the cluster's directory becomes their profile."""
     machine = cluster.directory / "machine.json"
     Conditions()._write(machine)
     cluster.program = PROGRAM
     cluster.environment |= {MACHINE: str(machine), "PYTHONPATH": str(ROOT)}
     authority = Authority(cluster.directory)
     files = authority.issue("member", tuple({address.rpartition(":")[0] for address in cluster.addresses}))
-    return {"PEER_TLS_CERT": files.cert, "PEER_TLS_KEY": files.key, "PEER_TLS_CA": authority.ca}
+    if not on_grpcio:
+        return {"PEER_TLS_CERT": files.cert, "PEER_TLS_KEY": files.key, "PEER_TLS_CA": authority.ca}
+    application = Application(cluster.addresses, cluster.directory)
+    for source, target in zip((authority.ca, *authority.issue("user", ())), application.tls_files, strict=True):
+        shutil.copy(source, target)
+    (cluster.directory / PROFILE_ADDRESSES).write_text("\n".join(cluster.addresses))
+    cluster.ca, cert, key = application.tls_files
+    cluster.identity = {"cert": cert, "key": key}
+    return {"TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": authority.ca, "CLIENT_CERTS": "required"}

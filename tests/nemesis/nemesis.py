@@ -246,7 +246,7 @@ class Run:
     def _start(self, cluster: Cluster) -> Application:
         cluster.start()
         cluster.leader()
-        return Application(cluster.addresses)
+        return Application(cluster.addresses, cluster.directory if cluster.identity else None)
 
     def _further_checks(self, cluster: Cluster) -> Iterable[tuple[str, list[str], str]]:
         """After the faults, while all nodes run."""
@@ -289,7 +289,7 @@ class Run:
         cluster = self._make_cluster(network.addresses)
         network.connect(cluster)
         if self._lasting:
-            cluster.configure(SETTINGS | conditions.prepare(cluster))
+            cluster.configure(SETTINGS | conditions.prepare(cluster, on_grpcio=self._grpcio > 0))
         launcher = cluster.launcher
         on_grpcio = ["env", "RAFTKV_TRANSPORT=grpcio"]
         cluster.launcher = lambda node: [*launcher(node), *(on_grpcio if node.id <= self._grpcio else ())]
@@ -491,8 +491,8 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
         arguments.lasting = None if arguments.lasting is None else Conditions.parse(arguments.lasting)
     except ValueError as error:
         parser.error(f"--lasting: {error}")
-    if arguments.lasting and arguments.grpcio:
-        parser.error("--lasting needs TLS between members, which --grpcio lacks")
+    if arguments.lasting and 0 < arguments.grpcio < arguments.nodes:
+        parser.error(f"--lasting has TLS, so all nodes need the same transport: use --grpcio {arguments.nodes}")
     if arguments.lasting and arguments.users:
         parser.error("--users has no lasting conditions")
     if arguments.service and (arguments.lasting or arguments.users):

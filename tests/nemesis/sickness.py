@@ -101,7 +101,8 @@ class Sickness:
         if leader is None:
             self._clock.wait(1.0)
             return math.inf
-        with Client(leader.address, timeout=30.0) as client:
+        cluster = self._context.cluster
+        with Client(leader.address, timeout=30.0, ca=cluster.ca, **cluster.identity) as client:
             client.set("sickness", f"opens a session at {time.monotonic()}")  # the final checks need unique values
             began = time.monotonic()
             client.set("sickness", f"at {began}")

@@ -42,6 +42,10 @@ RUNS = {
     "test_a_run_with_nodes_of_both_transports_ends_well": [
         *("--network", "proxy", "--nodes", "3", "--grpcio", "2", "--minutes", "0.25", "--only", *FAULTS),
     ],
+    "test_a_run_with_tls_on_grpcio_ends_well": [
+        *("--network", "proxy", "--nodes", "3", "--grpcio", "3", "--lasting", "sync=5", "--minutes", "0.5"),
+        *("--only", *FAULTS, "wipe", "membership"),
+    ],
     "test_a_run_with_lasting_conditions_ends_well": [
         *("--nodes", "3", "--minutes", "0.6", "--lasting", "rtt", "rate=10", "sync=100"),
         *("--seed", "5"),  # it begins by killing the leader
@@ -124,6 +128,14 @@ def test_a_run_with_nodes_of_both_transports_ends_well(run_of_its_own: NemesisRu
     assert "ALL IS WELL" in run_of_its_own.said()
     on_grpcio = ["TRANSPORT = grpcio" in (run_of_its_own.kept / f"node-{id}.log").read_text() for id in (1, 2, 3)]
     assert on_grpcio == [True, True, False]
+
+
+@pytest.mark.alone
+@long_test
+def test_a_run_with_tls_on_grpcio_ends_well(run_of_its_own: NemesisRun) -> None:
+    assert "ALL IS WELL" in run_of_its_own.said()
+    log = (run_of_its_own.kept / "node-3.log").read_text()
+    assert "TRANSPORT = grpcio" in log
 
 
 @pytest.mark.alone

@@ -16,15 +16,18 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from raftkv.__main__ import main as raftkv
 from raftkv.config import ConfigError, load_config
+from raftkv.node.certificates import new_certificate
 from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
 from raftkv.rpc.tls.contexts import certificates_of
 from raftkv.rpc.tls.files import PemFile, Reloading, TlsError
 from raftkv.rpc.tls.server import ServerTls
 from tests.support.certificates import Authority, Files
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, wait_until
+from tests.support.settings import SECURED_GRPCIO
 
 
 @pytest.fixture(scope="module")
@@ -206,16 +209,33 @@ def test_renewed_ca_is_not_taken_for_one_of_the_members_alone(tmp_path, authorit
     assert not tls.clients.is_apart_from(tls.members)
 
 
-def test_several_members_on_grpcio_are_told_that_it_has_no_tls_for_them(tmp_path, authority, own):
-    tls = tls_of(
-        tmp_path,
-        TLS_CERT=own.cert,
-        TLS_KEY=own.key,
-        TLS_CA=authority.ca,
-        CLIENT_CERTS="required",
-        TRANSPORT="grpcio",
-    )
-    with pytest.raises(ConfigError, match="has no TLS between members"):
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"CLIENT_CERTS": "off"}, "set TLS_CA and CLIENT_CERTS = required"),
+        ({"PEER_SCHEME": "http"}, "all members use TLS or none does"),
+    ],
+)
+def test_members_on_grpcio_are_refused_unless_all_show_certificates(tmp_path, authority, own, settings, message):
+    tls = tls_of(tmp_path, TLS_CERT=own.cert, TLS_KEY=own.key, TLS_CA=authority.ca, **SECURED_GRPCIO | settings)
+    with pytest.raises(ConfigError, match=message):
+        check_members_can_connect(load_config(tmp_path / "config.ini"), tls)
+
+
+@pytest.mark.parametrize(
+    ("kind", "make_key"),
+    [("P-521", lambda: ec.generate_private_key(ec.SECP521R1())), ("Ed25519", ed25519.Ed25519PrivateKey.generate)],
+)
+def test_key_that_grpcio_cannot_use_is_refused_at_a_renewal_and_at_the_start(tmp_path, authority, kind, make_key):
+    files = authority.issue("node")
+    settings = {"TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": authority.ca, **SECURED_GRPCIO}
+    running = tls_of(tmp_path, **settings)
+    new = new_certificate("node", ["localhost"], 1, authority.own, make_key())
+    files.cert.write_bytes(new.certificate_pem())
+    files.key.write_bytes(new.key_pem())
+    assert kind in wait_until(lambda: running.refresh() or running.members.reloading.refusal, "it keeps the old files")
+    tls = tls_of(tmp_path, **settings)
+    with pytest.raises(ConfigError, match=f"can't use a key of the type {kind}"):
         check_members_can_connect(load_config(tmp_path / "config.ini"), tls)
 
 

@@ -116,7 +116,8 @@ def test_http_needs_a_port_of_its_own(make_cluster):
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ("TRANSPORT = grpcio\nPEER_TLS_NAME = member", "TLS between members (PEER_TLS_*) would need a port of its own"),
+        ("TRANSPORT = grpcio\nPEER_TLS_NAME = member", "PEER_TLS_* can't be set"),
+        ("TRANSPORT = grpcio\nTLS_CERT = config.ini\nTLS_CA = config.ini\nTLS_CRL = config.ini", "TLS_CRL"),
         ("TRANSPORT = grpcio\nTLS_CERT = config.ini\nPLAIN = on", "a port either has TLS or not"),
         ("TRANSPORT = grpcio\nTLS_CERT = config.ini\nTLS_CA = config.ini", "CLIENT_CERTS can't be optional"),
         ("HTTP_LISTEN = {address}", "HTTP_LISTEN is for TRANSPORT = grpcio"),

@@ -1,16 +1,30 @@
 """Clusters with one CA for clients and members, and a certificate for each host."""
 
-import pytest
+import re
 
+import pytest
+from google.protobuf.empty_pb2 import Empty
+
+from raftkv.api.ports import OF_MEMBERS
+from raftkv.client.access.access import Access
+from raftkv.local.calls import NoResponse, call
+from raftkv.peers.membership import NOT_A_MEMBER
+from raftkv.protocol import relay
+from raftkv.rpc.tls.client import ClientTls
+from raftkv.rpc.tls.files import Pair, PemFile
+from raftkv.rpc.tls.members import CLAIM_HEADER, SAME_TRANSPORT, MemberTls
+from raftkv.rpc.transports import TRANSPORTS
 from raftkv.testing.cluster import is_settled
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as etcd
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_loopback_addresses
-from tests.support.processes import Node, free_port, wait_until
+from tests.support.processes import Node, free_port, unexpected_in, wait_until
 from tests.support.rolling import Writers, has_caught_up, takes_over
-from tests.support.settings import STEADY
+from tests.support.settings import SECURED_GRPCIO, STEADY
 
-pytestmark = pytest.mark.builtin_transport  # TLS between members
+pytestmark = pytest.mark.builtin_transport  # these tests choose for themselves
 
 
 def address_of(member):
@@ -23,10 +37,21 @@ def cluster(make_cluster):
 
 
 @pytest.fixture
-def start(cluster, tmp_path):
-    authority = Authority(tmp_path)
+def authority(tmp_path):
+    return Authority(tmp_path)
+
+
+@pytest.fixture(params=TRANSPORTS)
+def transport(request):
+    return request.param
+
+
+@pytest.fixture
+def start(cluster, authority, transport):
+    cluster.identity = authority.issue("root", ())._asdict() if transport == "grpcio" else {}
 
     def start(node, host="", wait=True, **more):
+        more = (SECURED_GRPCIO if transport == "grpcio" else {}) | more
         files = authority.issue("node", (host or node.address.partition(":")[0],))
         cluster.configure({"TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": authority.ca, **more})
         cluster.ca = authority.ca
@@ -35,10 +60,14 @@ def start(cluster, tmp_path):
     return start
 
 
-def found(cluster, start):
+def as_pair(files):
+    return Pair(PemFile("cert", files.cert), PemFile("key", files.key))
+
+
+def found(cluster, start, **more):
     """The first two may elect a leader without the third. Until that has its vote, they can't lose a member."""
     for node in cluster.nodes:
-        start(node, **STEADY)
+        start(node, **STEADY, **more)
     wait_until(lambda: all(is_settled(node.status(60)) for node in cluster.nodes), "all founders have their votes")
 
 
@@ -91,6 +120,103 @@ def test_member_that_was_removed_while_it_was_down_learns_of_it_though_its_certi
 
 @slow_test
 @needs_loopback_addresses
+def test_only_a_claim_with_the_certificate_of_a_current_host_makes_a_member(cluster, start, authority, transport):
+    def denials(tls, metadata=()):
+        """How the leader refuses each method for members. An empty text stands for those that it admits."""
+        reasons = set()
+        for method in OF_MEMBERS:
+            try:
+                call(leader.address, method, Empty(), Empty, 30, Access(tls, metadata=metadata, transport=transport))
+                reasons.add("")
+            except NoResponse as error:
+                code, _, details = str(error).partition(": ")
+                reasons.add(re.split(r"; | \(", details)[0] if code == "PERMISSION_DENIED" else "")
+        return reasons
+
+    def claiming(files):
+        return MemberTls(as_pair(member), PemFile("ca", authority.ca), "", False, print, client_pair=as_pair(files))
+
+    found(cluster, start)
+    leader, _, removed = cluster.leader_first()
+    host, removed_host = (node.address.partition(":")[0] for node in (leader, removed))
+    member, former = authority.issue("node", (host,)), authority.issue("node", (removed_host,))
+    unknown_host = "the certificate is not for the host of any member"
+    user = authority.issue(host, ())  # the common name does not count
+    assert denials(claiming(former)) == {""}
+    assert denials(ClientTls(authority.ca, *user)) == {NOT_A_MEMBER}
+    assert denials(ClientTls(authority.ca, *member)) == {NOT_A_MEMBER}
+    assert denials(claiming(user)) == {unknown_host}
+    assert denials(ClientTls(authority.ca, *user), [(CLAIM_HEADER, "1")]) <= {NOT_A_MEMBER, unknown_host}
+    with cluster.client(30) as client:
+        client.remove_member(removed.id)
+    wait_until(lambda: denials(claiming(former)) == {unknown_host}, "the removed member is refused")
+    assert denials(claiming(authority.issue("node", (removed_host, host)))) == {""}
+
+
+@slow_test
+@needs_loopback_addresses
+def test_member_gets_a_snapshot_and_passes_on_calls_with_the_rights_of_their_users(cluster, start, authority):
+    small_log = {"SEGMENT_BYTES": 4096, "SNAPSHOT_LOG_BYTES": 4096, "KEPT_LOG_BYTES": 1, "BCRYPT_COST": 4}
+    found(cluster, start, **small_log)
+    leader, _, late = cluster.leader_first()
+    late.stop()
+    root, ann = authority.issue("root", ()), authority.issue("ann", ())
+    cluster.identity = root._asdict()
+    with cluster.client(30) as client:
+        for name in "root", "ann":
+            client.users.add(name, "secret")
+        client.users.grant("root", "root")
+        client.users.enable()
+        for number in range(5):
+            client.set(f"large/{number}", b"x" * (1 << 20))
+    wait_until(lambda: any(leader.data_dir.glob("snapshot-*")), "the leader has a snapshot")
+    start(late, **STEADY, **small_log)
+    wait_until(lambda: "snapshot" in late.log and (status := late.status()) and status.keys == 5, "it has caught up")
+
+    def at_follower(user, method, request, reply):
+        access = Access(ClientTls(authority.ca, *user), metadata=[(relay.HEADER, "1")])
+        return call(late.address, method, request, reply, 30, access)
+
+    relayed = "/RaftNode/ServeClient", wire.ServeClientRequest(request="SET k v"), wire.ServeClientReply
+    forwarded = "/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=b"w", prev_kv=True), etcd.PutResponse
+    assert at_follower(root, *relayed).success
+    assert at_follower(root, *forwarded).prev_kv.value == b"v"
+    for each in relayed, forwarded:
+        with pytest.raises(NoResponse, match="permission denied"):
+            at_follower(ann, *each)
+    assert [unexpected_in(node.log) for node in cluster.nodes] == [""] * 3
+
+
+@slow_test
+@needs_loopback_addresses
+def test_members_with_tls_say_that_they_need_the_same_transport(cluster, start, transport):
+    found(cluster, start)
+    leader, _, switched = cluster.leader_first()
+    switched.stop()
+    start(switched, TRANSPORT="builtin" if transport == "grpcio" else "grpcio", CLIENT_CERTS="required")
+    for node in leader, switched:
+        wait_until(lambda node=node: SAME_TRANSPORT in node.log, f"{node} says why")
+    with cluster.client(30) as client:
+        client.set("k", "v")
+
+
+@slow_test
+@needs_loopback_addresses
+def test_cluster_changes_its_transport_in_a_full_stop(cluster, start, authority, transport):
+    cluster.identity = authority.issue("root", ())._asdict()
+    found(cluster, start)
+    with cluster.client(30) as client:
+        client.set("k", "v")
+    cluster.stop()
+    for node in cluster.nodes:
+        start(node, TRANSPORT="builtin" if transport == "grpcio" else "grpcio", CLIENT_CERTS="required")
+    with cluster.client(30) as client:
+        assert client.get("k") == b"v"
+
+
+@slow_test
+@needs_loopback_addresses
+@pytest.mark.parametrize("transport", ["builtin"])  # grpcio has no PLAIN
 def test_running_cluster_changes_to_tls_without_a_failed_call(cluster, start):
     cluster.start()
     for plain in ("on", "off"):

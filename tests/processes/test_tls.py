@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import socket
 import ssl
 import threading
 from collections.abc import Iterator
@@ -24,9 +25,9 @@ from tests.support.certificates import LOCAL, Authority, Files
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Finished, Node, run, wait_until
 from tests.support.rolling import Writers, restart_each
-from tests.support.settings import STEADY
+from tests.support.settings import SECURED_GRPCIO, STEADY
 
-pytestmark = [pytest.mark.builtin_transport, slow_test]  # TLS between members; all tests need the fixture `cluster`
+pytestmark = [pytest.mark.builtin_transport, slow_test]  # each test needs a cluster, which has its own transport
 
 NAME = "member.raftkv"
 
@@ -39,6 +40,21 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 @pytest.fixture(scope="module")
 def member(authority: Authority) -> Files:
     return authority.issue("member", names=(*LOCAL, NAME))
+
+
+@pytest.fixture(scope="module")
+def cluster_on_grpcio(tmp_path_factory, authority, member):
+    settings = {"TLS_CERT": member.cert, "TLS_KEY": member.key, "TLS_CA": authority.ca, **SECURED_GRPCIO}
+    with Cluster(tmp_path_factory.mktemp("cluster"), settings=STEADY | settings, is_forked=True) as cluster:
+        cluster.ca = authority.ca
+        cluster.identity = authority.issue("root", ())._asdict()
+        cluster.start()
+        yield cluster
+
+
+@pytest.fixture(params=["cluster", "cluster_on_grpcio"])
+def either_cluster(request):
+    return request.getfixturevalue(request.param)
 
 
 @pytest.fixture(scope="module")
@@ -67,8 +83,9 @@ def test_cluster_that_has_changed_to_tls_works(cluster: Cluster) -> None:
 
 
 def test_certificates_are_replaced_while_clients_write_and_connect(
-    cluster: Cluster, authority: Authority, member: Files
+    either_cluster: Cluster, authority: Authority, member: Files
 ) -> None:
+    cluster = either_cluster
     new = authority.issue("new", names=(*LOCAL, NAME))
     is_replaced = threading.Event()
     failures: list[Exception] = []
@@ -83,10 +100,17 @@ def test_certificates_are_replaced_while_clients_write_and_connect(
 
     def presents_new(node: Node) -> bool:
         host, _, port = node.address.rpartition(":")
-        return ssl.get_server_certificate((host, int(port))) == new.cert.read_text()
+        context = ssl.create_default_context(cafile=authority.ca)
+        context.load_cert_chain(*new)
+        context.set_alpn_protocols(["h2"])
+        with (
+            socket.create_connection((host, int(port))) as plain,
+            context.wrap_socket(plain, server_hostname=host) as to,
+        ):
+            return to.getpeercert(True) == ssl.PEM_cert_to_DER_cert(new.cert.read_text())
 
     visitor = threading.Thread(target=connect)
-    with Writers(cluster.addresses, ca=cluster.ca) as noticed:
+    with Writers(cluster.addresses, ca=cluster.ca, **cluster.identity) as noticed:
         visitor.start()
         for source, target in zip(new, member, strict=True):
             shutil.copy(source, target)
@@ -98,7 +122,8 @@ def test_certificates_are_replaced_while_clients_write_and_connect(
     assert cluster.wait_caught_up()
 
 
-def test_new_member_joins_with_tls(cluster: Cluster) -> None:
+def test_new_member_joins_with_tls(either_cluster: Cluster) -> None:
+    cluster = either_cluster
     with cluster.client() as client:
         node = cluster.join(client)
         client.remove_member(node.id)
@@ -146,15 +171,19 @@ def test_only_members_make_the_calls_of_members(cluster: Cluster, authority: Aut
 
 @pytest.mark.parametrize("question", [{"read_index": True}, {"keep_alive": 5}, {"time_to_live": 5}])
 def test_only_members_ask_on_behalf_of_their_clients(
-    cluster: Cluster, authority: Authority, member: Files, question: dict[str, Any]
+    either_cluster: Cluster, authority: Authority, member: Files, question: dict[str, Any]
 ) -> None:
+    cluster = either_cluster
+    transport = "grpcio" if cluster.identity else "builtin"
     node = cluster.leader()
     denied = StatusCode.PERMISSION_DENIED.value[0]
     request = wire.ClientRequest(id=1, **question)
-    for tls, is_allowed in ((ClientTls(authority.ca), False), (connector(authority, member, NAME), True)):
-        response = call(node.address, "/RaftNode/ServeClientStream", request, wire.ClientReply, 10.0, Access(tls))
+    client = ClientTls(authority.ca, **cluster.identity)
+    for tls, is_allowed in ((client, False), (connector(authority, member, NAME), True)):
+        access = Access(tls, transport=transport)
+        response = call(node.address, "/RaftNode/ServeClientStream", request, wire.ClientReply, 10.0, access)
         while not response.id:  # the members' addresses come first
-            response = call(node.address, "/RaftNode/ServeClientStream", request, wire.ClientReply, 10.0, Access(tls))
+            response = call(node.address, "/RaftNode/ServeClientStream", request, wire.ClientReply, 10.0, access)
         assert (response.code != denied) == is_allowed
 
 
@@ -167,8 +196,10 @@ class Ctl:
         endpoint = f"--endpoints=https://{cluster.followers()[0].address}"
         self._command = ["etcdctl", endpoint, f"--cacert={authority.ca}"]
         self._directory = directory
+        self._default_files = Files(**cluster.identity) if cluster.identity else None
 
     def __call__(self, *words: str, files: Files | None = None) -> Finished:
+        files = files or self._default_files
         certificate = [f"--cert={files.cert}", f"--key={files.key}"] if files else []
         return run([*self._command, *certificate, *words], self._directory, 30)
 
@@ -178,7 +209,9 @@ def ctl(cluster: Cluster, authority: Authority, tmp_path: Path) -> Ctl:
     return Ctl(cluster, authority, tmp_path)
 
 
-def test_etcdctl_works_with_certificates(cluster: Cluster, authority: Authority, ctl: Ctl) -> None:
+def test_etcdctl_works_with_certificates(either_cluster: Cluster, authority: Authority, tmp_path: Path) -> None:
+    cluster = either_cluster
+    ctl = Ctl(cluster, authority, tmp_path)
     alice = authority.issue("alice")
     assert ctl("put", "greeting", "hello", files=alice).stdout == "OK\n"
     assert ctl("get", "greeting").stdout == "greeting\nhello\n"

@@ -161,7 +161,12 @@ class Cluster(StandaloneCluster):
         self.launcher: Callable[[Node], Sequence[str]] = _as_is
         """Words before a node's command."""
         self.is_forked = is_forked
-        self._callers: dict[tuple[str, Path | None], PlainCaller] = {}
+        self.identity: Mapping[str, Path] = {}
+        """`cert` and `key` of the cluster's own clients, for CLIENT_CERTS = required."""
+        self._callers: dict[tuple[object, ...], PlainCaller] = {}
+
+    def _login(self, user: str) -> dict[str, object]:
+        return {**super()._login(user), **self.identity}
 
     def join(self, client: Client) -> Node:
         """Add a new member, start it, and wait until it is a voter."""
@@ -187,7 +192,7 @@ class Cluster(StandaloneCluster):
 
     def caller(self, address: str) -> PlainCaller:
         """A client of a single node; always the same for an address."""
-        key = address, self.ca
+        key = address, self.ca, *self.identity.values()
         if key not in self._callers:
             self._callers[key] = PlainCaller(*key)
         return self._callers[key]

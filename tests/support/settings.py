@@ -1,5 +1,7 @@
 """Settings for clusters of real processes."""
 
+SECURED_GRPCIO = {"TRANSPORT": "grpcio", "CLIENT_CERTS": "required"}
+"""With TLS_CERT, TLS_KEY and TLS_CA, members then use TLS on grpcio."""
 STEADY = {"ELECTION_TIMEOUT": 5, "PEER_TIMEOUT": 10}
 """For tests whose leader must stay the leader although the machine is busy.
 

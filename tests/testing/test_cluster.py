@@ -300,5 +300,5 @@ def test_one_node_has_tls_on_grpcio(monkeypatch, key):
 
 def test_several_nodes_with_tls_on_grpcio_are_refused(monkeypatch):
     monkeypatch.setenv("RAFTKV_TRANSPORT", "grpcio")
-    with pytest.raises(ValueError, match="grpcio has no TLS between members: use size=1"):
+    with pytest.raises(ValueError, match="need client certificates: use size=1"):
         RaftCluster(tls=True)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -26,6 +26,7 @@ from raftkv.rpc.headers import RequestHeaders, shortened
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from raftkv.rpc.sockets.ports import SHARED
+from raftkv.rpc.tls.names import Certificate
 
 _Response = tuple[bytes, Callable[[], None] | None]
 
@@ -33,8 +34,6 @@ _Response = tuple[bytes, Callable[[], None] | None]
 class GrpcioCall:
     """`run` and the other coroutines belong to grpcio's thread. For the other methods see `Call`."""
 
-    is_member = False
-    """No connection can prove that: TLS between members is not possible."""
     port = SHARED
 
     def __init__(self, path: str, context: Any, loop: Loop, note_bug: Callable[[BaseException], None]) -> None:
@@ -47,7 +46,10 @@ class GrpcioCall:
         self.account = MEMBERS
         self.code = StatusCode.CANCELLED
         self.receiver: Receiver = DISCARD
-        self.common_name = b"".join(context.auth_context().get("x509_common_name", ())).decode(errors="replace")
+        self.is_member = False
+        """Only `GrpcioPeers` sets this."""
+        self._auth_context: Mapping[str, Sequence[bytes]] = context.auth_context()
+        self.common_name = b"".join(self._shown("x509_common_name")).decode(errors="replace")
         self.is_ending = self.is_over = False
         self._peer = unquote(context.peer().partition(":")[2])
         self._began = time.monotonic()
@@ -136,6 +138,25 @@ class GrpcioCall:
 
     def peer(self) -> str:
         return self._peer
+
+    @property
+    def certificate(self) -> Certificate:
+        """The names in the client's verified certificate."""
+        kinds = {"DNS": "peer_dns", "IP Address": "peer_ip"}
+        names = [(kind, name.decode(errors="replace")) for kind, key in kinds.items() for name in self._shown(key)]
+        return {"subject": [[("commonName", self.common_name)]], "subjectAltName": names}
+
+    @property
+    def chain_pem(self) -> bytes:
+        """The certificates that the client has presented."""
+        return b"".join((*self._shown("x509_pem_cert"), *self._shown("x509_pem_cert_chain")))
+
+    @property
+    def is_resumed(self) -> bool:
+        return b"true" in self._shown("ssl_session_reused")
+
+    def _shown(self, name: str) -> Sequence[bytes]:
+        return self._auth_context.get(name, ())
 
     def metadata(self, name: str) -> str:
         return self.request.fields.get(name.encode(), b"").decode("latin-1")

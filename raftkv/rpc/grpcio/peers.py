@@ -1,17 +1,18 @@
-"""Applies `raftkv.rpc.tls.trust` to the calls of a server on grpcio, which neither shows nor closes connections.
+"""Checks the certificates of those who call a server on grpcio, which neither shows nor closes connections.
 
 A connection is recognized by the client's address and port. In place of the connection, its calls are ended or refused.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from typing import Final
 
+from raftkv.rpc.errors import Refusal
 from raftkv.rpc.grpcio.call import GrpcioCall
 from raftkv.rpc.tls.der import parse_pem
-from raftkv.rpc.tls.server import ClientAccess
-from raftkv.rpc.tls.trust import Peer
+from raftkv.rpc.tls.members import CLAIM_HEADER
+from raftkv.rpc.tls.server import ClientAccess, ServerTls
+from raftkv.rpc.tls.trust import Peer, Trust
 
 _MAX_CONNECTIONS: Final = 4096
 
@@ -19,21 +20,26 @@ _MAX_CONNECTIONS: Final = 4096
 class GrpcioPeers:
     """Only for grpcio's thread."""
 
-    def __init__(self, access: ClientAccess) -> None:
+    def __init__(self, tls: ServerTls, access: ClientAccess) -> None:
+        self._tls = tls
         self._access = access
         self._admitted: dict[tuple[str, bytes, bool], Peer] = {}
         """The connection with the latest call is last."""
 
-    def refusal(self, call: GrpcioCall, auth_context: Mapping[str, Sequence[bytes]]) -> str:
-        """Why the caller's certificate is not accepted; empty if it is."""
-        pem = b"".join((*auth_context.get("x509_pem_cert", ()), *auth_context.get("x509_pem_cert_chain", ())))
-        is_resumed = b"true" in auth_context.get("ssl_session_reused", ())
-        connection, trust = (call.peer(), pem, is_resumed), self._access.trust
-        peer = known = self._admitted.pop(connection, None)
-        if peer is None:
-            chain, host = parse_pem(pem), call.peer().rpartition(":")[0].strip("[]")
-            peer = Peer(call.common_name, host, chain, trust.path_of(chain))
-        reason = trust.admit(call, peer, is_resumed and known is None)
+    def refusal(self, call: GrpcioCall) -> Refusal:
+        """Check the caller's certificate, and decide whether the call is a member's."""
+        members = self._tls.members
+        if members is None or not call.metadata(CLAIM_HEADER):
+            return Refusal(self._refusal_of_client(call))
+        call.is_member = True
+        return self._tls.refusal_of_member(call, _peer_of(call, members.trust))
+
+    def _refusal_of_client(self, call: GrpcioCall) -> str:
+        connection = call.peer(), call.chain_pem, call.is_resumed
+        trust = self._access.trust
+        known = self._admitted.pop(connection, None)
+        peer = known or _peer_of(call, trust)
+        reason = trust.admit(call, peer, call.is_resumed and known is None)
         if reason or not peer.chain:
             return reason
         if known is None:
@@ -44,3 +50,9 @@ class GrpcioPeers:
         if len(self._admitted) > _MAX_CONNECTIONS:
             del self._admitted[next(iter(self._admitted))]
         return ""
+
+
+def _peer_of(call: GrpcioCall, trust: Trust) -> Peer:
+    chain = parse_pem(call.chain_pem)
+    host = call.peer().rpartition(":")[0].strip("[]")
+    return Peer(call.common_name, host, chain, trust.path_of(chain))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, wait
@@ -20,10 +19,11 @@ from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.grpcio.call import GrpcioCall
 from raftkv.rpc.grpcio.peers import GrpcioPeers
+from raftkv.rpc.headers import trailers_for
 from raftkv.rpc.server import SILENCE_S, RpcServer
 from raftkv.rpc.sockets.listening import CannotListen, bind, show_host
 from raftkv.rpc.sockets.ports import SHARED, Port
-from raftkv.rpc.tls.server import ClientAccess
+from raftkv.rpc.tls.server import ClientAccess, ServerTls
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ class GrpcioServer(RpcServer):
         self._server: grpc.aio.Server | None = None
         self._is_started = False
         self._calls: set[asyncio.Task[Any] | None] = set()
-        self._peers = GrpcioPeers(self.tls.clients) if self.tls is not None and self.tls.clients is not None else None
+        self._peers = GrpcioPeers(self.tls, self.tls.clients) if self.tls and self.tls.clients else None
 
     def listen(self, address: str, port: Port = SHARED) -> int:
         if self._http_address:
@@ -89,7 +89,7 @@ class GrpcioServer(RpcServer):
             addresses = [address for address in addresses if not address.startswith("0.0.0.0:")]
         for address in addresses:
             if self.tls is not None and self.tls.clients is not None:
-                self._server.add_secure_port(address, _credentials(self.tls.clients))
+                self._server.add_secure_port(address, _credentials(self.tls, self.tls.clients))
             else:
                 self._server.add_insecure_port(address)
 
@@ -127,8 +127,8 @@ class GrpcioServer(RpcServer):
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"there is no method {path}")
             return
         call = GrpcioCall(path, context, method.loop or self._acceptor_loop, self.note_bug)
-        if self._peers is not None and (reason := self._peers.refusal(call, context.auth_context())):
-            await context.abort(grpc.StatusCode.PERMISSION_DENIED, reason)
+        if self._peers is not None and (refusal := self._peers.refusal(call)).reason:
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, refusal.reason, trailers_for(refusal.attachment))
             return
         if method.loop is self.default_loop and not self.is_member(cast(ServerConnection, call), call.request):
             host = call.peer().rpartition(":")[0]
@@ -159,20 +159,19 @@ def _close(opened: socket.socket) -> tuple[Any, ...]:
         return tuple(opened.getsockname())
 
 
-def _credentials(access: ClientAccess) -> grpc.ServerCredentials:
-    """Give grpcio the files, and again whenever `access` has found new ones and has checked them."""
-    used: ssl.SSLContext = access.reloading.current
+def _credentials(tls: ServerTls, access: ClientAccess) -> grpc.ServerCredentials:
+    """Give grpcio the files, and again whenever `tls` has found new ones and has checked them."""
+    used = access.reloading.pem(access.ca_certs, access.pair)
 
-    def read() -> grpc.ServerCertificateConfiguration:
-        pair = access.pair.key.path.read_bytes(), access.pair.certificate.path.read_bytes()
-        ca_certs = access.ca_certs and access.ca_certs.path.read_bytes()
-        return grpc.ssl_server_certificate_configuration([pair], ca_certs)
+    def configuration() -> grpc.ServerCertificateConfiguration:
+        pair: Any = used.key, used.certificate
+        return grpc.ssl_server_certificate_configuration([pair], used.ca_certs)
 
-    def read_if_changed() -> Any:
+    def configuration_if_changed() -> Any:
         nonlocal used
-        if (current := access.reloading.current) is used:
+        if (current := tls.shared_pem()) == used:
             return None
-        configuration, used = read(), current
-        return configuration
+        used = current
+        return configuration()
 
-    return grpc.dynamic_ssl_server_credentials(read(), read_if_changed, access.ca_certs is not None)
+    return grpc.dynamic_ssl_server_credentials(configuration(), configuration_if_changed, access.ca_certs is not None)

@@ -9,6 +9,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, Final
@@ -19,11 +20,14 @@ from raftkv.rpc import StatusCode, stream
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
-from raftkv.rpc.headers import proxy_error
+from raftkv.rpc.headers import attachment_in, proxy_error
+from raftkv.rpc.messages import MAX_HEADER_BYTES
 from raftkv.rpc.sockets import connecting
 from raftkv.rpc.sockets.portable import start_thread
 from raftkv.rpc.stream import Ended
 from raftkv.rpc.tls.client import ClientTls
+from raftkv.rpc.tls.members import CLAIM_HEADER, MemberTls
+from raftkv.rpc.tls.names import host_of
 
 _PING_AFTER_MS: Final = 2000
 _PING_TIMEOUT_MS: Final = 10_000
@@ -57,11 +61,11 @@ class GrpcioStream:
         connect_s: float = 2.0,
         max_message_bytes: int = LARGEST_MESSAGE,
         silence_s: float | None = None,
-        tls: ClientTls | None = None,
+        tls: ClientTls | MemberTls | None = None,
         metadata: Sequence[tuple[str, str]] = (),
         responds_late: bool = False,
     ) -> None:
-        """The arguments are those of `Stream`. TLS between members is not possible."""
+        """The arguments are those of `Stream`."""
         self._connect_s = connect_s
         self._address = address
         self._received = received
@@ -75,10 +79,13 @@ class GrpcioStream:
             "grpc.enable_retries": 0,
             "grpc.min_reconnect_backoff_ms": max(int(connect_s * 1000), 100),  # the timeout for connecting
             "grpc.max_receive_message_length": min(max_message_bytes, LARGEST_MESSAGE),
+            "grpc.max_metadata_size": MAX_HEADER_BYTES,  # a refusal's attachment may exceed the default
             "grpc.keepalive_time_ms": _PING_AFTER_MS,
             "grpc.keepalive_timeout_ms": ping_timeout,
             "grpc.http2.ping_timeout_ms": ping_timeout,
         }
+        if isinstance(tls, MemberTls):
+            metadata = *metadata, (CLAIM_HEADER, "1")
         self._unsent: SimpleQueue[tuple[bytes, bool] | None] = SimpleQueue()
         self._call: Any = None
         self._status: RpcError | None = None
@@ -102,6 +109,13 @@ class GrpcioStream:
     def break_off(self) -> None:
         """End the call as if its connection had failed."""
         self._end(RpcError(StatusCode.UNAVAILABLE, "the connection carries nothing any more"))
+
+    @property
+    def is_open(self) -> bool:
+        return self._status is None
+
+    def sever(self) -> None:
+        self._end(RpcError(StatusCode.UNAVAILABLE, "a CA is no longer trusted"))
 
     def _end(self, status: RpcError) -> None:
         self._status = self._status or status
@@ -139,10 +153,12 @@ class GrpcioStream:
         target = f"dns:///{address}"  # without the scheme, the host `unix` would name a file
         if self._tls is None:
             return grpc.insecure_channel(target, [*self._options.items()])
-        ca_certs, pair = self._tls.files
-        trusted = ca_certs.path if ca_certs else ssl.get_default_verify_paths().cafile
-        files = trusted, pair and pair.key.path, pair and pair.certificate.path
-        credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() if file else None for file in files))
+        if isinstance(self._tls, MemberTls):
+            self._options["grpc.ssl_target_name_override"] = _name_in_certificate(self._address)
+        ca_certs, key, certificate = self._tls.pem_for(self)
+        if ca_certs is None and (system_file := ssl.get_default_verify_paths().cafile):
+            ca_certs = Path(system_file).read_bytes()
+        credentials = grpc.ssl_channel_credentials(ca_certs, key, certificate)
         return grpc.secure_channel(target, credentials, [*self._options.items()])
 
     def _carry_out(self, channel: grpc.Channel, method: str, metadata: tuple[tuple[str, str], ...]) -> None:
@@ -192,6 +208,15 @@ class GrpcioStream:
                 yield message
 
 
+def _name_in_certificate(address: str) -> str:
+    """The host as grpcio reads it from a certificate. It compares the texts, even of IP addresses."""
+    host = host_of(address)
+    try:
+        return str(ip_address(host))
+    except ValueError:
+        return host.encode("idna").decode()
+
+
 def _status_of(call: grpc.Call) -> RpcError:
     code, details = StatusCode[call.code().name], call.details() or ""
     if code is StatusCode.UNAVAILABLE and details.startswith((_NO_CONNECTION, "errors resolving", "DNS resolution")):
@@ -200,5 +225,8 @@ def _status_of(call: grpc.Call) -> RpcError:
                 return RpcError(known, text)
     if found := re.search(r"Received http2 header with status: (\d+)", details):
         return proxy_error(found[1])
-    trailers: Any = call.trailing_metadata() or ()
-    return RpcError(code, details, had_no_effect=dict(trailers).get(TRAILER) == "none")
+    pairs: Any = call.trailing_metadata() or ()
+    trailers = dict(pairs)
+    status = RpcError(code, details, had_no_effect=trailers.get(TRAILER) == "none")
+    status.attachment = attachment_in(trailers)
+    return status

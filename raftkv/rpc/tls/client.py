@@ -9,10 +9,10 @@ from typing import Protocol
 
 from raftkv.rpc.tls.contexts import client_context
 from raftkv.rpc.tls.der import Fields
-from raftkv.rpc.tls.files import Pair, PemFile, Reloading, add_ca_certs, add_pair
+from raftkv.rpc.tls.files import Pair, Pem, PemFile, Reloading, add_ca_certs, add_pair
 from raftkv.rpc.tls.names import refused
 from raftkv.rpc.tls.secure_socket import SecureSocket
-from raftkv.rpc.tls.trust import Trust
+from raftkv.rpc.tls.trust import Severable, Trust
 
 
 class Connector(Protocol):
@@ -65,8 +65,13 @@ class ClientTls:
 
     @property
     def files(self) -> tuple[PemFile | None, Pair | None]:
-        """The CAs and the client's certificate, for a transport that does TLS itself."""
+        """The CAs and the client's certificate."""
         return self._ca_certs, self._pair
+
+    def pem_for(self, connection: Severable) -> Pem:
+        """Like `secure`, for a transport that does TLS itself."""
+        self.refresh()
+        return self._reloading.pem(self._ca_certs, self._pair)
 
     def _create(self) -> ssl.SSLContext:
         context = client_context()

@@ -112,6 +112,14 @@ def _check(file: PemFile, kind: str) -> None:
     )
 
 
+def read(file: PemFile) -> bytes:
+    """Raises TlsError."""
+    try:
+        return file.path.read_bytes()
+    except OSError as error:
+        raise _unreadable(file, error) from None
+
+
 def wrong(file: PemFile, text: str, kind: type[TlsError] = TlsError) -> TlsError:
     return kind(f"{file.name}: {file.path}: {text}")
 
@@ -122,6 +130,14 @@ def _unreadable(file: PemFile, error: OSError) -> TlsError:
 
 def reason_of(error: ssl.SSLError) -> str:
     return (error.reason or "damaged").lower().replace("_", " ")
+
+
+class Pem(NamedTuple):
+    """The contents of the files, for a transport that does TLS itself."""
+
+    ca_certs: bytes | None
+    key: bytes | None
+    certificate: bytes | None
 
 
 T = TypeVar("T")
@@ -159,6 +175,7 @@ class Reloading(Generic[T]):
         self.refusal = ""
         """Why the files that are there now are not used; empty if they are."""
         self._certificates: dict[PemFile, tuple[Fields, ...]]
+        self._contents: dict[PemFile, bytes]
         try:
             self.current: T = create()
         except NotYetValid as error:
@@ -169,21 +186,24 @@ class Reloading(Generic[T]):
             if inherited is None:
                 raise
             self.current, self._certificates, self._used = inherited.current, inherited._certificates, []
+            self._contents = inherited._contents
             return
-        self._certificates = self._read_certificates()
+        self._contents, self._certificates = self._read()
 
     def certificates(self, file: PemFile) -> tuple[Fields, ...]:
         """Those that the file had when `current` was created."""
         return self._certificates[file]
 
-    def _read_certificates(self) -> dict[PemFile, tuple[Fields, ...]]:
-        found = {}
-        for file in self._files:
-            try:
-                found[file] = parse_pem(file.path.read_bytes())
-            except OSError as error:
-                raise _unreadable(file, error) from None
-        return found
+    def pem(self, ca_certs: PemFile | None, pair: Pair | None) -> Pem:
+        """What these files had when `current` was created. What they have now may be unchecked, or half copied."""
+        contents = self._contents
+        files = ca_certs, pair and pair.key, pair and pair.certificate
+        return Pem(*(contents[file] if file else None for file in files))
+
+    def _read(self) -> tuple[dict[PemFile, bytes], dict[PemFile, tuple[Fields, ...]]]:
+        """Return the contents of each file, and the certificates in it."""
+        contents = {file: read(file) for file in self._files}
+        return contents, {file: parse_pem(data) for file, data in contents.items()}
 
     def _stamp(self) -> list[tuple[int, ...]]:
         stamp: list[tuple[int, ...]] = []
@@ -212,7 +232,7 @@ class Reloading(Generic[T]):
         try:
             new = self._create()
             self.check(new)
-            certificates = self._read_certificates()
+            contents, certificates = self._read()
         except TlsError as error:
             self._failures += 1
             if self._failures == _STABLE:
@@ -223,5 +243,6 @@ class Reloading(Generic[T]):
                 return  # `new` and `certificates` may be of different files
             # In this order, a handshake that a new CA has passed finds that CA among the certificates.
             self._certificates = certificates
+            self._contents = contents
             self.current, self._used, self.refusal = new, stamp, ""
             self._note(logging.INFO, f"uses the new TLS files ({names})")

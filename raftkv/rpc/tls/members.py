@@ -2,6 +2,9 @@
 
 Each member presents its certificate, and accepts only certificates that the members' CA has signed. If that
 CA signs other certificates too, a member's must have a name that all members share, or be for a member's host.
+
+A caller counts as a member if it claims to be one (MEMBER, MEMBER_PROTOCOL or CLAIM_HEADER), and `MemberTls.refusal`
+accepts its certificate. Without the claim it is a client, whatever its certificate.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import logging
 import socket
 import ssl
+import time
 from collections.abc import Iterable
 from typing import Final, Protocol
 
@@ -23,15 +27,23 @@ from raftkv.rpc.tls.contexts import (
     server_context,
     why_refused,
 )
-from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, add_ca_certs, add_pair, wrong
+from raftkv.rpc.tls.files import Note, Pair, Pem, PemFile, Reloading, add_ca_certs, add_pair, wrong
 from raftkv.rpc.tls.names import NAME_KINDS, Certificate, has_name, host_of, is_for_host, refused, require_name
 from raftkv.rpc.tls.secure_socket import SecureSocket
-from raftkv.rpc.tls.trust import Trust
+from raftkv.rpc.tls.trust import Peer, Severable, Trust
 
 MEMBER: Final = b"RAFTKV MEMBER\n"
 """The first bytes of a member's connection, before the TLS handshake. Members with a port of their own send none."""
 MEMBER_PROTOCOL: Final = "raftkv-member"
 """Members that send no MEMBER offer this protocol beside h2 (ALPN), which tells them from clients at a shared port."""
+CLAIM_HEADER: Final = "raftkv-member-certificate"
+"""The claim of a member on grpcio, which can neither send nor see the other two. The built-in server ignores it."""
+SAME_TRANSPORT: Final = "with TLS, all members need the same TRANSPORT"
+"""Neither transport understands the other's claim."""
+_CLOSED_HANDSHAKES: Final = 3
+_IN_A_ROW_S: Final = 10.0
+"""A member is reported if it closes so many connections during the handshake, each within this time of the last. A
+single one may mean that it has just stopped."""
 _UNKNOWN_HOST: Final = (
     "the certificate is not for the host of any member (a new member needs MEMBER ADD id=address first)"
 )
@@ -47,6 +59,19 @@ class Members(Protocol):
 
     def describe(self) -> bytes:
         """The attachment of such a refusal, from which a former member learns of its removal."""
+
+
+class Claimant(Severable, Protocol):
+    """A connection, or on grpcio a call, whose TLS handshake has ended."""
+
+    is_member: bool
+    """Whether it claims to be a member's. `MemberTls.refusal` may clear this."""
+
+    @property
+    def certificate(self) -> Certificate: ...
+
+    @property
+    def is_resumed(self) -> bool: ...
 
 
 class MemberTls:
@@ -82,6 +107,8 @@ class MemberTls:
         self._note = note
         self._noted: dict[str, str] = {}
         """Address -> the failure that was last logged."""
+        self._closed_handshakes: dict[str, tuple[int, float]] = {}
+        """Address -> how many there were in a row, and when the last one was (time.monotonic)."""
         self.pair, self.client_pair = pair, client_pair or pair
         self._ca_certs = ca_certs
         self._name = name
@@ -151,29 +178,46 @@ class MemberTls:
 
         return SecureSocket(connected, self.reloading.current[1], name or None, check=check)
 
+    def pem_for(self, connection: Severable) -> Pem:
+        """Like `secure`, for a transport that does TLS itself. It has to check that the server's certificate is for the
+        server's host, and to send CLAIM_HEADER."""
+        self.trust.admit_unidentified(connection)
+        return self.reloading.pem(self._ca_certs, self.client_pair)
+
     @property
     def _allows_plain(self) -> bool:
         return self._may_be_plain or self.has_plain_members
 
     def may_be_plain(self, address: str, error: OSError) -> bool:
-        # Only TLS errors are logged. Others are expected: a member that does not speak TLS yet closes the connection.
+        # During a change to TLS, a closed connection is expected: that member does not speak TLS yet.
         if self._allows_plain and isinstance(error, ssl.SSLError):
             reason = explain(error)
             if self._noted.get(address) != reason:
                 self._noted[address] = reason
                 self._note(logging.WARNING, f"connects to {address} without TLS, because {reason}")
+        elif not self._allows_plain and isinstance(error, ConnectionResetError):
+            self._count_closed_handshake(address)
         return self._allows_plain
+
+    def _count_closed_handshake(self, address: str) -> None:
+        now = time.monotonic()
+        count, last_at = self._closed_handshakes.get(address, (0, now))
+        count = count + 1 if now < last_at + _IN_A_ROW_S else 1
+        self._closed_handshakes[address] = count, now
+        if count == _CLOSED_HANDSHAKES:
+            advice = f"if a node runs there, it has no TLS or uses grpcio; {SAME_TRANSPORT}"
+            self._note(logging.WARNING, f"{address} closes connections during the TLS handshake: {advice}")
 
     def accept(self, connected: socket.socket, early: bytes) -> SecureSocket:
         """Return the server's side of a connection. `early` has the bytes of the handshake that have arrived."""
         return SecureSocket(connected, self.reloading.current[0], is_server=True, early=early, is_member=True)
 
-    def refusal(self, connected: SecureSocket, members: Members | None) -> Refusal:
-        """Check the client after its handshake. `checks_hosts` needs `members`."""
+    def refusal(self, connected: Claimant, peer: Peer, members: Members | None) -> Refusal:
+        """Check a caller that claims to be a member, on either transport. `checks_hosts` needs `members`."""
         if not self.authenticates:
             connected.is_member = False  # it may do what it could do without TLS
             return Refusal()
-        if reason := self.trust.admit(connected, self.trust.peer_of(connected), connected.is_resumed):
+        if reason := self.trust.admit(connected, peer, connected.is_resumed):
             return Refusal(reason)
         certificate = connected.certificate
         if self._name and not has_name(certificate, self._name):

@@ -28,12 +28,12 @@ from raftkv.rpc.tls.contexts import (
     why_refused,
 )
 from raftkv.rpc.tls.der import parse_der
-from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, TlsError, add_ca_certs
-from raftkv.rpc.tls.members import MEMBER, MEMBER_PROTOCOL, Members, MemberTls
+from raftkv.rpc.tls.files import Note, Pair, Pem, PemFile, Reloading, TlsError, add_ca_certs
+from raftkv.rpc.tls.members import MEMBER, MEMBER_PROTOCOL, Claimant, Members, MemberTls
 from raftkv.rpc.tls.names import is_for_host
 from raftkv.rpc.tls.recent_clients import RecentClients
 from raftkv.rpc.tls.secure_socket import SecureSocket, peer_host
-from raftkv.rpc.tls.trust import Trust
+from raftkv.rpc.tls.trust import Peer, Trust
 
 _HANDSHAKE: Final = b"\x16"
 """The first byte that a TLS client sends."""
@@ -248,6 +248,21 @@ class ServerTls:
         if not isinstance(connected, SecureSocket):
             return Refusal(_NEEDS_TLS if self.is_needed(port) else "")
         if connected.is_member:
-            return Refusal() if self.members is None else self.members.refusal(connected, self._known_members())
+            assert self.members is not None, "`accept` has made the connection"
+            return self.refusal_of_member(connected, self.members.trust.peer_of(connected))
         access = self._access_at(port)
         return Refusal("" if access is None else access.refusal(connected))
+
+    def refusal_of_member(self, claimant: Claimant, peer: Peer) -> Refusal:
+        """See `MemberTls.refusal`."""
+        assert self.members is not None
+        return self.members.refusal(claimant, peer, self._known_members())
+
+    def shared_pem(self) -> Pem:
+        """The files for a transport that has one certificate for clients and members. A node with peers keeps those
+        that they accept, even if newer ones would do for clients."""
+        assert self.clients is not None
+        known = self._known_members()
+        has_peers = known is not None and len({*known.addresses()}) > 1
+        side = self.members if self.members is not None and has_peers else self.clients
+        return side.reloading.pem(side.trust.ca_certs, side.pair)

@@ -58,6 +58,7 @@ class Trust:
         self._note = note
         self.revoked = Reloading(lambda: read_revoked(crl), [crl] if crl else [], note)
         self._open: dict[weakref.ref[Severable], Peer] = {}
+        self._unidentified: dict[weakref.ref[Severable], None] = {}
         self._enforced = self.cas, self.revoked.current
         self._former_cas: frozenset[Fields] = frozenset()
 
@@ -93,6 +94,12 @@ class Trust:
             connections.pop(key, None)
         return reason
 
+    def admit_unidentified(self, connection: Severable) -> None:
+        """For a transport that does not show the peer's certificate: end the connection when any CA is dropped. Call
+        this before the transport gets the CAs."""
+        connections = self._unidentified
+        connections[weakref.ref(connection, lambda dead: connections.pop(dead, None))] = None
+
     def objection(self, peer: Peer) -> str:
         """Why a peer that a handshake has accepted is not trusted; empty if it is."""
         if any(each.serial in self.revoked.current for each in peer.chain):
@@ -118,6 +125,10 @@ class Trust:
         cas, revoked = self.cas, self.revoked.current
         if (cas, revoked) == self._enforced:
             return
+        if {ca.public_key for ca in self._enforced[0]} - {ca.public_key for ca in cas}:
+            for key in self._unidentified.copy():
+                if (unidentified := key()) is not None and unidentified.is_open:
+                    unidentified.sever()
         self._former_cas |= {*self._enforced[0]}
         self._enforced = cas, revoked
         ended = {}
