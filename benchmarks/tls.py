@@ -14,8 +14,9 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import grpc
 
@@ -32,7 +33,13 @@ Work = Callable[[], int]
 """Makes some calls, and returns how many."""
 
 
-def works(cluster: StandaloneCluster, client: Client, channel: grpc.Channel) -> dict[str, Work]:
+class Speed(NamedTuple):
+    rate: float
+    """Calls per second."""
+    latency_ms: float
+
+
+def works(client: Client, channel: grpc.Channel) -> dict[str, Work]:
     serve = RaftNodeStub(channel).ServeClient
 
     def write_many() -> int:
@@ -53,10 +60,6 @@ def works(cluster: StandaloneCluster, client: Client, channel: grpc.Channel) -> 
     def ask(request: str) -> None:
         serve(ServeClientRequest(request=request), timeout=5.0)
 
-    def connect() -> None:
-        with cluster.client() as another:
-            another.get("k1")
-
     return {
         f"library, {_IN_FLIGHT} writes in flight": write_many,
         f"library, {_IN_FLIGHT} reads in flight": read_many,
@@ -65,8 +68,12 @@ def works(cluster: StandaloneCluster, client: Client, channel: grpc.Channel) -> 
         f"grpcio, {_IN_FLIGHT} reads in flight": call_many,
         "grpcio, one write after the other": lambda: one(ask, f"SET k1 {_VALUE}"),
         "grpcio, one read after the other": lambda: one(ask, "GET k1"),
-        "library, a new client for each read": lambda: one(connect),
     }
+
+
+def connect(cluster: StandaloneCluster) -> None:
+    with cluster.client() as client:
+        client.get("k1")
 
 
 def one(call: Callable[..., object], *arguments: object) -> int:
@@ -83,16 +90,22 @@ def measure(work: Work, seconds: float) -> tuple[float, float]:
     return calls / (time.perf_counter() - began), 1000 * statistics.median(times)
 
 
+def compare(rivals: dict[str, Work], seconds: float) -> dict[str, Speed]:
+    """Let them take turns, and return the medians of their rounds."""
+    found = defaultdict(list)
+    for number in range(_ROUNDS):
+        for kind in sorted(rivals, reverse=bool(number % 2)):
+            found[kind].append(measure(rivals[kind], seconds))
+    return {kind: Speed(*map(statistics.median, zip(*rounds, strict=True))) for kind, rounds in found.items()}
+
+
 def rows(clusters: dict[str, dict[str, Work]], seconds: float) -> Iterator[str]:
     yield "| calls | per second without TLS | with TLS | latency without TLS | with TLS |"
     yield "|---|---:|---:|---:|---:|"
     for name in clusters["plain"]:
-        found = defaultdict(list)
-        for number in range(_ROUNDS):
-            for kind in sorted(clusters, reverse=bool(number % 2)):
-                found[kind].append(measure(clusters[kind][name], seconds))
-        rates = [statistics.median(rate for rate, _ in found[kind]) for kind in ("plain", "tls")]
-        latencies = [statistics.median(latency for _, latency in found[kind]) for kind in ("plain", "tls")]
+        found = compare({kind: clusters[kind][name] for kind in clusters}, seconds)
+        rates = [found[kind].rate for kind in ("plain", "tls")]
+        latencies = [found[kind].latency_ms for kind in ("plain", "tls")]
         is_single = str(_IN_FLIGHT) not in name
         times = [f"{latency:.2f} ms" if is_single else "" for latency in latencies]
         yield f"| {name} | {rates[0]:,.0f} | {rates[1]:,.0f} | {times[0]} | {times[1]} |"
@@ -112,7 +125,8 @@ def main() -> None:
             client = stack.enter_context(cluster.client())
             address, credentials = cluster.leader().address, grpc.ssl_channel_credentials(cert.read_bytes())
             channel = grpc.secure_channel(address, credentials) if settings else grpc.insecure_channel(address)
-            measured[kind] = works(cluster, client, stack.enter_context(channel))
+            measured[kind] = works(client, stack.enter_context(channel))
+            measured[kind]["library, a new client for each read"] = partial(one, connect, cluster)
         for row in rows(measured, seconds):
             print(row, flush=True)
 
