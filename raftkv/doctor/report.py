@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Final, NamedTuple
 
 from raftkv.doctor.finding_table import FINDINGS, NOTICE, Exit
@@ -46,13 +47,11 @@ class Finding:
 
 def first_few(findings: Iterable[Finding]) -> list[Finding]:
     """Keep the first few findings of one kind. The last of them says how many are left out."""
-    found = [*findings]
-    if len(found) > MAX_SHOWN:
-        last = found[MAX_SHOWN - 1]
-        found[MAX_SHOWN - 1] = replace(
-            last, problem=f"{last.problem}; {len(found) - MAX_SHOWN} more of this kind are left out"
-        )
-    return found[:MAX_SHOWN]
+    rest = iter(findings)
+    found = [*islice(rest, MAX_SHOWN)]
+    if left_out := sum(1 for _ in rest):
+        found[-1] = replace(found[-1], problem=f"{found[-1].problem}; {left_out} more of this kind are left out")
+    return found
 
 
 class Report(NamedTuple):

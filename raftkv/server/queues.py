@@ -10,6 +10,7 @@ from typing import Final
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import Code, codes_of, decode_fields, has_any
 from raftkv.protocol.queue_keys import FAILED, split_names
+from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.backend import Backend
@@ -19,6 +20,7 @@ from raftkv.server.observation.queue_health import add_task_names, health_of
 from raftkv.server.steps import Steps, run_steps
 from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.queues import TAKEN_BYTES_PER_ENTRY
+from raftkv.state.key_index import sorted_in_pieces
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import create_revision_of
 from raftkv.state.revision_times import age_ms
@@ -36,7 +38,7 @@ def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
         return 0
     size = 0
     for names, takes in Counter(each[1] for each in decode_fields(batch)[-1] if each[0] in _TAKES).items():
-        queues = [queue for queue in map(jobs.queues.get, split_names(names)) if queue is not None]
+        queues = [queue for queue in map(jobs.queues.with_large_jobs, split_names(names)) if queue is not None]
         largest = max((queue.largest for queue in queues), default=0)
         size += min(takes * largest, sum(queue.large_bytes for queue in queues), TAKEN_BYTES_PER_ENTRY + largest)
     return size
@@ -50,35 +52,51 @@ class Queues:
         self._backend = backend
 
     def count(self, request: wire.QueuesRequest, caller: Caller, respond: Respond) -> None:
-        """Count the jobs of one queue, or of all that the caller may read. Only the leader serves this."""
-        run_steps(self._count(request, caller, 0, serializable=False), respond)
+        """Count the jobs of one queue, or of all that the caller may read. Only the leader serves this. The response is
+        encoded."""
+
+        def join(outcome: list[bytes] | RpcError) -> None:
+            respond(outcome if isinstance(outcome, RpcError) else b"".join(outcome))
+
+        run_steps(self._count(request, caller, 0, serializable=False), join)
 
     def count_own_copy(self, caller: Caller, leader_time_ms: int, respond: Respond) -> None:
-        """Count the jobs of all queues, also without a leader. A follower knows the log time only as of its last entry,
-        so in an idle cluster the ages would stand still without `leader_time_ms`."""
+        """Count the jobs of all queues, also without a leader, and respond with a list of encoded `QueuesResponse`
+        messages. A follower knows the log time only as of its last entry, so in an idle cluster the ages would stand
+        still without `leader_time_ms`."""
         run_steps(self._count(wire.QueuesRequest(holds=1), caller, leader_time_ms, serializable=True), respond)
 
     def _count(self, request: wire.QueuesRequest, caller: Caller, time_ms: int, serializable: bool) -> Steps[object]:
         """Read the queues in steps, between which the replica serves other requests. Only the first step has to be
-        linearizable, since the later ones see a newer state."""
-        response = wire.QueuesResponse()
+        linearizable, since the later ones see a newer state. Each step encodes its part of the response: as a message,
+        a queue would take more memory than its job."""
+        parts: list[bytes] = []
         names: deque[bytes] = deque()
 
         def first_step(machine: StateMachine) -> None:
-            expired = machine.jobs.recent.expired if request.holds else ()
-            names.extend([request.name] if request.name else sorted({*machine.jobs.queues, *expired}))
+            names.extend([request.name] if request.name else _sorted_names(machine, bool(request.holds)))
             step(machine)
 
         def step(machine: StateMachine) -> None:
             now_ms = max(time_ms, machine.time_ms, self._backend.host.status().log_time_ms)
-            response.queues.extend(_count_next_queues(machine, names, caller.renewed(), now_ms, request.holds))
+            queues = [*_count_next_queues(machine, names, caller.renewed(), now_ms, request.holds)]
+            if holds := [hold for each in queues if each.running for hold in each.health.holds]:
+                self._clients.add_programs(holds)
+            parts.append(wire.QueuesResponse(queues=queues).SerializeToString())
 
         yield partial(self._backend.read, first_step, caller, serializable=serializable)
         while names:
             yield partial(self._backend.read, step, caller, serializable=True)
-        if request.holds:
-            self._clients.add_programs([hold for each in response.queues if each.running for hold in each.health.holds])
-        return response
+        return parts
+
+
+def _sorted_names(machine: StateMachine, includes_expired: bool) -> list[bytes]:
+    """Return the names of the queues that have jobs, and optionally of those whose jobs have expired."""
+    jobs = machine.jobs
+    names = jobs.queues.names()
+    if includes_expired:
+        names += [name for name in jobs.recent.expired if name not in jobs.queues]
+    return sorted_in_pieces(names, machine.pause)
 
 
 def _count_next_queues(

@@ -461,7 +461,7 @@ class Store:
                 self._detach_from_leases(some, records)
             elif leases or leases.deadlines.count:
                 leases.detach_all([lease_of(record) for record in records], some)
-            if IN_QUEUES in b"".join(some) or not self.tickets.keys.isdisjoint(some):
+            if IN_QUEUES in b"".join(some) or self.tickets.has_any(some):
                 for key, record in zip(some, records, strict=True):
                     self._update_indexes(key, record, None)
             if self.quotas.all and not by_quota:

@@ -177,7 +177,7 @@ def test_batch_of_sets_has_the_outcome_of_their_effects(seed):
             each.enter(EntryKind.SETTINGS, encode_version(8 + (step > 3)))
             advance(each, 300 * step)
         assert digest_of(looped) == digest_of(single) == digest_of(looped.restored())
-        assert (looped.jobs.free(b"q"), looped.tickets.keys) == (single.jobs.free(b"q"), single.tickets.keys)
+        assert (looped.jobs.free(b"q"), looped.tickets.count) == (single.jobs.free(b"q"), single.tickets.count)
 
 
 def test_index_agrees_with_a_sorted_dict():

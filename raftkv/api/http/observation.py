@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import cache, partial
 from typing import Any, Final
@@ -21,6 +21,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.member_calls import call_member
 from raftkv.server.server import Server
+from raftkv.state.pauses import join_slowly
 from raftkv.view.observer import Observer, parse_query
 from raftkv.wire import raft_pb2 as wire
 
@@ -94,29 +95,29 @@ class Observation:
 
         def respond() -> None:
             moment = self._observer.moment(*asked)
-            response.respond(200, json.dumps(moment, separators=(",", ":")).encode(), headers=_NOT_KEPT)
+            response.respond(200, _as_json(moment), headers=_NOT_KEPT)
 
         self._respond_later(response, respond)  # `moment` may wait for the other members
 
-    def _respond_with(self, response: Response, describe: Callable[[Any], object], outcome: object) -> None:
+    def _respond_with(self, response: Response, encode: Callable[[Any], bytes], outcome: object) -> None:
         def respond() -> None:
             if isinstance(outcome, RpcError):
                 response.respond(503, json.dumps({"error": outcome.details}).encode(), headers=_NOT_KEPT)
             else:
-                response.respond(200, json.dumps(describe(outcome), separators=(",", ":")).encode(), headers=_NOT_KEPT)
+                response.respond(200, encode(outcome), headers=_NOT_KEPT)
 
         self._respond_later(response, respond)  # not under the replica's lock
 
     def _show_usage(self, request: HttpRequest, response: Response) -> None:
         if caller := self._admit(request, response):
             prefix = parse_qs(request.query, encoding="latin-1").get("prefix", [""])[0].encode("latin-1", "replace")
-            respond = partial(self._respond_with, response, _describe_usage)
+            respond = partial(self._respond_with, response, lambda usage: _as_json(_describe_usage(usage)))
             self._space.usage(wire.UsageRequest(prefix=prefix), caller, respond, serializable=True)
 
     def _show_queues(self, request: HttpRequest, response: Response) -> None:
         if (caller := self._admit(request, response)) is None:
             return
-        respond = partial(self._respond_with, response, lambda found: {"queues": [*map(_describe_queue, found.queues)]})
+        respond = partial(self._respond_with, response, _encode_queues)
 
         def count(status_of_leader: bytes = b"", _: RpcError | None = None) -> None:
             time_ms = wire.StatusReply.FromString(status_of_leader).log_time_ms
@@ -137,6 +138,23 @@ class Observation:
             return lambda: None
         address = self._host.membership.address_of(member) or address
         return call_member(self._host, address, "Status", request, done).cancel
+
+
+def _as_json(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode()
+
+
+def _encode_queues(parts: list[bytes]) -> bytes:
+    """Convert the result of `Queues.count_own_copy` part by part, so that only a few queues are objects at a time."""
+
+    def pieces() -> Iterator[bytes]:
+        yield b'{"queues":['
+        for number, part in enumerate(filter(None, parts)):
+            items = _as_json([*map(_describe_queue, wire.QueuesResponse.FromString(part).queues)])[1:-1]
+            yield b"," + items if number else items
+        yield b"]}"
+
+    return join_slowly(pieces())
 
 
 def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
 from functools import partial
+from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
 from raftkv.api.http.exposition import Metric, labels, metric
@@ -18,6 +20,7 @@ MAX_LABELS: Final = 50
 BACKLOG_JOBS: Final = 100
 """A queue with this many jobs is named at once, since an autoscaler may have to start its workers."""
 _STATES: Final = ("waiting", "running", "delayed", "failed")
+_OTHERS: Final = "(others)"
 _QUEUES_PER_STEP: Final = 200
 
 
@@ -38,7 +41,7 @@ def read_queues(server: Server) -> Iterator[QueueReading]:
 
     def list_names(machine: StateMachine) -> list[bytes]:
         jobs, time_ms = machine.jobs, server.host.status().log_time_ms
-        return [*jobs.queues, *[name for name in jobs.recent.emptied_lately(time_ms) if name not in jobs.queues]]
+        return jobs.queues.names() + [name for name in jobs.recent.emptied_lately(time_ms) if name not in jobs.queues]
 
     if not server.host.status().serving or (names := server.read_locally(list_names)) is None:
         return
@@ -55,31 +58,55 @@ def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReadin
     return QueueReading(count_jobs(machine, name, time_ms, holds=1), since_ms)
 
 
-def _precedence(reading: QueueReading) -> tuple[bool, int, int]:
-    """A single job may be a reply that nobody has fetched, so it does not displace an older queue that is empty."""
-    jobs = sum(getattr(reading.queue, state) for state in _STATES)
-    return reading.since_ms is None, -max(jobs, 1), reading.since_ms or 0
+@dataclass(slots=True)
+class _Figures:
+    """The values of one label, which may stand for many queues."""
+
+    jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(_STATES, 0))
+    overdue_ms: int = 0
+    held_ms: int = 0
+    attempts: int = 0
+
+    def add(self, queue: wire.QueuesResponse.Queue) -> None:
+        for state in _STATES:
+            self.jobs[state] += getattr(queue, state)
+        health = queue.health
+        self.overdue_ms = max(self.overdue_ms, health.overdue_ms)
+        self.held_ms = max(self.held_ms, health.holds[0].held_ms if health.holds else 0)
+        self.attempts = max(self.attempts, health.most_attempts)
 
 
-def of_queues(readings: Sequence[QueueReading], named: int) -> list[Metric]:
+def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str, _Figures]:
+    """Keep only the `named` best candidates for a label in memory, and add up the other queues as they arrive."""
+    figures = defaultdict[str, _Figures](_Figures)
+    candidates: list[tuple[int, int, int, wire.QueuesResponse.Queue]] = []
+    for position, (queue, since_ms) in enumerate(readings):
+        if since_ms is None:
+            figures[_OTHERS].add(queue)
+            continue
+        # A single job may be a reply that nobody has fetched, so it does not displace an older queue that is empty.
+        jobs = max(queue.waiting + queue.running + queue.delayed + queue.failed, 1)
+        heappush(candidates, (jobs, -since_ms, -position, queue))
+        if len(candidates) > named:
+            figures[_OTHERS].add(heappop(candidates)[-1])
+    for *_, queue in sorted(candidates, reverse=True):
+        figures[queue.name.decode(errors="backslashreplace")].add(queue)
+    return figures
+
+
+def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
     """Label the `named` long-lived queues with the most jobs. All others count as one, so that alerts miss none."""
-    jobs, groups = Counter[tuple[str, str]](), dict[str, list[wire.QueueHealth]]()
-    for rank, (queue, since_ms) in enumerate(sorted(readings, key=_precedence)):
-        name = queue.name.decode(errors="backslashreplace") if rank < named and since_ms is not None else "(others)"
-        jobs.update({(name, state): getattr(queue, state) for state in _STATES})
-        groups.setdefault(name, []).append(queue.health)
+    figures = _figures_by_label(readings, named)
 
-    def highest(figure: Callable[[wire.QueueHealth], float]) -> dict[str, float]:
-        return {labels(queue=name): max(map(figure, group)) for name, group in groups.items()}
+    def by_queue(figure: Callable[[_Figures], float]) -> dict[str, float]:
+        return {labels(queue=name): figure(each) for name, each in figures.items()}
 
+    jobs = {labels(queue=name, state=state): each.jobs[state] for name, each in figures.items() for state in _STATES}
     return [
-        metric("raftkv_queue_jobs", {labels(queue=name, state=state): count for (name, state), count in jobs.items()}),
-        metric("raftkv_queue_oldest_age_seconds", highest(lambda health: health.overdue_ms / 1000)),
-        metric(
-            "raftkv_queue_longest_hold_seconds",
-            highest(lambda health: health.holds[0].held_ms / 1000 if health.holds else 0),
-        ),
-        metric("raftkv_queue_most_attempts", highest(lambda health: health.most_attempts)),
+        metric("raftkv_queue_jobs", jobs),
+        metric("raftkv_queue_oldest_age_seconds", by_queue(lambda each: each.overdue_ms / 1000)),
+        metric("raftkv_queue_longest_hold_seconds", by_queue(lambda each: each.held_ms / 1000)),
+        metric("raftkv_queue_most_attempts", by_queue(lambda each: each.attempts)),
     ]
 
 

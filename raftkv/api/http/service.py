@@ -110,7 +110,7 @@ class HttpApi:
         response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")
 
     def _of_holds(self, named: int) -> list[exposition.Metric]:
-        return [*of_queues([*read_queues(self._server)], named), of_locks(read_locks(self._server))]
+        return [*of_queues(read_queues(self._server), named), of_locks(read_locks(self._server))]
 
     def _show_version(self, _: HttpRequest, response: Response) -> None:
         version = self._server.limits.etcd_version

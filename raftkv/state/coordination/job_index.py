@@ -7,13 +7,13 @@ returns to operations depends only on the keys, so it is the same whenever the i
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import Final
 
 from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, is_delayed, split_key
-from raftkv.state.coordination.job_times import JobTimes, RecentQueues
-from raftkv.state.pauses import in_pieces
+from raftkv.state.coordination.job_times import RecentQueues
+from raftkv.state.coordination.queue_table import QueueIndex, QueueTable
+from raftkv.state.pauses import in_pieces, let_others_run
 from raftkv.state.record import create_revision_of, lease_of, mod_revision_of, value_of, version_of
 
 _REVISION_BYTES: Final = 8
@@ -22,32 +22,9 @@ _MAX_SKIPPED: Final = 1000
 _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1)}
 _OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
 _LARGE_BYTES: Final = 16 << 10
-_SLACK: Final = 64
+_SLACK: Final = 4
 """A queue's heaps are rebuilt when they have so many items more than three for each job. A transaction adds two
 for a job with a priority, since it writes the job first."""
-
-
-@dataclass(slots=True)
-class QueueIndex:
-    jobs: int = 0
-    failed: int = 0
-    delayed: int = 0
-    held: dict[bytes, bool] = field(default_factory=dict)
-    """The id of each job that has a key in `.taken` -> whether that is a delay."""
-    heaps: dict[int, list[bytes]] = field(default_factory=dict)
-    """Priority -> for each free job its create revision, big-endian, and its id. Bytes need half the memory of tuples.
-    An item stays when its job is no longer free, until it comes to the top."""
-    items: int = 0
-    """Of all heaps."""
-    large_bytes: int = 0
-    """The size of all large jobs."""
-    largest: int = 0
-    """No large job is larger. This depends on when the index was built, so only the server's estimates use it."""
-    times: JobTimes = field(default_factory=JobTimes, compare=False)
-
-    @property
-    def free(self) -> int:
-        return self.jobs - len(self.held)
 
 
 class JobIndex:
@@ -62,8 +39,7 @@ class JobIndex:
         self._process_of = process_of
         self._time_ms = 0
         self.recent = RecentQueues()
-        self.queues: dict[bytes, QueueIndex] = {}
-        """The queues that have a job, failed or not."""
+        self.queues = QueueTable()
         self.taken_keys = self.taken_bytes = 0
         """The number of all keys in `.taken`, and the size of these keys and their records."""
         self.large_bytes = 0
@@ -108,9 +84,12 @@ class JobIndex:
 
     def finish_restore(self, time_ms: int) -> None:
         """The index has got the keys of a snapshot, in any order."""
-        for name, queue in self.queues.items():
-            takes = sorted((create_revision_of(self._find(name + TAKEN + id) or b""), id) for id in queue.times.running)
-            queue.times.running, queue.times.served_ms = {id: None for _, id in takes}, time_ms
+        for names in in_pieces(self.queues.names(), let_others_run):  # as in `Store.restore_keys`
+            for name in names:
+                times = self.queues[name].times
+                takes = sorted((create_revision_of(self._find(name + TAKEN + id) or b""), id) for id in times.running)
+                times.running = {id: None for _, id in takes}
+                times.served_ms = time_ms
 
     def most_urgent(self, name: bytes) -> tuple[bytes, bytes] | None:
         """As `oldest`, among the free jobs with the highest priority."""
@@ -145,8 +124,9 @@ class JobIndex:
             return
         queue = self.queues.get(name)
         if queue is None:
-            queue = self.queues[name] = QueueIndex()
+            queue = QueueIndex()
             queue.times.created_ms = time_ms
+            self.queues.add(name, queue)
         self._time_ms = time_ms
         if queue.jobs <= len(queue.held):
             queue.times.served_ms = time_ms
@@ -170,7 +150,7 @@ class JobIndex:
         if self.changed is not None:
             self.changed[name] = self.changed.get(name, 0) + (not was_running and queue.held.get(id) is False)
         if not (queue.jobs or queue.failed):
-            del self.queues[name]
+            self.queues.remove(name)
             self.recent.note_emptied(name, queue.times, time_ms)
 
     def _update_job(self, name: bytes, queue: QueueIndex, id: bytes, is_new: bool) -> None:

@@ -132,7 +132,7 @@ def _position(store: Store, key: bytes, is_held: bool) -> Result:
 
 
 def _require_reserve(store: Store, key: bytes, value: bytes, is_counted: bool = True) -> None:
-    if is_counted and len(store.tickets.keys) < _SMALL_KEYS and len(key) + len(value) <= _SMALL_BYTES:
+    if is_counted and store.tickets.count < _SMALL_KEYS and len(key) + len(value) <= _SMALL_BYTES:
         return
     if not store.fits(key, len(value) + LEASE_BYTES, FOR_LOCKS):
         raise errors.NO_SPACE.new()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 
-from raftkv.protocol.lock_keys import HOLDERS, SCHEDULE_MARK, name_of
+from raftkv.protocol.lock_keys import HOLDERS, SCHEDULE_MARK, key_of, name_of
 from raftkv.state.record import create_revision_of, lease_of, ttl_of
 
 Ticket = tuple[int, bytes]
@@ -19,15 +19,26 @@ class TicketIndex:
     """Only the thread that holds the replica's lock may use it."""
 
     def __init__(self) -> None:
-        self._tickets: dict[bytes, list[Ticket]] = {}
-        self.keys: set[bytes] = set()
-        """The keys of all tickets, and of the markers of schedules."""
+        self._tickets: dict[bytes, list[Ticket] | bytes] = {}
+        """Name -> its tickets. Until a second one arrives, it is just the first one's record, which the store has
+        anyway. A list would take as much memory as `Store.state_bytes` counts for the key."""
+        self._markers: set[bytes] = set()
+        """The keys of the markers of schedules."""
         self.changed: list[bytes] | None = None
         """The keys of the tickets that were written or deleted, if the server has put a list here."""
         self.since: dict[bytes, int | None] = {}
         """The key of each ticket -> the log time since which it holds or waits, the oldest first. None: since before
-        `restored_ms`. This is soft state, on which no result depends."""
+        `restored_ms`. The times and the order are soft state, on which no result depends."""
         self.restored_ms = 0
+
+    @property
+    def count(self) -> int:
+        """The number of all tickets and markers of schedules."""
+        return len(self.since) + len(self._markers)
+
+    def has_any(self, keys: list[bytes]) -> bool:
+        """Whether one of the keys is a ticket or the marker of a schedule."""
+        return not (self.since.keys().isdisjoint(keys) and self._markers.isdisjoint(keys))
 
     def finish_restore(self, time_ms: int) -> None:
         """The index has got the keys of a snapshot, which has no times."""
@@ -38,32 +49,45 @@ class TicketIndex:
 
     def of(self, name: bytes) -> Sequence[Ticket]:
         """The tickets of a name, oldest first. The next write may change the result."""
-        return self._tickets.get(name, ())
+        tickets = self._tickets.get(name, ())
+        if isinstance(tickets, bytes):
+            return [(create_revision_of(tickets), key_of(name, lease_of(tickets)))]
+        return tickets
 
     def add(self, key: bytes, record: bytes, time_ms: int) -> None:
         """A key has got this record, which has a lease."""
         if self._note(key, record):
-            insort(self._tickets.setdefault(name_of(key), []), (create_revision_of(record), key))
-            self.keys.add(key)
+            name = name_of(key)
+            tickets = self._tickets.get(name)
+            if tickets is None:
+                self._tickets[name] = record
+            else:
+                if isinstance(tickets, bytes):
+                    tickets = self._tickets[name] = [*self.of(name)]
+                insort(tickets, (create_revision_of(record), key))
             self.since.setdefault(key, time_ms)
         elif key.endswith(SCHEDULE_MARK):
-            self.keys.add(key)
-            if tickets := self.of(key.removesuffix(SCHEDULE_MARK)):  # a schedule is only as stuck as its latest run
-                self._begin_hold(tickets[0][1], time_ms)
+            self._markers.add(key)
+            if runners := self.of(key.removesuffix(SCHEDULE_MARK)):  # a schedule is only as stuck as its latest run
+                self._begin_hold(runners[0][1], time_ms)
 
     def remove(self, key: bytes, record: bytes, new: bytes | None, time_ms: int) -> None:
         """A key has lost this record, which has a lease, and has got `new`."""
-        self.keys.discard(key)
-        if self._note(key, record):
-            tickets = self._tickets[name := name_of(key)]
-            position = bisect_left(tickets, (create_revision_of(record), key))
-            del tickets[position]
-            if new is None or lease_of(new) != lease_of(record) or ttl_of(new):  # else only its value changes
-                self.since.pop(key, None)
-                if tickets and not position and not name.endswith(HOLDERS):
-                    self._begin_hold(tickets[0][1], time_ms)
-            if not tickets:
-                del self._tickets[name]
+        if not self._note(key, record):
+            self._markers.discard(key)
+            return
+        name = name_of(key)
+        tickets = self._tickets[name]
+        has_ended = new is None or lease_of(new) != lease_of(record) or ttl_of(new)  # else only its value changes
+        if has_ended:
+            self.since.pop(key, None)
+        if isinstance(tickets, bytes) or len(tickets) == 1:
+            del self._tickets[name]
+            return
+        position = bisect_left(tickets, (create_revision_of(record), key))
+        del tickets[position]
+        if has_ended and not position and not name.endswith(HOLDERS):
+            self._begin_hold(tickets[0][1], time_ms)
 
     def _begin_hold(self, key: bytes, time_ms: int) -> None:
         self.since.pop(key, None)

@@ -1,5 +1,6 @@
 """The metrics of queues."""
 
+import tracemalloc
 from types import SimpleNamespace
 from urllib.request import urlopen
 
@@ -93,3 +94,15 @@ def test_with_users_only_the_monitoring_port_names_the_queues(users, name):
             queue.put("x", delay=delay)
         assert f'raftkv_queue_jobs{{queue="{name}",state="waiting"}} 2\n' in scrape(cluster.addresses[0])
         assert 'raftkv_queue_jobs{queue="mail",state="delayed"} 1\n' in scrape(monitoring)
+
+
+def test_scrape_keeps_only_the_queues_that_it_may_name():
+    readings = (QueueReading(wire.QueuesResponse.Queue(name=b"q%d" % n, waiting=n), since_ms=0) for n in range(5000))
+    tracemalloc.start()
+    try:
+        found = values(of_queues(readings, 2))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert [count for key, count in found.items() if "waiting" in key] == [sum(range(4998)), 4999, 4998]
+    assert peak < 50_000

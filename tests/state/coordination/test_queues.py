@@ -45,7 +45,7 @@ def test_id_is_queued_once_until_it_is_acknowledged(machine):
     _, revision = machine.take(1)
     assert machine.put_jobs(b"a") == [Status.NOT_DONE]
     machine.do(Code.ACK_JOB, tail=b"a", lease=1, revision=revision)
-    assert (len(machine), machine.jobs.queues) == (0, {})
+    assert (len(machine), machine.jobs.queues.names()) == (0, [])
     assert machine.put_jobs(b"a") == [Status.DONE]
 
 

@@ -154,9 +154,10 @@ def draw_operation(draw, machine):
 
 
 def indexes_of(machine):
-    queues = {name: (each.jobs, each.failed, each.delayed, each.held) for name, each in machine.jobs.queues.items()}
+    indexes = {name: machine.jobs.queues[name] for name in machine.jobs.queues.names()}
+    queues = {name: (each.jobs, each.failed, each.delayed, each.held) for name, each in indexes.items()}
     tickets = [[*machine.tickets.of(NAME + part)] for part in (b"", b"/queue", b"/holders")]
-    tickets.append(len(machine.tickets.keys))
+    tickets.append(machine.tickets.count)
     next_jobs = machine.jobs.oldest(NAME), machine.jobs.most_urgent(NAME)
     return queues, next_jobs, machine.jobs.taken_keys, machine.jobs.taken_bytes, tickets
 
