@@ -48,7 +48,7 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, W
 from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
-from raftkv.client.keys.many_keys import read_at_one_revision
+from raftkv.client.keys.many_keys import fits_one_request, read_at_one_revision
 from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
@@ -125,15 +125,16 @@ class AsyncClient(BaseClient):
 
     async def get_many(self, keys: Iterable[str | bytes]) -> list[bytes | None]:
         """Read the keys atomically, and return their values in the same order, with None for a missing key.
-        Linearizable."""
+        Linearizable. Any number of keys may be given: many are read in steps, all at the same revision."""
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise WrongType(f"get_many takes a list of keys, not {type(keys).__name__}")
         call = ManyKeysCall([*map(checked_key, keys)], monotonic() + self._timeout)
         values: list[bytes | None] | None = None
-        with suppress(WrongValue):  # there are too many keys for one request
-            values = await self._send(call) if call.keys else []
+        if fits_one_request(call):
+            with suppress(WrongValue):  # the leader has lower limits
+                values = await self._send(call) if call.keys else []
         if values is None:
-            values = await self._run(read_at_one_revision(self._store, call.keys, call.deadline))
+            values = await self._run(read_at_one_revision(self._store, call))
         return values
 
     async def exists(self, key: str | bytes) -> bool:

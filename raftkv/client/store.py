@@ -36,7 +36,7 @@ from raftkv.client.failures import received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
 from raftkv.client.keys.transactions import Exists, Put, puts_in, transaction_request
-from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
+from raftkv.client.pipeline.calls import CALL, ManyKeysCall, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.runtime.background import Background
 from raftkv.client.runtime.tasks import Scheduler, Signal, Task, current_scheduler
@@ -358,6 +358,15 @@ class RemoteStore:
     async def old_keys(self, request: wire.OldKeysRequest) -> wire.OldKeysResponse:
         """Read a page of the keys as they were at an earlier revision."""
         return wire.OldKeysResponse.FromString(await self._call("OldKeys", request, NOT_READ))
+
+    async def get_many(self, request: wire.GetManyRequest, deadline: float) -> wire.GetManyResponse:
+        """Read keys at one revision. The response may leave out the last ones."""
+        return wire.GetManyResponse.FromString(await self._call("GetMany", request, NOT_READ, deadline))
+
+    def get_in_one_request(self, call: ManyKeysCall) -> Awaitable[list[bytes | None] | None]:
+        """Send the call as it is, without a replacement for old nodes."""
+        self.renew()
+        return self._driver.finish(call)
 
     async def ask(self, request: wire.WaitRequest) -> wire.WaitResponse:
         """Ask whether a job or a lock is free. With a token, this begins a wait."""

@@ -30,6 +30,7 @@ from raftkv.server.leases.lessor import CHECK_INTERVAL_S
 from raftkv.server.leases.service import LeaseService
 from raftkv.server.limits import ServiceLimits
 from raftkv.server.locks import Locks
+from raftkv.server.many_keys import ManyKeys
 from raftkv.server.member_calls import member_streams
 from raftkv.server.member_changes import MemberChanges
 from raftkv.server.observation.holders import Holders
@@ -111,6 +112,7 @@ class Server:
         self.holders = Holders(self.backend, self.traffic.clients)
         self.queues = Queues(self.backend, self.traffic.clients)
         self.space = Space(self.backend, self.sorter, self.read_locally)
+        self.many_keys = ManyKeys(self.backend, run_in_background, limits.max_batch_operations)
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)

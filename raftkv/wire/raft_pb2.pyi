@@ -581,6 +581,24 @@ class OldKey(_message.Message):
     create_revision: int
     def __init__(self, key: _Optional[bytes] = ..., state: _Optional[_Union[OldKey.State, str]] = ..., value: _Optional[bytes] = ..., ttl: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
 
+class GetManyRequest(_message.Message):
+    __slots__ = ("keys", "revision")
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    revision: int
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class GetManyResponse(_message.Message):
+    __slots__ = ("revision", "found", "values")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    found: bytes
+    values: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, revision: _Optional[int] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
 class ClientReply(_message.Message):
     __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups", "refusal_codes", "status")
     ID_FIELD_NUMBER: _ClassVar[int]

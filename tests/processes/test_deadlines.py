@@ -41,6 +41,7 @@ def test_no_read_at_any_member_finds_a_key_after_its_deadline(cluster):
             client.entry,
             lambda key: client.ttl(key) is not None,
             lambda key: client.get_many([key])[0],
+            lambda key: client.get_many([b"missing"] * 10_000 + [key])[-1],
             lambda key: follower.KV.Range(key=key).count,
             lambda key: follower.KV.Range(key=key, count_only=True).count,
             lambda key: follower.KV.Txn(compare=[{"key": key, "version": 1}]).succeeded,

@@ -82,6 +82,7 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "Usage": (wire.UsageRequest, lambda server: server.space.usage),
     "BeforeDeletion": (wire.BeforeDeletionRequest, lambda server: server.undo.before_deletion),
     "OldKeys": (wire.OldKeysRequest, lambda server: server.undo.old_keys),
+    "GetMany": (wire.GetManyRequest, lambda server: server.many_keys.read),
     "RenewLeases": (wire.RenewLeasesRequest, lambda server: server.leases.renew_many),
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""

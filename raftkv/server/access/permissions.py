@@ -184,6 +184,8 @@ def permissions_of(request: Message) -> Iterator[Permission]:
         case wire.WaitRequest() | wire.QueuesRequest():
             if request.name:
                 yield from _of_name(request)
+        case wire.GetManyRequest():
+            yield from map(ReadKeys, request.keys)
         case wire.BeforeDeletionRequest():
             yield ReadKeys(*prefix_range(request.prefix))
             yield DeleteKeys(*prefix_range(request.prefix))

@@ -81,7 +81,7 @@ READS: Final = frozenset(
         *("get", "keys", "range", "range_stream", "watch", "wait", "queues", "locks", "usage", "old_keys", "leader"),
         *("before_deletion", "lease_time_to_live", "lease_leases", "member_list", "status", "hash", "hash_kv"),
         *("authenticate", "auth_status", "user_get", "user_list", "role_get", "role_list", "alarm_list"),
-        *("observe", "backup", "snapshot"),
+        *("observe", "backup", "snapshot", "get_many"),
     ]
 )
 
@@ -117,6 +117,8 @@ def key_of_request(request: Any) -> bytes:
         for op in request.success[:1]:
             return key_of_request(getattr(op, op.WhichOneof("request") or "request_put"))
         return request.compare[0].key if request.compare else b""
+    if isinstance(request, wire.GetManyRequest):
+        return next(iter(request.keys), b"")
     key = getattr(request, "key", b"") or getattr(request, "prefix", b"") or getattr(request, "name", b"")
     return key.partition(JOBS)[0] if isinstance(key, bytes) else b""  # a text is the name of a user
 

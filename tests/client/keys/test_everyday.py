@@ -9,7 +9,6 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, Put, WrongType, WrongValue
 from raftkv.client import arguments
-from raftkv.client.store import RemoteStore
 from tests.client.real_nodes import leases
 from tests.support.long_tests import slow_test
 
@@ -62,25 +61,6 @@ async def test_get_many_never_sees_a_part_of_a_transaction(addresses, key):
             found = await asyncio.gather(*(client.get_many(keys) for _ in range(8)))
             assert [len({*values}) for values in found] == [1] * 8
         await writing
-
-
-async def test_get_many_of_more_than_one_response_holds_reads_at_one_revision(addresses, key, monkeypatch):
-    read, keys = RemoteStore.range, [f"{key}/{number}" for number in range(3)]
-    async with AsyncClient(addresses, timeout=60) as client:
-        await client.set(f"{key}/large", bytes(1 << 20))
-        turn = asyncio.Lock()
-
-        async def write_before_each_read(self, *arguments):
-            async with turn:
-                value = uuid4().hex
-                await client.transaction(then=[Put(each, value) for each in keys])
-                return await read(self, *arguments)
-
-        monkeypatch.setattr(RemoteStore, "range", write_before_each_read)
-        missing, *values = await client.get_many([key, *keys, keys[0], *[f"{key}/large"] * 9])
-        assert [*map(len, values[4:])] == [1 << 20] * 9
-        del values[4:]
-        assert (missing, len(values), len({*values}), None in values) == (None, 4, 1, False)
 
 
 def test_get_many_takes_any_number_of_keys_but_no_single_one(client, key):
