@@ -146,6 +146,14 @@ class RemoteStore:
         """Read keys. The read is linearizable unless the request is serializable."""
         return rpc.RangeResponse.FromString(await self._call("Range", request, NOT_READ, deadline))
 
+    async def ranges(self, requests: Iterable[rpc.RangeRequest], deadline: float) -> list[rpc.RangeResponse]:
+        """Like `range`, for requests that are sent together. Each is read at its own moment."""
+        outcomes = await self.finish_all([self._method_call("Range", each, NOT_READ, deadline) for each in requests])
+        for outcome in outcomes:
+            if isinstance(outcome, Error):
+                raise outcome
+        return [*map(rpc.RangeResponse.FromString, outcomes)]
+
     async def put(self, request: rpc.PutRequest) -> int:
         """Write a key, and return the revision."""
         return (await self._write(put_operation(request))).revision
@@ -412,10 +420,13 @@ class RemoteStore:
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Call a method of etcd's API at the leader, and repeat the call if the leader changes."""
+        data: bytes = await self.finish(self._method_call(method, request, meaning, deadline))
+        return data
+
+    def _method_call(self, method: str, request: Message, meaning: str, deadline: float | None) -> StoreCall:
         call = self.new_call(CALL, method.encode(), request.SerializeToString(), b"", deadline)
         call.meaning = meaning
-        data: bytes = await self.finish(call)
-        return data
+        return call
 
     async def _write(
         self, operation: Operation, deadline: float | None = None, is_void: Callable[[], bool] | None = None
@@ -449,6 +460,26 @@ class RemoteStore:
             self.abandon(call)
             raise
         return await self.finish(call)
+
+    async def finish_all(self, calls: Sequence[StoreCall]) -> list[Any]:
+        """Send the calls together, and return the result or the `Error` of each. For many calls, this takes far less
+        CPU time than `gather`, which needs a task for each."""
+        self.renew()
+        outcomes: list[Any] = []
+        try:
+            with suppress(NotApplied):  # `finish` then raises it for each call
+                for call in calls[:-1]:
+                    self._driver.for_caller().enqueue(call)
+            for call in reversed(calls):  # beginning the last one sends all
+                try:
+                    outcomes.append(await self.finish(call))
+                except Error as error:
+                    outcomes.append(error)
+        except BaseException:
+            for call in calls:
+                self.abandon(call)
+            raise
+        return outcomes[::-1]
 
     def spawn(self, coroutine: Coroutine[Any, Any, object], task: Task | None = None) -> Task:
         """Run the coroutine beside the caller: in its event loop, or on the background thread. Raises NotApplied."""

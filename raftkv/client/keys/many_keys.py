@@ -111,7 +111,6 @@ async def _read_together(store: RemoteStore, deadline: float, keys: list[bytes],
 
 async def _read_singly(store: RemoteStore, deadline: float, keys: list[bytes], revision: int) -> _Read:
     """A step for an old leader, which needs a call for each key."""
-    reads = [store.range(rpc.RangeRequest(key=key, revision=revision), deadline) for key in keys[:MAX_CALLS]]
-    responses = await store.gather(reads)
+    responses = await store.ranges([rpc.RangeRequest(key=key, revision=revision) for key in keys[:MAX_CALLS]], deadline)
     values = [each.kvs[0].value if each.kvs else None for each in responses]
     return values, [each.header.revision for each in responses]

@@ -135,20 +135,13 @@ async def delete_in_steps(
     """Each key is deleted by its name. For a range, a follower might first have to search all its unsorted keys.
     `report` is called before the first one, since a user who notices a mistake interrupts the call.
     `progress` gets the number of keys that are deleted so far."""
-
-    async def delete(key: bytes) -> bool | Error:
-        try:
-            return bool(await store.apply(Code.DELETE, key, b"", b""))
-        except Error as error:  # the others of its step may still be applied
-            return error
-
     scan = KeyScan(prefix, _STEP_KEYS)
     deleted = 0
     try:
         while keys := await scan.next_page(store):
             if not deleted:
                 report(prefix, await before_deletion(store, wire.BeforeDeletionRequest(prefix=prefix)))
-            outcomes = await store.gather(delete(each.key) for each in keys)
+            outcomes = await store.finish_all([store.new_call(Code.DELETE, each.key) for each in keys])
             deleted += outcomes.count(True)
             if failures := [each for each in outcomes if isinstance(each, Error)]:
                 raise max(failures, key=lambda each: isinstance(each, OutcomeUnknown))

@@ -27,7 +27,8 @@ def step(request, monkeypatch):
         raise NotApplied("this version does not have the method", "UNIMPLEMENTED")
 
     monkeypatch.setattr(RemoteStore, "get_many", refuse)
-    return "range"
+    monkeypatch.setattr(many_keys, "MAX_CALLS", 2)
+    return "ranges"
 
 
 def before_each_call(monkeypatch, method, act):
