@@ -47,3 +47,8 @@ def test_queue_is_cleared(client):
     queue = filled(client, "cleared", 50)
     assert queue.clear() == 50
     assert remaining(queue) == []
+
+
+def test_get_many_reads_more_keys_than_one_request_holds(client):
+    client.set("many/10000", "last")
+    assert client.get_many(f"many/{number}" for number in range(10_001)) == [*[None] * 10_000, b"last"]
