@@ -145,6 +145,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     except (AddressError, ConfigError, WrongUsage, StorageError) as error:
         print_error(f"{program.name}: {program.reword(error)}")
         return 1 if isinstance(error, StorageError) else 2
+    share_freed_memory()  # before any thread starts, since each would get an arena of its own
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     if [*program.log_outputs] == [sys.stderr] and is_journal():
         node_log.use_journal()
@@ -153,7 +154,6 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
         raise_descriptor_limit()
-        share_freed_memory()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         members = members and _as_known(members, known, directory)
         start = Start(arguments.id, directory, found, members, given.values(), config, tls)
