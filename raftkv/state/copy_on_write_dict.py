@@ -32,6 +32,8 @@ index too: it counts from the end of the list of 4096 slots. The lowest bits can
 them, so the keys of a part would collide."""
 _STARTS: Final = [round((2 ** (part / PARTS) - 1) * 2**_SLOT_BITS) for part in range(PARTS + 1)]
 """The first slot of each part, and the end of the last one. The parts have 11 to 22 slots."""
+_SPARSE_BYTES_PER_KEY: Final = 200
+"""A dict from which no key was deleted takes at most about 110 bytes for each."""
 _DELETED: Final = b""
 """The record of a deleted key in a dict on top."""
 
@@ -184,6 +186,16 @@ class CopyOnWriteDict:
             on_top = on_top.copy()
             self._copy_down(list(on_top), on_top, part)
         return part
+
+    def shrink_part(self, number: int) -> None:
+        """Replace a part whose table is mostly empty, since a dict does not shrink when keys are deleted. Does nothing
+        unless all parts are merged. A reader that still looks into the old dict finds what was current just now."""
+        part = self.below.parts[number]
+        if self.is_merged and sys.getsizeof(part) > _SPARSE_BYTES_PER_KEY * (len(part) + 16):
+            start, end = _STARTS[number : number + 2]
+            self.below.parts[number] = compact = dict(part.items())
+            self.below.slots[start:end] = [compact] * (end - start)
+            self.on_top[start:end] = [compact] * (end - start)
 
     @property
     def is_merged(self) -> bool:

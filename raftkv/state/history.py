@@ -296,6 +296,10 @@ class History:
                 revision = _last_revision_of(chunk)
         return revision if memory > limit + limit // _SLACK else NOTHING_COMPACTED
 
+    def long_key_bytes(self) -> int:
+        """The bytes by which the keys of the changes are longer than `size` assumes."""
+        return sum([chunk.memory - chunk.size for chunk in self._chunks[:]])
+
     def index_a_chunk(self) -> None:
         """Build the index of the newest chunk that has none."""
         for chunk in self._chunks[::-1]:

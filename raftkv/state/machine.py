@@ -34,7 +34,7 @@ from raftkv.protocol.operations import (
 from raftkv.protocol.versions import DEADLINES_VERSION, QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
-from raftkv.state.copy_on_write_dict import ShardedDict
+from raftkv.state.copy_on_write_dict import PARTS, ShardedDict
 from raftkv.state.deadlines.clock import NEW_CLOCK, Clock, decode_clock_entry
 from raftkv.state.deadlines.expiry import apply_clock_entry, sweep
 from raftkv.state.entries import UNCHECKED, decode_writes, parts_of
@@ -207,6 +207,12 @@ class StateMachine(Store):
         """After `thaw`: merge up to `count` of the keys that were written since `freeze` into the state that was
         frozen. All must be merged before the next `freeze`."""
         self._records.merge(count)
+
+    def shrink_tables(self) -> None:
+        """Free the memory that the tables of the keys have kept after a large deletion."""
+        for number in range(PARTS):
+            self._records.shrink_part(number)
+            self.pause()
 
     def restore(self, state: FrozenState) -> None:
         """Replace the whole state by one from a snapshot. The caller must not use `state` afterwards."""

@@ -37,7 +37,7 @@ from raftkv.state.quotas.quota import quotas_from_json, quotas_to_json
 from raftkv.state.record import count_index_bytes, count_state_bytes, is_record
 from raftkv.state.sessions import SessionRecord
 from raftkv.state.term_settings import decode_settings, encode_settings
-from raftkv.state.term_starts import TermStart
+from raftkv.state.term_starts import TermStart, TermStarts
 from raftkv.storage.interface import OtherVersion, SnapshotContent
 from raftkv.storage.segment_format import damaged
 
@@ -256,18 +256,23 @@ class Contents:
     size: int
     """The size of the file in bytes."""
     sessions: int
+    changes: int
+    """The number of changes in the history."""
+    term_starts: TermStarts
 
 
 def check(source: SnapshotContent) -> Contents:
     """Check a whole snapshot without keeping its records in memory. Raises StorageError like `decode`."""
     header: dict[str, Any] = {}
-    keys = sessions = 0
+    keys = sessions = changes = 0
     for kind, offset, body in _read_frames(source):
         try:
             if kind == _HEADER:
                 header = _decode_header(body, source.name)
             elif kind == _RECORDS:
                 keys += _COUNT.unpack_from(body)[0]
+            elif kind == _HISTORY:
+                changes += _COUNT.unpack_from(body)[0]
             elif kind == _SESSIONS:
                 sessions += len([*_decode_sessions(body)])
             elif kind == _TRAILER and json.loads(body)["records"] != keys:
@@ -277,7 +282,7 @@ def check(source: SnapshotContent) -> Contents:
     state = header["state"]
     last = LogPosition(state["applied_term"], state["applied_index"])
     meta = SnapshotMeta(last, state["time_ms"], header["configuration"])
-    return Contents(meta, state["cluster_id"], keys, source.size, sessions)
+    return Contents(meta, state["cluster_id"], keys, source.size, sessions, changes, state["term_starts"])
 
 
 def _check_start(source: SnapshotContent) -> None:

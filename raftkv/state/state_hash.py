@@ -9,7 +9,7 @@ are added up. They are squared first: a CRC is linear, so two keys that swap the
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from hashlib import blake2b
 from itertools import islice
 from operator import mul
@@ -27,21 +27,29 @@ _STEP_BYTES: Final = 1 << 20
 """The limits of a step, which takes less than a millisecond. A single record may be larger."""
 
 
-def hash_state(state: FrozenState) -> Generator[None, None, bytes]:
-    """Return the hash. Works in short steps, with a `yield` between them."""
-    of_records = yield from _sum_of(iter(state.records), state.records.values())
+def _ignore(count: int) -> None: ...
+
+
+def hash_state(state: FrozenState, progress: Callable[[int], None] = _ignore) -> Generator[None, None, bytes]:
+    """Return the hash. Works in short steps, with a `yield` between them. `progress` gets the number of keys that are
+    done so far."""
+    of_records = yield from _sum_of(iter(state.records), state.records.values(), progress)
     ids, ttls = (b"%d:" % id for id in state.leases), (b"%d" % lease.ttl for lease in state.leases.values())
-    of_leases = yield from _sum_of(ids, ttls)
+    of_leases = yield from _sum_of(ids, ttls, _ignore)
     summary = f"{state.revision} {of_records} {of_leases} {sorted(state.alarms)} ".encode()
     if state.quotas:
         summary += repr([*map(tuple, state.quotas)]).encode()
     return blake2b(summary + encode_auth(state.auth), digest_size=8).digest()
 
 
-def _sum_of(keys: Iterator[bytes], records: Iterator[bytes]) -> Generator[None, None, int]:
-    total = 0
+def _sum_of(
+    keys: Iterator[bytes], records: Iterator[bytes], progress: Callable[[int], None]
+) -> Generator[None, None, int]:
+    total = done = 0
     while some := list(islice(keys, _STEP_RECORDS)):
         total += yield from _sum_of_some(some, list(islice(records, _STEP_RECORDS)))
+        done += len(some)
+        progress(done)
     return total
 
 

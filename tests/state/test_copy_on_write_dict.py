@@ -1,10 +1,11 @@
 """`ShardedDict` and `CopyOnWriteDict` work like a dict, also while they are frozen and merged."""
 
 import random
+import sys
 
 import pytest
 
-from raftkv.state.copy_on_write_dict import SLOT_SHIFT, CopyOnWriteDict, ShardedDict
+from raftkv.state.copy_on_write_dict import PARTS, SLOT_SHIFT, CopyOnWriteDict, ShardedDict
 from tests.state.test_machine import keys_of_one_part
 from tests.support.long_tests import LONG
 
@@ -184,3 +185,22 @@ def test_merged_dict_on_top_is_not_emptied():
     records.thaw()
     records.merge(10)
     assert on_top == {b"k": b"new"}
+
+
+def test_tables_shrink_after_a_deletion_but_not_while_they_are_frozen():
+    keys = [b"%d" % n for n in range(100_000)]
+    records = CopyOnWriteDict(ShardedDict((key, b"v") for key in keys))
+    records.pop_all(keys[100:])
+
+    def shrunk_size():
+        for number in range(PARTS):
+            records.shrink_part(number)
+        return sum(map(sys.getsizeof, records.below.parts))
+
+    records.freeze()
+    before = shrunk_size()
+    records.thaw()
+    assert shrunk_size() < before / 10
+    records.put(b"new", b"v")
+    assert sorted(records.keys()) == sorted([*keys[:100], b"new"])
+    assert records.get(keys[0]) == records.get(b"new") == b"v"

@@ -17,6 +17,7 @@ from raftkv.state.pauses import in_pieces, let_others_run
 from raftkv.state.record import create_revision_of, lease_of, mod_revision_of, value_of, version_of
 
 _REVISION_BYTES: Final = 8
+_HEAP_ITEM_BYTES: Final = 64
 _PIECE: Final = 500
 _MAX_SKIPPED: Final = 1000
 _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1)}
@@ -44,6 +45,8 @@ class JobIndex:
         """The number of all keys in `.taken`, and the size of these keys and their records."""
         self.large_bytes = 0
         """The size of the large jobs of all queues."""
+        self.heap_bytes = 0
+        """An estimate of the memory that the heaps take for the jobs of all queues. No result may depend on it."""
         self.handed_out = 0
         """The bytes that the takes of the current entry have copied."""
         self._priority_keys = 0
@@ -135,6 +138,7 @@ class JobIndex:
             queue.failed += created
         elif part == JOBS:
             queue.jobs += created
+            self.heap_bytes += created * (_HEAP_ITEM_BYTES + len(id))
             if growth := _size_if_large(new) - _size_if_large(old):
                 self.large_bytes += growth
                 queue.large_bytes += growth
