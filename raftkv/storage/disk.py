@@ -95,6 +95,9 @@ class Disk(Protocol):
         """Cut off the last `count` bytes, or all if there are fewer, and return the new size. Works even if no file
         descriptor is free."""
 
+    def allocated(self, path: str) -> int:
+        """How many bytes of the file system the file takes. Raises FileNotFoundError."""
+
     def space(self, directory: str) -> tuple[int, int]:
         """How many bytes of the directory's file system are free for ordinary users, and how many it has."""
 
@@ -295,6 +298,11 @@ class OsDisk:
         _system.truncate(path, left)
         return left
 
+    def allocated(self, path: str) -> int:
+        status = os.stat(path)
+        blocks: int = getattr(status, "st_blocks", status.st_size)  # Windows does not report them
+        return min(status.st_size, 512 * blocks)
+
     def space(self, directory: str) -> tuple[int, int]:
         usage = shutil.disk_usage(directory)
         return usage.free, usage.total
@@ -362,7 +370,10 @@ TEMPORARY_SUFFIX: Final = ".tmp"
 """The suffix of a new file's name until the file is complete and replaces the old one."""
 
 _ADVICE: Final = {
-    errno.ENOSPC: "free some space, then start the node again",
+    errno.ENOSPC: (
+        "free some space, then start the node again: it needs 64 MiB plus the size of its keys; enlarge the disk if "
+        "necessary, since none of the node's own files may be deleted"
+    ),
     errno.EDQUOT: "raise the quota or free some space, then start the node again",
     errno.EACCES: "let the user who runs the node own the directory and what is in it",
     errno.EPERM: "let the user who runs the node own the directory and what is in it",

@@ -33,6 +33,11 @@ class FileRemover:
         """Add files to delete. After this, no thread may open them."""
         self._paths.extend(paths)
 
+    @property
+    def paths(self) -> list[str]:
+        """The files that wait to be deleted. Safe from any thread."""
+        return list(self._paths.copy())  # this copy is atomic
+
     def open_snapshot(self, path: str) -> SnapshotFile:
         """Open a snapshot that is not obsolete yet. It stays readable when it becomes obsolete. Raises StorageError."""
         assert path not in self._paths, "the snapshot is obsolete"

@@ -34,6 +34,10 @@ class StorageError(Exception):
         self.problem = problem
 
 
+class MustRestart(StorageError):
+    """The files are intact, and ahead of the state in memory. Only a new start can load them."""
+
+
 class Damaged(StorageError):
     """A file is missing, or does not have what was written to it. The member may have lost something that it had
     acknowledged."""
@@ -48,6 +52,18 @@ class OtherVersion(StorageError):
     def __init__(self, path: str, formats: str) -> None:
         """`formats`: the format of the file, and those that this version knows."""
         super().__init__(f"{path}: written by another version ({formats}); run that version, not {__version__}")
+
+
+@dataclass(frozen=True, slots=True)
+class DiskUsage:
+    """The free space of a file system, and the space that a member's files take there, in bytes."""
+
+    free: int
+    used: int = 0
+    obsolete: int = 0
+    """The part of `used` that waits to be deleted."""
+    unfinished: int = 0
+    """The part of `used` in files that are being written, such as a new snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,6 +265,9 @@ class LogStorage(LogStore, Protocol):
     def space(self) -> tuple[int, int]:
         """Return how many bytes of the file system are free, and how many it has. Safe from any thread. Raises
         OSError."""
+
+    def disk_usage(self) -> DiskUsage:
+        """Measure the member's files. Safe from any thread. Raises OSError."""
 
     def tail(self, max_bytes: int) -> int:
         """The lowest index at which a batch (the entries of one `persist`) begins, and from which the log has at most

@@ -95,6 +95,9 @@ class MemoryStorage:
         self._use_disk()
         self.identity = identity
 
+    def space(self) -> tuple[int, int]:
+        return 0, 0
+
     def log_bytes(self, first: int) -> int:
         return sum(len(entry.payload) for entry in self._entries[self._row(first) :])
 

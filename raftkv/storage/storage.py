@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from itertools import count
 from typing import Final
 
@@ -31,6 +31,7 @@ from raftkv.storage.durations import Durations
 from raftkv.storage.entry_cache import EntryCache
 from raftkv.storage.file_remover import FileRemover
 from raftkv.storage.interface import (
+    DiskUsage,
     Identity,
     SnapshotReader,
     SnapshotWriter,
@@ -128,6 +129,21 @@ class Storage:
 
     def space(self) -> tuple[int, int]:
         return self._disk.space(self._directory.path)
+
+    def disk_usage(self) -> DiskUsage:
+        # A file that is deleted meanwhile must not be missing from both the free space and the sizes.
+        free, obsolete = self.space()[0], self._file_remover.paths
+        sizes: dict[str, int] = {}
+        for name in self._disk.names(self._directory.path):
+            path = self._directory.path_of(name)
+            with suppress(FileNotFoundError):
+                sizes[path] = self._disk.allocated(path)
+        return DiskUsage(
+            free=max(free, self.space()[0]),
+            used=sum(sizes.values()),
+            obsolete=sum([sizes.get(path, 0) for path in obsolete]),
+            unfinished=sum([size for path, size in sizes.items() if path.endswith(TEMPORARY_SUFFIX)]),
+        )
 
     # Recovery
 

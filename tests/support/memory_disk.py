@@ -294,6 +294,9 @@ class MemoryDisk:
         inode.change(_Truncate(left))
         return left
 
+    def allocated(self, path: str) -> int:
+        return len(self._inode(path).content)
+
     def space(self, directory: str) -> tuple[int, int]:
         free = self._free_bytes()
         return (1 << 40, 1 << 40) if free is None else (free, self.capacity_bytes or 0)
