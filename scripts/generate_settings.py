@@ -28,13 +28,15 @@ def with_declarations(ini: str, declared: Mapping[str, dataclasses.Field[Any]]) 
     position = paragraphs.index("[DEFAULT]") + 1  # the first heading
     for name, field in declared.items():
         key = name.upper()
-        if found := [at for at, text in enumerate(paragraphs) if re.search(rf"(?m)^{key} =", text)]:
+        if found := [at for at, text in enumerate(paragraphs) if re.search(rf"(?m)^(# )?{key} =.*\Z", text)]:
             position = found[0]
         else:
             position += 1
             paragraphs.insert(position, "")
         comment = paragraphs[position].rpartition("\n")[0] or first_comment(field)
-        paragraphs[position] = f"{with_range(comment, field)}\n{key} = {fields.show_plain(field.default)}".rstrip()
+        # A copy of the file must not set the limits that follow the machine.
+        setting = f"{'# ' if fields.is_derived(field.default) else ''}{key} = {fields.show_plain(field.default)}"
+        paragraphs[position] = f"{with_range(comment, field)}\n{setting}".rstrip()
     return "\n\n".join(paragraphs) + "\n"
 
 
@@ -67,7 +69,7 @@ def tables(ini: str) -> str:
             lines += ["| setting | default | meaning |", "|---|---|---|"]
         else:
             comment, _, setting = paragraph.rpartition("\n")
-            key, _, default = (part.strip() for part in setting.partition("="))
+            key, _, default = (part.strip() for part in setting.removeprefix("# ").partition("="))
             default = size(int(default)) if key.endswith("_BYTES") else default
             is_own = FIELDS[key.lower()].metadata["comparison"] is fields.Comparison.NONE
             lines.append(f"| `{key}` | {default} | {prose(comment)}{' *Per member.*' * is_own} |")

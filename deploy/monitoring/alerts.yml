@@ -157,6 +157,7 @@ groups:
         expr: >-
           raftkv_state_bytes{job=~"raftkv.*"} > 0.8 * etcd_server_quota_backend_bytes{job=~"raftkv.*"}
           and etcd_server_quota_backend_bytes{job=~"raftkv.*"} > 0
+          unless on (job) raftkv_state_limited_by
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -164,6 +165,31 @@ groups:
           description: >-
             Find what takes the space with `raftkv USAGE`. Delete keys, give a prefix a quota, or raise
             MAX_STATE_BYTES on all members if they have the memory.
+
+      # The same, if the machines have no room for a higher limit. Only the leader has the second metric.
+      - alert: RaftkvStateNearlyFillsMachines
+        expr: >-
+          max by (job, resource) (raftkv_state_limited_by{job=~"raftkv.*"}) * on (job) group_left ()
+          max by (job) (raftkv_state_bytes / (etcd_server_quota_backend_bytes > 0)) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.job }}: keys and values take {{ $value | humanizePercentage }} of what fits the members'
+            {{ $labels.resource }}
+          description: >-
+            Find what takes the space with `raftkv USAGE`. Delete keys, give a prefix a quota, or give the members
+            more of that resource. `raftkv DOCTOR` names the members.
+
+      # The limits follow a majority, so a smaller member may run out of memory or disk space.
+      - alert: RaftkvMemberTooSmall
+        expr: max by (job, member, resource) (raftkv_member_too_small{job=~"raftkv.*"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the {{ $labels.resource }} of member {{ $labels.member }} is too small for the data"
+          description: >-
+            Give the member as much as the others have, or delete keys. Otherwise it may stop.
 
       # An evicting prefix is meant to be full, so only the keys that it can't evict count.
       - alert: RaftkvQuotaNearlyFull

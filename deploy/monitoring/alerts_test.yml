@@ -286,6 +286,38 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvStateNearlyFull"}', value: 1 }
 
+  # The memory of the members limits the store, so raising MAX_STATE_BYTES is not advised.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_state_bytes{job="raftkv",instance="1"}'
+        values: '801x40'
+      - series: 'etcd_server_quota_backend_bytes{job="raftkv",instance="1"}'
+        values: '1000x40'
+      - series: 'raftkv_state_bytes{job="raftkv",instance="2"}'
+        values: '801x40'
+      - series: 'etcd_server_quota_backend_bytes{job="raftkv",instance="2"}'
+        values: '1000x40'
+      - series: 'raftkv_state_limited_by{job="raftkv",instance="1",member="1",resource="memory"}'
+        values: '1x40'
+      - series: 'raftkv_state_limited_by{job="raftkv",instance="1",member="2",resource="memory"}'
+        values: '1x40'
+    promql_expr_test:
+      - expr: count by (alertname, resource) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RaftkvStateNearlyFillsMachines",resource="memory"}', value: 1 }
+
+  # One member is too small for the data.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_member_too_small{job="raftkv",instance="1",member="3",resource="disk"}'
+        values: '1x40'
+    promql_expr_test:
+      - expr: count by (alertname, member, resource) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RaftkvMemberTooSmall",member="3",resource="disk"}', value: 1 }
+
   # There is no limit.
   - interval: 15s
     input_series:

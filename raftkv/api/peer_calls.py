@@ -25,6 +25,7 @@ from raftkv.peers.conversion import (
     WireRequest,
     append_entries_from_wire,
     check_append_entries,
+    encode_budget,
     encoded_identity,
     reply_to_wire,
     request_from_wire,
@@ -85,6 +86,8 @@ class PeerCalls:
         """Id of a leader -> the bytes of its admitted entries, heartbeats and snapshots, and of the replies."""
         self._copies = CopyCheck(self._identify, timeout, time.monotonic)
         self._old_peers = OldPeers(timeout, time.monotonic)
+        self.budget = encode_budget(None)
+        """This member's budget, which its replies report to the leader. Any thread may replace it."""
         self.is_stopping = False
         """Whether this node is about to stop, so that it must not take over the leadership."""
 
@@ -204,6 +207,7 @@ class PeerCalls:
             membership.directory_joined,
             self._host.wants_commits,
             int(time.time() * 1000),
+            self.budget,
         )
 
     def check_leader(self, leader: int) -> None:

@@ -42,6 +42,7 @@ from raftkv.cli.restore import (
     check_cluster_id,
     check_directory,
     make_directory,
+    memory_warning,
     new_cluster_id,
     opened_storage,
     read_survivor,
@@ -251,6 +252,8 @@ def _make_member(
 
         hands_out = arguments.together and member == first and others
         listener = opened.enter_context(id_exchange.listen(members[first])) if hands_out else None
+        if warning := memory_warning(str(arguments.backup)):
+            say(f"warning: {warning}")
         found = read_source(str(arguments.backup), progress)
         # All members need the same bump. It is part of the checksum in the cluster's id, so another one is refused.
         fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")

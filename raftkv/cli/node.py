@@ -56,7 +56,7 @@ from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.rpc.sockets.system import raise_descriptor_limit
 from raftkv.storage.data_directory import files_of, read_identity
 from raftkv.storage.disk import OS_DISK
-from raftkv.storage.interface import Identity, StorageError
+from raftkv.storage.interface import Identity, MustRestart, StorageError
 from raftkv.storage.replacement import complete_replacement
 
 log = logging.getLogger("raftkv")
@@ -162,10 +162,11 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             token=program.token,
             state=program.state,
             ignored_force=program.ignored_force,
+            can_restart=program.owns_process and CAN_RESTART,
         )
         with _explaining_search(start, node_log, arguments.log_level):
             place = locate(start)
-        node, server, notes = build_node(start, place, fail, _ReplayProgress(node_log))
+        node, server, notes = build_node(start, place, fail, _ReplayProgress(node_log), node_log.note)
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""
@@ -409,11 +410,12 @@ def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoRetur
     """End the process after an exception in any thread: say why on stderr, and exit with status 1."""
     _FAILING.acquire()  # and never released: only the first error is printed
     try:
-        if isinstance(error, Misplaced):
+        if isinstance(error, Misplaced | MustRestart):
             if may_restart and CAN_RESTART:
                 log.warning("%s; it starts again", error)
                 node_log.flush()
-                time.sleep(_RESTART_PAUSE_S)
+                if isinstance(error, Misplaced):
+                    time.sleep(_RESTART_PAUSE_S)
                 restart()
             node_log.fail(f"stopped: {error}; start it again", None)
         elif isinstance(error, StorageError) or missing_package(error):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import os
 import socket
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -23,7 +24,7 @@ from raftkv.cli.daemon.arguments import AUTO, add_node_arguments, with_environme
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.cli.recovery_token import name_directory, token_for, use_up
 from raftkv.cli.responses import shown_keys
-from raftkv.cli.restore import Backup, Survivor, bumped, new_cluster_id, read_until_damage, write_member
+from raftkv.cli.restore import Backup, Survivor, bumped, memory_warning, new_cluster_id, read_until_damage, write_member
 from raftkv.config import ConfigError, NodeConfig, load_config
 from raftkv.node.discovery import find_address, find_id
 from raftkv.node.joining import RemotePeers
@@ -324,6 +325,8 @@ def _plan_recovery(
             f"{old.report[0]}, but it is superseded: another cluster has taken its place, and may have newer writes; "
             "recover a member of that one, or add --even-if-superseded"
         )
+    if arguments.backup and (warning := memory_warning(str(arguments.backup))):
+        print(f"warning: {warning}", file=sys.stderr)
     backup = read_source(str(arguments.backup), _no_progress) if arguments.backup else None
     if (state := backup.state if backup else old.state) is None:
         raise Failed(f"{old.report[0]}; recover another member, or give --backup")

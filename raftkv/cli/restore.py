@@ -20,7 +20,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
@@ -31,16 +31,20 @@ from raftkv.api.etcd.database.reading import NOT_A_SNAPSHOT, Progress, read_data
 from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.config import NodeConfig
+from raftkv.config.budget import memory_capacity
+from raftkv.node.memory import memory_limit
 from raftkv.node.settings import full_settings
 from raftkv.peers.belonging.lineage import Lineage
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.cluster_ids import is_made_for, successor_id
+from raftkv.protocol.units import show_bytes
 from raftkv.raft.configuration import Configurations, encode_configuration
 from raftkv.raft.log import configuration_of
 from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, HardState, LogPosition
+from raftkv.replica.saving import MOST_COUNTED_PER_BYTE, counted_size
 from raftkv.state.history import History
 from raftkv.state.machine import FrozenState, StateMachine
-from raftkv.state.snapshot_format import decode, encode, meta_of
+from raftkv.state.snapshot_format import check, decode, encode, meta_of
 from raftkv.state.sorting import replay
 from raftkv.storage import Storage
 from raftkv.storage.damage import is_damage
@@ -108,6 +112,22 @@ class Survivor:
 
 
 # ---- reading ---------------------------------------------------------------------------------------------------------
+
+
+def memory_warning(path: str) -> str:
+    """Say if loading this backup may exhaust the memory; otherwise return an empty text. A file that is no intact
+    backup gets no warning, since `read_backup` says what is wrong with it."""
+    memory = memory_limit()
+    capacity = memory_capacity(memory)
+    with suppress(StorageError), closing(SnapshotFile.open(OS_DISK, path)) as file:
+        if os.path.isfile(path) and MOST_COUNTED_PER_BYTE * file.size > capacity:  # else it need not be read twice
+            is_etcds = is_database(file.read(0, PAGE_BYTES))
+            if (size := file.size if is_etcds else counted_size(check(file))) > capacity:
+                return (
+                    f"{path} has about {show_bytes(size)} of keys and history, but {show_bytes(memory)} of memory hold "
+                    f"only {show_bytes(capacity)}; if this command or the node is killed, use a larger machine"
+                )
+    return ""
 
 
 def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Backup:

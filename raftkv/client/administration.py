@@ -68,7 +68,7 @@ class NodeStatus:
     state_bytes: int = 0
     """The size of all keys and values, with an overhead for each key."""
     quota_bytes: int = 0
-    """The limit on `state_bytes` (MAX_STATE_BYTES), or 0 if there is no limit."""
+    """The limit on `state_bytes` (MAX_STATE_BYTES, or less on small machines), or 0 if there is no limit."""
     serving: bool = False
     """Whether it leads and has committed an entry of its term, so that it can serve reads and writes."""
     version: str = ""

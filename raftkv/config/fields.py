@@ -26,6 +26,16 @@ TIB: Final = 1 << 40
 Field = dataclasses.Field
 
 
+class Derived(int):
+    """The default of a size that a node adapts to its machine. A value that the user sets is a plain `int`, even if
+    it is equal."""
+
+
+def is_derived(value: object) -> bool:
+    """Whether a setting with this value is left to the node, which may use less on a small machine."""
+    return isinstance(value, Derived)
+
+
 class ConfigError(ValueError):
     """A setting is invalid. The text is one line for the user."""
 

@@ -15,6 +15,7 @@ from raftkv.config.fields import (
     TIB,
     Comparison,
     ConfigError,
+    Derived,
     address,
     addresses,
     check,
@@ -94,8 +95,8 @@ class NodeConfig:
 
     # Waiting clients
     max_waiting_calls: int = number(1000, 1, 1_000_000, "maximum concurrent client calls", "calls")
-    max_waiting_bytes: int = size(64 * MIB, 64, TIB, "maximum size of all uncommitted writes")
-    max_unsent_bytes: int = size(256 * MIB, MIB, TIB, "maximum size of all unread responses")
+    max_waiting_bytes: int = size(Derived(64 * MIB), 64, TIB, "maximum size of all uncommitted writes")
+    max_unsent_bytes: int = size(Derived(256 * MIB), MIB, TIB, "maximum size of all unread responses")
     call_timeout: float = seconds(5.0, 0.01, 3600, "timeout of a client call that has no deadline")
     max_client_streams: int = number(10_000, 1, 100_000, "maximum connected clients of the Python library", "streams")
     max_watches: int = number(100_000, 1, 100_000_000, "maximum watches on a node", "watches")
@@ -115,10 +116,10 @@ class NodeConfig:
     max_unanswered: int = number(1024, 1, 1_000_000, "maximum pending writes of a session", "results")
 
     # The size of the state
-    max_state_bytes: int = size(2 * GIB, 0, TIB, "maximum size of all keys and values; 0: no limit")
+    max_state_bytes: int = size(Derived(2 * GIB), 0, TIB, "maximum size of all keys and values; 0: no limit")
     history_retention: float = seconds(600.0, 0, 3660 * 86400, "how long old revisions are kept; 0: up to the limits")
-    min_history_bytes: int = size(32 * MIB, 0, TIB, "history that is kept regardless of its age")
-    max_history_bytes: int = size(512 * MIB, 4096, TIB, "maximum size of the history")
+    min_history_bytes: int = size(Derived(32 * MIB), 0, TIB, "history that is kept regardless of its age")
+    max_history_bytes: int = size(Derived(512 * MIB), 4096, TIB, "maximum size of the history")
     max_history_revisions: int = number(
         1_000_000_000, 1, 1_000_000_000_000, "maximum revisions in the history", "revisions"
     )

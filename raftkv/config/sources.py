@@ -80,7 +80,7 @@ def parse_config(settings: Mapping[str, object]) -> NodeConfig:
 def _config_of(settings: dict[str, Any]) -> NodeConfig:
     """Settings that name a limit of the history, but no time, ask for all revisions that fit into this limit."""
     if settings.keys() & {"max_history_bytes", "max_history_revisions"} and "history_retention" not in settings:
-        settings = {"min_history_bytes": fields.TIB, **settings}
+        settings = {"min_history_bytes": fields.Derived(fields.TIB), **settings}
     return NodeConfig(**settings)
 
 

@@ -152,6 +152,15 @@ GENERAL: Final[Mapping[str, Row]] = {
         WARNING, Exit.FAILS, "A member has found [damaged files](disk-faults.md#checks-of-state-and-files)"
     ),
     "disk_full": Row(WARNING, Exit.FAILS, "A member's disk is nearly full"),
+    "member_too_small": Row(
+        WARNING, Exit.FAILS, "A member's memory or disk is [too small for the data](sizing.md#small-machines)"
+    ),
+    "small_memory": Row(
+        WARNING,
+        Exit.FAILS,
+        "The limits that you have set do not [fit](sizing.md#memory) into the memory of a member's container. "
+        "`--production` also checks machines",
+    ),
     "slow_disk": Row(WARNING, Exit.FAILS, "A member's disk syncs slowly"),
     "history_short": Row(
         WARNING,
@@ -224,12 +233,12 @@ FOR_PRODUCTION: Final[Mapping[str, Row]] = {
         NOTICE, Exit.PASSES, "A client failed to connect because of a certificate in about the last hour"
     ),
     "no_state_limit": Row(WARNING, Exit.FAILS, "`MAX_STATE_BYTES` is 0"),
-    "small_memory": Row(
-        WARNING,
-        Exit.FAILS,
-        "A full store would not [fit](sizing.md) into the memory of a member's machine or container",
-    ),
     "small_disk": Row(WARNING, Exit.FAILS, "A full store would not fit on a member's disk"),
+    "lowered_limit": Row(
+        NOTICE,
+        Exit.PASSES,
+        "The store holds less than by default, since [the machines are small](sizing.md#small-machines)",
+    ),
     "no_backup": Row(
         WARNING,
         Exit.FAILS,

@@ -12,6 +12,7 @@ from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
+from raftkv.protocol.shortages import describe_shortage, shortage_fix
 
 _LEADER_CHANGES: Final = 5
 """Fewer leader changes per hour, on average, are not reported: a rolling restart may cause them."""
@@ -108,21 +109,28 @@ def check_history(view: ExaminedCluster) -> Iterator[Finding]:
     leader = view.leader
     if leader is not None and leader.metric("raftkv_history_cut_short"):
         seconds, size = leader.metric("raftkv_history_seconds"), leader.metric("raftkv_history_bytes")
+        fix = "Raise MAX_HISTORY_BYTES, and MAX_HISTORY_REVISIONS if it is set, on all members if they have the memory."
+        if shortage := leader.shortage("raftkv_history_limited_by"):
+            advice = shortage_fix(shortage, "MAX_HISTORY_BYTES", leader.derives("MAX_HISTORY_BYTES"))
+            fix = f"No more fits {describe_shortage(shortage)}, so {advice}."
         yield Finding.of(
             "history_short",
             f"the history has reached its limit at {size / (1 << 20):.0f} MiB and goes back only {seconds:.0f} s, so "
             "paged lists and interrupted watches may fail",
-            "Raise MAX_HISTORY_BYTES, and MAX_HISTORY_REVISIONS if it is set, on all members if they have the memory. "
-            "If the clients do not need a longer history, lower HISTORY_RETENTION.",
+            f"{fix} If the clients do not need a longer history, lower HISTORY_RETENTION.",
         )
 
 
 def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
     """The disk needs space for the growing log, for a new snapshot, and for one that the leader sends. Each of them
-    may be as large as the state with its history."""
+    may be as large as the state with its history. A member whose limits follow its disk manages with less."""
     for member in view.responding:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
         free, needed = member.metric("raftkv_disk_free_bytes", math.inf), _GIB + 3 * size
+        if member.derives("MAX_STATE_BYTES") and member.derives("MAX_HISTORY_BYTES"):
+            needed = min(
+                needed, max(member.metric("raftkv_disk_size_bytes") / 8, member.metric("raftkv_snapshot_size_bytes"))
+            )
         if free < needed:
             yield Finding.of(
                 "disk_full",

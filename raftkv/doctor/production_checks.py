@@ -19,17 +19,17 @@ from raftkv.client.users import applies_under
 from raftkv.doctor.certificate_checks import check_lockouts
 from raftkv.doctor.finding_table import NOTICE, WARNING
 from raftkv.doctor.report import Finding, some
+from raftkv.doctor.size_checks import check_capacities
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.addresses import canonical, is_loopback
 from raftkv.protocol.key_ranges import describe_keys
+from raftkv.protocol.shortages import shortage_fix
 from raftkv.protocol.units import show_bytes
 from raftkv.wire.raft_pb2 import Deployment
 
 _BACKUP_HOURS: Final = 25
 """Daily backups pass."""
 _EPHEMERAL_PORTS: Final = 32768
-_USABLE_MEMORY: Final = 0.9
-"""A machine reports less than its nominal memory."""
 _FOR_THE_OPERATOR: Final = {
     "the machines": (
         "They must fail independently, their disks must honour fsync and never be rolled back to an older copy, and a "
@@ -49,7 +49,7 @@ _FOR_THE_OPERATOR: Final = {
 
 
 def check_production(view: ExaminedCluster) -> Iterator[Finding]:
-    for check in _check_tls, check_lockouts, _check_nodes, _check_machines, _check_sizes:
+    for check in _check_tls, check_lockouts, _check_nodes, _check_machines, check_capacities:
         yield from check(view)
     if view.client is not None and view.leader is not None:
         yield from _check_contents(view, view.client)
@@ -163,27 +163,6 @@ def _check_machines(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding.of("even_voters", problem, "Run three or five members.")
 
 
-def _check_sizes(view: ExaminedCluster) -> Iterator[Finding]:
-    """The sums are those of docs/operating/sizing.md."""
-    from raftkv.config.memory import memory_needed  # here, so that other commands of the client start without it
-
-    if view.leader is not None and not view.leader.reply.quota_bytes:
-        problem = "the store has no limit, so it can grow until the nodes run out of memory"
-        yield Finding.of("no_state_limit", problem, "Set MAX_STATE_BYTES on all members.")
-    for member, found in _deployments(view):
-        state, history = member.reply.quota_bytes, member.setting("MAX_HISTORY_BYTES")
-        memory = memory_needed(state, history, member.setting("MAX_UNSENT_BYTES"))
-        disk = 3 * (state + history)
-        advice = "Give the node more, or lower {} (raftkv setup DIR --memory SIZE)."
-        if 0 < (has := found.memory_bytes) < _USABLE_MEMORY * memory:
-            problem = f"{member.name} has {show_bytes(has)} of memory, but a full store needs {show_bytes(memory)}"
-            limits = "MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES"
-            yield Finding.of("small_memory", problem, advice.format(limits), [member.id])
-        if 0 < (size := member.metric("raftkv_disk_size_bytes")) < disk:
-            problem = f"{member.name} has a disk of {show_bytes(size)}, but a full store needs over {show_bytes(disk)}"
-            yield Finding.of("small_disk", problem, advice.format("MAX_STATE_BYTES and MAX_HISTORY_BYTES"), [member.id])
-
-
 def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     has_users = view.newest.reply.examination.has_users
     if not has_users:
@@ -195,7 +174,7 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     try:
         users = client.users.all() if has_users else {}
         yield from check_backups(view, BACKUP_USER in users)
-        yield from _check_rights(client, users, view.newest.reply.quota_bytes)
+        yield from _check_rights(client, users, view.newest)
     except Error as error:
         yield _contents_not_checked(parts_of(error).reason)
 
@@ -221,7 +200,8 @@ def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding
     )
 
 
-def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int) -> Iterator[Finding]:
+def _check_rights(client: Client, users: dict[str, list[str]], leader: ExaminedMember) -> Iterator[Finding]:
+    store_bytes = leader.reply.quota_bytes
     roles, quotas = client.users.roles() if users else {}, client.quotas()
     rights = {user: [each for role in own for each in roles.get(role, ())] for user, own in users.items()}
     broad = {user for user, own in users.items() if "root" in own}
@@ -242,5 +222,7 @@ def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int)
         )
     if 0 < store_bytes < (total := sum(quota.max_bytes for quota in quotas)):
         problem = f"the quotas add up to {show_bytes(total)}, but the store is full at {show_bytes(store_bytes)}"
-        advice = "Lower the quotas, or raise MAX_STATE_BYTES on all members if they have the memory."
-        yield Finding.of("quotas_exceed_store", problem, advice)
+        fix = "raise MAX_STATE_BYTES on all members if they have the memory"
+        if shortage := leader.shortage("raftkv_state_limited_by"):
+            fix = shortage_fix(shortage, "MAX_STATE_BYTES", leader.derives("MAX_STATE_BYTES"))
+        yield Finding.of("quotas_exceed_store", problem, f"Lower the quotas, or {fix}.")

@@ -12,6 +12,7 @@ from raftkv.doctor.finding_table import CRITICAL, WARNING
 from raftkv.doctor.report import Finding
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.shortages import describe_shortage, shortage_fix
 from raftkv.protocol.spared_keys import CELERY_PREFIX, DJANGO_TASKS_PREFIX, overlaps
 from raftkv.protocol.units import show_bytes
 
@@ -27,11 +28,17 @@ def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
     newest = view.newest.reply
     if newest.quota_bytes and newest.state_bytes > _FULL * newest.quota_bytes:
         part = newest.state_bytes / newest.quota_bytes
+        limit, fix = "their limit", "raise MAX_STATE_BYTES on all members if they have the memory"
+        is_derived = view.newest.derives("MAX_STATE_BYTES")
+        if shortage := view.newest.shortage("raftkv_state_limited_by"):
+            limit = f"the {show_bytes(newest.quota_bytes)} that fit {describe_shortage(shortage)}"
+            fix = shortage_fix(shortage, "MAX_STATE_BYTES", is_derived)
+        elif is_derived and newest.quota_bytes < view.newest.setting("MAX_STATE_BYTES"):
+            fix = "start the members that are down, so that the leader learns how much they can hold"
         yield Finding.of(
             "state_full",
-            f"keys and values take {100 * part:.0f}% of their limit, and at 100% writes are refused{_largest(view)}",
-            "USAGE shows which prefixes use the space. Delete keys, give a prefix a QUOTA, or raise MAX_STATE_BYTES "
-            "on all members if they have the memory.",
+            f"keys and values take {100 * part:.0f}% of {limit}, and at 100% writes are refused{_largest(view)}",
+            f"USAGE shows which prefixes use the space. Delete keys, give a prefix a QUOTA, or {fix}.",
             level=WARNING if round(part, 2) < 1 else CRITICAL,
         )
 

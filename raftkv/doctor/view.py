@@ -89,6 +89,16 @@ class ExaminedMember:
         pattern = re.compile(rf'{name}{{{label}="(.*)"}}')
         return {found[1]: value for key, value in self.metrics.items() if value and (found := pattern.fullmatch(key))}
 
+    def shortage(self, name: str) -> dict[int, str]:
+        """Member -> resource, from a metric with these two labels. Raises LookupError like `metric`."""
+        check_declared(name, ["member", "resource"])
+        pattern = re.compile(rf'{name}{{member="(\d+)",resource="(\w+)"}}')
+        return {int(found[1]): found[2] for key in self.metrics if (found := pattern.fullmatch(key))}
+
+    def derives(self, key: str) -> bool:
+        """Whether this size is not set, so that it follows the machines. That is never so up to 1.7.0."""
+        return key in self.reply.examination.deployment.derived_settings
+
     @property
     def metrics(self) -> Mapping[str, float]:
         return self.reply.examination.metrics

@@ -45,6 +45,7 @@ class ChecksThread:
         fail: Callable[[BaseException], None],
     ) -> None:
         self._server = server
+        self._room = replica.snapshots.room
         self._host = server.host
         self._storage = storage
         self._file_interval = config.file_check_interval
@@ -128,7 +129,8 @@ class ChecksThread:
                     began = timer()
                     if next(jobs[0], _FINISHED) is _FINISHED:
                         jobs.popleft()
-                    time.sleep(pause_after(timer() - began))
+                    must_hurry = jobs is self._hashes and self._room.must_hurry
+                    time.sleep(0 if must_hurry else pause_after(timer() - began))
                 elif not self._wake.wait(tick_at - began):
                     self.scheduling_delays.add(max(time.monotonic() - tick_at, 0.0))
             for steps in [*self._file_checks]:
@@ -137,5 +139,10 @@ class ChecksThread:
             self._fail(error)
 
     def _hash(self, job: HashJob) -> _Steps:
-        hash = yield from hash_state(job.state)
+        keys = len(job.state.records)
+
+        def note_progress(done: int) -> None:
+            job.progress = done / keys
+
+        hash = yield from hash_state(job.state, note_progress)
         self._with_lock(lambda now: self.comparison.hashed(job, hash, now))

@@ -225,7 +225,7 @@ class RaftNode:
             if start.founders is None and canonical(place.address) != canonical(self.address):
                 fix = f"choose another id, or move the member first with client.add_member({self.id}, address)"
                 raise CannotJoin(f"cannot join the cluster: its node {self.id} is at {place.address}; {fix}")
-            self._node, _, notes = build_node(start, place, self._fail, lambda done, total: None)
+            self._node, _, notes = build_node(start, place, self._fail, lambda done, total: None, log.warning)
         except (CannotJoin, CannotListen, StorageError) as error:
             raise OSError(f"{error}{_about_reloader(error)}") from error
         for note in (*unusual(start.config), *notes):

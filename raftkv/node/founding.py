@@ -45,6 +45,8 @@ class StartMode:
     """The command line can't start a cluster. Only for DOCTOR."""
     ignored_force: str = ""
     """As in `Examination`. Only for DOCTOR."""
+    can_restart: bool = False
+    """The process starts itself again after `MustRestart`."""
 
 
 DEFAULT_START: Final = StartMode()

@@ -11,6 +11,7 @@ from raftkv.api.http.exposition import Metric, histogram, labels, metric, values
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.config import NodeConfig
+from raftkv.config.fitted_limits import FittedLimits
 from raftkv.config.shared import describe_shared
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.peers.cluster_identity import ClusterIdentity
@@ -47,6 +48,16 @@ def of_space(storage: LogStorage) -> Iterator[Metric]:
     yield metric("raftkv_disk_free_bytes", free)
     yield metric("raftkv_disk_size_bytes", size)
     yield metric("raftkv_damaged_folders", storage.damage.count_folders())
+
+
+def of_limits(fitted: FittedLimits) -> Iterator[Metric]:
+    """Only the leader knows the budgets of the other members, so only its page has samples of these metrics."""
+    for name, members in (
+        ("raftkv_state_limited_by", fitted.state_shortage),
+        ("raftkv_history_limited_by", fitted.history_shortage),
+        ("raftkv_member_too_small", fitted.too_small),
+    ):
+        yield metric(name, {labels(member=id, resource=resource): 1 for id, resource in sorted(members.items())})
 
 
 def of_disk(storage: LogStorage, snapshots: Snapshots) -> Iterator[Metric]:

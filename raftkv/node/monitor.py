@@ -11,12 +11,14 @@ from raftkv.api.http.exposition import Metric
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.config import NodeConfig
+from raftkv.config.fitted_limits import FittedLimits
 from raftkv.node import measurements
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.deployment import describe_deployment
 from raftkv.node.disk_monitor import DiskMonitor
 from raftkv.node.founding import Founding
+from raftkv.node.limit_fitter import LimitFitter
 from raftkv.node.ports import correct_port
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.snapshot_sender import SnapshotSenders
@@ -39,6 +41,7 @@ class Monitor:
     now: Callable[[], float]
     storage: LogStorage
     disk: DiskMonitor
+    fitter: LimitFitter
     replica: Replica
     checks: ChecksThread
     listener: Listener
@@ -65,6 +68,7 @@ class Monitor:
             *measurements.of_disk(self.storage, self.replica.snapshots),
             measurements.of_stall(self.disk.describe()),
             *self._space.collect(),
+            *measurements.of_limits(self.fitter.fitted if self.server.host.is_leader else FittedLimits()),
             *measurements.of_checks(self.checks, self.storage),
             measurements.of_rivals(self.founding.identity),
             measurements.of_backlog(raft),

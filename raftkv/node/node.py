@@ -20,6 +20,7 @@ import random
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -29,20 +30,33 @@ from raftkv.compiling import mypyc_attr
 from raftkv.config import NodeConfig
 from raftkv.node import start_and_stop
 from raftkv.node.apis import Apis
+from raftkv.node.budget_monitor import BudgetMonitor
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.clock_steps import log_steps
 from raftkv.node.disk_monitor import STALL_S, DiskMonitor
 from raftkv.node.founding import DEFAULT_START, Founding, StartMode
+from raftkv.node.limit_fitter import LimitFitter
+from raftkv.node.loading import recover
 from raftkv.node.member_addresses import MemberAddresses
+from raftkv.node.memory import memory_limit
+from raftkv.node.memory_release import MemoryRelease
 from raftkv.node.message_log import MessageLog
 from raftkv.node.monitor import Monitor
 from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
-from raftkv.node.settings import SettingsProposer, core_config, sending_limits, service_limits, snapshot_policy
+from raftkv.node.settings import (
+    SettingsProposer,
+    core_config,
+    first_settings,
+    lowered_buffers,
+    sending_limits,
+    service_limits,
+    snapshot_policy,
+)
 from raftkv.node.snapshot_thread import SnapshotThread
 from raftkv.peers.belonging import types as belonging
 from raftkv.peers.control_stream import PING_INTERVAL_S
-from raftkv.peers.conversion import WireRequest
+from raftkv.peers.conversion import WireRequest, encode_budget
 from raftkv.peers.membership import Membership
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.sender import PeerSender
@@ -57,6 +71,7 @@ from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
 from raftkv.raft.types import Configuration, SnapshotMeta
 from raftkv.replica.inputs import (
+    Housekeeping,
     Input,
     LocalQuery,
     Paused,
@@ -68,16 +83,15 @@ from raftkv.replica.inputs import (
     respond_not_leader,
 )
 from raftkv.replica.replica import Replica
-from raftkv.replica.saving import load_snapshot
+from raftkv.replica.throttle import Throttle
 from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import TICK_S, Server
 from raftkv.server.states import State
 from raftkv.state.deadlines.clock import Clock
-from raftkv.state.hooks import NO_HOOKS, Hooks, SessionObserver
+from raftkv.state.hooks import Hooks, SessionObserver
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import let_others_run
-from raftkv.state.sorting import replay
 from raftkv.storage.interface import LogStorage, SnapshotReader
 from raftkv.wire import raft_pb2 as wire
 
@@ -90,6 +104,8 @@ STOP_GRACE: Final = 1.0
 _LONG_ROUND: Final = 0.02
 _BETWEEN_PAUSES: Final = 0.005
 """Seconds after which a round of the replica pauses for heartbeats, and between two such pauses."""
+_FIRST_MEASUREMENT_S: Final = 1.0
+"""How long a starting node waits for the free disk space, which its first save should know."""
 _SLOW_APPLY: Final = 0.1
 """Seconds, as in etcd."""
 _VERY_LONG_ROUND: Final = 1.0
@@ -113,8 +129,9 @@ class NodeRuntime:
         fail: Fail,
         progress: Callable[[int, int], None] = _show_nothing,
         mode: StartMode = DEFAULT_START,
+        warn: Callable[[str], None] = log.warning,
     ) -> None:
-        """Recover the state machine from `storage`; for `progress` see `recover`. `listener` listens already
+        """Recover the state machine from `storage`; for `progress` and `warn` see `recover`. `listener` listens already
         (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return."""
         self.now: Callable[[], float] = clock.now
         self._config, self._storage, self._listener, self._fail = config, storage, listener, fail
@@ -124,14 +141,14 @@ class NodeRuntime:
         """From when on the current round of the replica pauses for heartbeats."""
         self._sync_times = storage.sync_times
         self._messages = MessageLog(self.now())
-        self._build_replica(progress)
+        self._build_replica(progress, warn)
         if mode.is_new:
             self._replica.raft.expect_no_leader(self.now())
-        self._build_server()
+        self._build_server(mode)
         self._build_peers(mode)
         self._build_monitor()
 
-    def _build_replica(self, progress: Callable[[int, int], None]) -> None:
+    def _build_replica(self, progress: Callable[[int, int], None], warn: Callable[[str], None]) -> None:
         storage = self._storage
         hooks = Hooks(
             self._heartbeat_during_apply,
@@ -140,12 +157,15 @@ class NodeRuntime:
             self._session_observer,
             self._clock_advanced,
         )
-        machine = recover(storage, progress, hooks)
-        self._snapshot_thread = SnapshotThread(storage, self.submit, self._fail)
+        machine = recover(storage, progress, hooks, warn)
+        self._nonce = os.urandom(16)
+        self._repeated_limit = machine.max_state_bytes
+        """The limit of the keys from which this member's NO-OP was made."""
+        self._snapshot_thread = SnapshotThread(storage, self.submit, self._fail, must_hurry=self._must_hurry)
         self._replica: Replica = Replica(
             configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
             me=storage.identity.member_id,
-            config=core_config(self._config, os.urandom(16)),
+            config=core_config(self._config, self._nonce, self._repeated_limit),
             storage=storage,
             machine=machine,
             rng=random.Random(os.urandom(16)),
@@ -165,8 +185,11 @@ class NodeRuntime:
             lambda: self.membership,
             2 * self._config.peer_timeout,
         )
+        self._room = self._replica.snapshots.room
+        self._throttle = Throttle(self._room)
+        self._budget: BudgetMonitor = BudgetMonitor(storage, machine, self._room)
+        self._fitter = LimitFitter(self._config, machine)
         self.status = self._disk.status
-        self.deadline = self._replica.deadline
         self.lacks_space_for = self._replica.lacks_space_for
         self.read_under_lease = partial(self._replica.read_under_lease, clock=self.now)
         self.read_with_revision = partial(self._replica.read_with_revision, clock=self.now)
@@ -174,11 +197,11 @@ class NodeRuntime:
         self.delegate, self.enqueue = self._replica_lock.delegate, self._replica_lock.enqueue
         self.is_batching = self._replica_lock.is_batching
 
-    def _build_server(self) -> None:
+    def _build_server(self, mode: StartMode) -> None:
         config, storage, listener = self._config, self._storage, self._listener
         incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
-        self._receiver = SnapshotReceiver(self, incoming, log.info)
-        limits, profile = service_limits(config), own_profile(config)
+        self._receiver = SnapshotReceiver(self, incoming, log.info, self._replica.snapshots, mode.can_restart)
+        limits, profile = service_limits(config, memory_limit()), own_profile(config)
         self.server = Server(
             self,
             limits,
@@ -187,6 +210,7 @@ class NodeRuntime:
             listener.needs_proof,
             profile,
             listener.pending_handshakes,
+            lambda: self._fitter.fitted,
         )
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
         self.apis = Apis(
@@ -223,6 +247,7 @@ class NodeRuntime:
             now=self.now,
             storage=self._storage,
             disk=self._disk,
+            fitter=self._fitter,
             replica=self._replica,
             checks=self._checks,
             listener=self._listener,
@@ -237,6 +262,11 @@ class NodeRuntime:
     def start(self) -> None:
         """Begin to serve calls and to take part in the cluster."""
         self._has_started = True
+        if line := lowered_buffers(self._config, self.server.limits, memory_limit()):
+            log.info(line)
+        is_measured = threading.Event()
+        threading.Thread(target=self._run_measurements, args=[is_measured], name="budget", daemon=True).start()
+        is_measured.wait(_FIRST_MEASUREMENT_S)
         self._snapshot_thread.start()
         if self._replica.raft.configuration.voters == {self.member_id}:
             # The only voter elects itself in its first round. A request before that would be forwarded to the node's
@@ -275,7 +305,7 @@ class NodeRuntime:
         self._receiver.close()
         self._snapshots.close()
         self.apis.drain(grace)
-        self._replica_lock.finish(lambda: _StoppedReplica(self._replica))
+        self._replica_lock.finish(lambda: _StoppedReplica(self._replica, self._throttle))
         self._stopping.set()
         self.apis.stop()
         self.server.stop()
@@ -293,6 +323,21 @@ class NodeRuntime:
                 self.delegate(Paused(late))
             self._tick()
             due_at = self.now() + TICK_S
+
+    def _run_measurements(self, is_measured: threading.Event) -> None:
+        release = MemoryRelease(self.state, lambda work: self.delegate(LocalQuery(work, BlockingCaller())))
+        while True:
+            self._budget.measure(self.now())
+            self._peer_calls.budget = encode_budget(self._budget.budget)
+            is_measured.set()
+            if self._stopping.wait(TICK_S):
+                return
+            release.tick(self.now())
+            if self._replica.snapshots.needs_housekeeping:
+                self.delegate(Housekeeping())
+
+    def _must_hurry(self) -> bool:
+        return self._room.must_hurry or self._budget.must_clean or self._replica.snapshots.is_making_space
 
     def _tick(self) -> None:
         self._disk.tick(self.now())
@@ -330,8 +375,15 @@ class NodeRuntime:
         return machine.state_bytes + (machine.history.size if self._config.db_size_with_history else 0)
 
     def propose_settings(self) -> None:
-        if self._replica.raft.is_serving:
-            self._settings.propose(self._peers.reported_versions, self.founding.saw_founding)
+        raft, own = self._replica.raft, self._budget.budget
+        is_leader = raft.is_serving
+        # Only a leader gets replies, so a follower knows no budget but its own.
+        budgets = self._peers.reported_budgets() if is_leader else {}
+        if own is not None:
+            budgets[raft.id] = own
+        self._fitter.update(budgets, raft.configuration.voters if is_leader else {raft.id}, is_leader)
+        if is_leader:
+            self._settings.propose(self._peers.reported_versions, self.founding.saw_founding, self._fitter.fitted)
 
     @property
     def member_id(self) -> int:
@@ -390,6 +442,10 @@ class NodeRuntime:
 
     # ---- with the replica's lock held (replica_lock.InputProcessor) --------------------------------------------------
 
+    def deadline(self) -> float:
+        deadline = self._replica.deadline()
+        return min(deadline, self._throttle.deadline) if self._throttle.delayed else deadline
+
     def run_round(self, inputs: list[Input], now: float) -> bool:
         self._round_began_at = now
         self._pause_at = first_pause = now + _LONG_ROUND
@@ -404,6 +460,8 @@ class NodeRuntime:
         role = raft.role
         if isinstance(role, Leader) and now > role.heartbeat_due + self._config.heartbeat_interval:
             monitor.delays.late_heartbeats += 1
+        if self._room.is_frozen or self._throttle.delayed:
+            inputs = self._throttle.admit(inputs, now)
         if self._messages.is_enabled:
             self._messages.received(inputs)
         more = self._run_replica(inputs, now)
@@ -411,6 +469,9 @@ class NodeRuntime:
             more = self._replica.finish_deferred_sync(self._serve_queued_reads, self._run_replica, self.now)
         self._replica_lock.is_timer_only = raft.disk_speed.is_slow and isinstance(raft.role, Leader)
         self._receiver.committed(raft.log.committed_index, self._listener.run_in_background)
+        if (limit := self._replica.machine.max_state_bytes) != self._repeated_limit:
+            self._repeated_limit = limit
+            raft.config = replace(raft.config, term_settings=first_settings(self._config, self._nonce, limit))
         peers.follow_configuration()
         self.founding.learn_cluster()
         if now >= self._ping_at:
@@ -553,8 +614,10 @@ class NodeRuntime:
 class _StoppedReplica:
     """Replaces the replica when the node has stopped. It only refuses the inputs that still arrive."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, throttle: Throttle) -> None:
         replica.abandon("the node is stopping")
+        while throttle.delayed:
+            respond_not_leader(throttle.delayed.popleft(), 0)
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
         for item in inputs:
@@ -567,14 +630,3 @@ class _StoppedReplica:
 
     def deadline(self) -> float:
         return float("inf")
-
-
-def recover(storage: LogStorage, progress: Callable[[int, int], None], hooks: Hooks = NO_HOOKS) -> StateMachine:
-    """Return the state machine with all entries up to the storage's commit index applied. `progress` gets the number
-    of entries replayed so far, and that of all entries to replay."""
-    machine = StateMachine(hooks)
-    load_snapshot(storage, machine)
-    total = storage.commit_index - machine.applied_index  # the snapshot contains the earlier entries
-    for done in replay(machine, storage.replay()):
-        progress(done, total)
-    return machine

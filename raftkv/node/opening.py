@@ -63,6 +63,8 @@ class Start:
     """It counts only if `founders` are given."""
     ignored_force: str = ""
     """As in `Examination`."""
+    can_restart: bool = False
+    """As in `StartMode`."""
 
     @property
     def command(self) -> CommandLine:
@@ -97,10 +99,10 @@ def storing_refusal(directory: Path) -> Iterator[None]:
 
 
 def build_node(
-    start: Start, place: Place, fail: Fail, progress: Callable[[int, int], None]
+    start: Start, place: Place, fail: Fail, progress: Callable[[int, int], None], warn: Callable[[str], None]
 ) -> tuple[NodeRuntime, Listener, list[str]]:
-    """Return a node that has yet to be started, its listener, and warnings for its log. `fail` and `progress` are as
-    for `NodeRuntime`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
+    """Return a node that has yet to be started, its listener, and warnings for its log. The last three arguments
+    are as for `NodeRuntime`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
     config, tls = start.config, start.tls
     if len(place.founders or ()) != 1:
         check_own_certificate(tls, place.address)
@@ -114,10 +116,11 @@ def build_node(
         state=State.JOIN if start.founders is None or is_set_aside else start.state,
         listens=True,
         ignored_force=start.ignored_force,
+        can_restart=start.can_restart,
     )
 
     def create(storage: Storage) -> NodeRuntime:
-        return NodeRuntime(config, storage, listener, fail, progress, mode)
+        return NodeRuntime(config, storage, listener, fail, progress, mode, warn)
 
     with ExitStack() as undo:
         listener = listener_for(lambda: node, config, len(place.founders or ()) - 1, fail, tls)

@@ -10,9 +10,12 @@ from typing import Final
 
 from raftkv.api.listener import ListenerLimits
 from raftkv.config import NodeConfig
+from raftkv.config.fields import MIB, is_derived
+from raftkv.config.fitted_limits import FittedLimits
 from raftkv.peers.sender import SendingLimits
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.endpoints import parse_endpoints
+from raftkv.protocol.units import show_bytes
 from raftkv.protocol.versions import DEADLINES_VERSION, OLDEST_PEER_VERSION, STATE_VERSION
 from raftkv.raft.types import NO_INCARNATION, Config, EntryKind, Proposal
 from raftkv.replica.inputs import Outcome, Write
@@ -62,14 +65,14 @@ class SettingsProposer:
         self._last_proposal: BlockingCaller | None = None
         self._waiting_since = math.inf
 
-    def propose(self, peer_versions: Callable[[], dict[int, int]], saw_founding: bool) -> None:
-        """On the leader: propose the limits of the history, which etcd's API needs, and the version of the state
-        machine that the members have reported, from that of 1.2.0 on. `saw_founding`: this process has helped to found
-        the cluster."""
+    def propose(self, peer_versions: Callable[[], dict[int, int]], saw_founding: bool, limits: FittedLimits) -> None:
+        """On the leader: propose the limits of the keys and of the history, which etcd's API needs, and the version of
+        the state machine that the members have reported, from that of 1.2.0 on. `saw_founding`: this process has helped
+        to found the cluster."""
         if self._last_proposal is not None and self._last_proposal.wait(0) is None:
             return
         self._last_proposal = None
-        machine, settings = self._host.state, self._settings
+        machine = self._host.state
         is_new = saw_founding or not (machine.cluster_version or machine.revision)
         version = self._common_version(peer_versions(), is_new)
         if is_new and not (version or machine.cluster_version):  # clients would use their fallbacks for old releases
@@ -80,7 +83,9 @@ class SettingsProposer:
                 self._submit(encode_version(OLDEST_PEER_VERSION), lambda: not machine.cluster_version)
         if version > machine.cluster_version and version >= DEADLINES_VERSION:
             self._submit(encode_version(version), lambda: self._common_version(peer_versions(), is_new) >= version)
-        if machine.history_limits != (settings.max_history_changes, settings.max_history_bytes):
+        history_limits = self._settings.max_history_changes, limits.history
+        if machine.history_limits != history_limits or machine.max_state_bytes != limits.state:
+            settings = replace(self._settings, max_state_bytes=limits.state, max_history_bytes=limits.history)
             self._submit(encode_settings(settings), lambda: True)
 
     def _common_version(self, reported: dict[int, int], is_new: bool) -> int:
@@ -97,9 +102,17 @@ class SettingsProposer:
         self._host.delegate(Write(Proposal(EntryKind.SETTINGS, payload), _ConditionalCaller(caller, condition)))
 
 
-def core_config(config: NodeConfig, nonce: bytes) -> Config:
-    """`nonce` has to be new at each start. That of a cluster's first leader becomes the cluster's id."""
-    without_history = replace(full_settings(config, nonce), max_history_changes=0, max_history_bytes=0)
+def first_settings(config: NodeConfig, nonce: bytes, state_limit: int = 0) -> bytes:
+    """The payload of a new leader's NO-OP. `nonce` has to be new at each start. That of a cluster's first leader
+    becomes the cluster's id. `state_limit` is the limit in force: an election must not lift a lowered one."""
+    settings = replace(full_settings(config, nonce), max_history_changes=0, max_history_bytes=0)
+    if is_derived(config.max_state_bytes) and 0 < state_limit < config.max_state_bytes:
+        settings = replace(settings, max_state_bytes=state_limit)
+    return encode_settings(settings)
+
+
+def core_config(config: NodeConfig, nonce: bytes, state_limit: int = 0) -> Config:
+    """For the last two arguments see `first_settings`."""
     return Config(
         election_timeout=config.election_timeout,
         heartbeat_interval=config.heartbeat_interval,
@@ -111,7 +124,7 @@ def core_config(config: NodeConfig, nonce: bytes) -> Config:
         repairs=config.repair,
         priority=config.leader_priority,
         append_timeout=config.peer_timeout,
-        term_settings=encode_settings(without_history),
+        term_settings=first_settings(config, nonce, state_limit),
     )
 
 
@@ -129,14 +142,29 @@ def _max_message_bytes(config: NodeConfig) -> int:
     return min(_ENTRY_OVERHEAD * config.max_append_bytes + config.max_batch_bytes + (1 << 20), 1 << 32)
 
 
-def service_limits(config: NodeConfig) -> ServiceLimits:
+def _share_of_memory(limit: int, memory: int, least: int) -> int:
+    """A limit of buffers that is not set is at most a sixteenth of the memory."""
+    return min(limit, max(memory // 16, least)) if memory and is_derived(limit) else limit
+
+
+def lowered_buffers(config: NodeConfig, limits: ServiceLimits, memory: int) -> str:
+    """A line for the log about the limits that `service_limits` has lowered; empty if there are none."""
+    names = [
+        name for name in ("max_waiting_bytes", "max_unsent_bytes") if getattr(limits, name) < getattr(config, name)
+    ]
+    lowered = " and ".join(f"{name.upper()} = {show_bytes(getattr(limits, name))}" for name in names)
+    return lowered and f"uses {lowered}, to fit its {show_bytes(memory)} of memory"
+
+
+def service_limits(config: NodeConfig, memory: int = 0) -> ServiceLimits:
+    """`memory` is that of the machine; 0: not known."""
     return ServiceLimits(
         max_key_bytes=config.max_key_bytes,
         max_value_bytes=config.max_value_bytes,
         max_batch_bytes=config.max_batch_bytes,
         max_batch_operations=config.max_batch_operations,
-        max_waiting_bytes=config.max_waiting_bytes,
-        max_unsent_bytes=config.max_unsent_bytes,
+        max_waiting_bytes=_share_of_memory(config.max_waiting_bytes, memory, 4 * config.max_batch_bytes),
+        max_unsent_bytes=_share_of_memory(config.max_unsent_bytes, memory, 16 * MIB),
         call_timeout=config.call_timeout,
         share_per_address=config.max_share_per_address,
         bcrypt_cost=config.bcrypt_cost,
@@ -154,6 +182,8 @@ def service_limits(config: NodeConfig) -> ServiceLimits:
         max_watches=config.max_watches,
         slow_request=config.slow_request,
         needs_init=config.founding == "init",
+        default_state_bytes=config.max_state_bytes if is_derived(config.max_state_bytes) else 0,
+        default_history_bytes=config.max_history_bytes if is_derived(config.max_history_bytes) else 0,
     )
 
 

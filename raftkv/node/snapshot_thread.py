@@ -2,8 +2,9 @@
 
 The thread shares Python's interpreter lock with those that serve clients. So it works in steps of about a millisecond,
 plus disk time. After each step it sleeps for eight times as long, but for at most a tenth of a second. It takes about a
-ninth of the interpreter's time. While a save is urgent (replica/snapshots.py), it does not sleep. (A process made by
-fork() could not write the state instead: a lock that another thread held at the fork would stay locked there.)
+ninth of the interpreter's time. While a save is urgent (replica/snapshots.py), or memory or disk space is short, it
+does not sleep. (A process made by fork() could not write the state instead: a lock that another thread held at the fork
+would stay locked there.)
 """
 
 from __future__ import annotations
@@ -40,8 +41,11 @@ class SnapshotThread:
         submit: Callable[[SnapshotSaved | SnapshotFailed], None],
         fail: Callable[[BaseException], None],
         sleep: Callable[[float], object] | None = None,
+        must_hurry: Callable[[], bool] = bool,
     ) -> None:
-        """`submit` gets the result of a save. `fail` gets an exception that has to stop the node."""
+        """`submit` gets the result of a save. `fail` gets an exception that has to stop the node. `must_hurry` says
+        whether memory or disk space is so short that no job may pause."""
+        self._must_hurry = must_hurry
         self._storage = storage
         self._submit = submit
         self._fail = fail
@@ -97,7 +101,7 @@ class SnapshotThread:
                 next(steps)
                 if self._stopped.is_set():
                     give_up()
-                elif (save := self._unfinished) is None or not save.is_urgent:
+                elif ((save := self._unfinished) is None or not save.is_urgent) and not self._must_hurry():
                     self._sleep(pause_after(time.perf_counter() - began))
         except StopIteration as end:
             result: _T = end.value

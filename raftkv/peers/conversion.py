@@ -8,8 +8,13 @@ acknowledgements have neither a round nor an index, so they have no effect.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
+from raftkv.config.budget import Budget
 from raftkv.peers.append_format import append_request_from_wire, encode_request
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.messages import (
@@ -158,10 +163,15 @@ def _check_position(position: LogPosition) -> None:
 
 
 def reply_to_wire(
-    reply: Reply, incarnation: bytes = b"", joined: int = 0, wants_commits: bool = False, wall_clock_ms: int = 0
+    reply: Reply,
+    incarnation: bytes = b"",
+    joined: int = 0,
+    wants_commits: bool = False,
+    wall_clock_ms: int = 0,
+    budget: bytes = b"",
 ) -> WireReply:
     """`incarnation` is the random id of the replying member's data directory, and `joined` the index of the entry that
-    added the member."""
+    added the member. `budget` is the result of `encode_budget`."""
     if isinstance(reply, AppendEntriesReply):
         return wire.AppendEntriesReply(
             term=reply.term,
@@ -181,6 +191,7 @@ def reply_to_wire(
             has_resigned=reply.has_resigned,
             backlog_ms=reply.backlog_ms,
             sync_us=reply.sync_us,
+            budget=budget,
         )
     if isinstance(reply, TimeoutNowReply):
         return wire.TimeoutNowReply(term=reply.term, accepted=reply.accepted)
@@ -235,3 +246,20 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
         incarnation=reply.incarnation,
         joined=reply.joined,
     )
+
+
+def encode_budget(budget: Budget | None) -> bytes:
+    """Encode a member's budget once for many replies. None: the member has not measured its machine yet."""
+    message = wire.Budget(is_pending=True) if budget is None else wire.Budget(**budget._asdict())
+    return message.SerializeToString()
+
+
+def decode_budgets(reports: Mapping[int, bytes]) -> dict[int, Budget | None]:
+    """Decode the field `budget` of each peer's latest reply, as `fit_limits` takes them. A peer that has not measured
+    its machine yet is left out."""
+    budgets: dict[int, Budget | None] = {peer: None for peer, data in reports.items() if not data}
+    for peer in reports.keys() - budgets.keys():
+        with suppress(DecodeError):
+            if not (found := wire.Budget.FromString(reports[peer])).is_pending:
+                budgets[peer] = Budget(found.memory, found.disk, found.recent_disk, found.snapshot)
+    return budgets

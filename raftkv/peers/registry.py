@@ -18,6 +18,8 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, pairwise
 
+from raftkv.config.budget import Budget
+from raftkv.peers.conversion import decode_budgets
 from raftkv.peers.membership import Membership, members_to_wire
 from raftkv.peers.sender import PeerSender
 from raftkv.protocol.addresses import canonical, is_numeric
@@ -289,6 +291,13 @@ class PeerRegistry:
         """Peer -> the version of the state machine in its latest reply, if there was one."""
         peers, senders = self.membership.addresses, self.senders_in_use
         return {peer: each.state_version for peer, each in senders.items() if peer in peers and each.state_version}
+
+    def reported_budgets(self) -> dict[int, Budget | None]:
+        """Peer -> the budget in its latest reply, as in `decode_budgets`."""
+        peers, senders = self.membership.addresses, self.senders_in_use
+        return decode_budgets(
+            {id: each.budget for id, each in senders.items() if id in peers and each.budget is not None}
+        )
 
     def sender(self, peer: int) -> PeerSender | None:
         """The sender to a peer; None if its address is not known. Until a peer that moves has responded at its new

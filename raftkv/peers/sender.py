@@ -190,6 +190,8 @@ class PeerSender:
         self._version_term = 0
         """The term of that reply."""
         self._needed_version = needed_version
+        self.budget: bytes | None = None
+        """The field `budget` of the peer's last reply; None if there was none."""
         self.wall_clock = PeerClock()
         self._asked_for_vote = 0, 0.0
         """The latest term in which the peer was asked for its vote, and when it was first asked."""
@@ -428,6 +430,7 @@ class PeerSender:
         else:
             self.round_trips.add(now - sent_at)
         self.state_version, self._version_term = reply.state_version, reply.term
+        self.budget = reply.budget
         if 0 < self.state_version < OLDEST_PEER_VERSION:
             self._interrupted(appends.path, OLD_REPLY, appends.path.interruptions)
             return

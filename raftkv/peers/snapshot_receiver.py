@@ -5,11 +5,15 @@ decodes the whole file. It does this without the replica's lock, under which the
 responds to heartbeats. Then it passes the leader's message to the Raft algorithm. If the algorithm still needs the
 snapshot, the replica installs the file and the decoded state in one step.
 
+If the memory can't hold two states, the thread only checks the file. The replica then installs the file, and the
+process restarts to load it, before it has acknowledged the snapshot.
+
 An interrupted transfer, a damaged file or a full disk is noticed before the installation, so it does not stop the node.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -24,16 +28,23 @@ from raftkv.peers.snapshot_protocol import (
     install_reply_to_wire,
 )
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply, Reply
+from raftkv.raft.types import SnapshotMeta
 from raftkv.replica.inputs import Input, SnapshotReceived
 from raftkv.replica.replica import ReplicaStatus
+from raftkv.replica.saving import MOST_COUNTED_PER_BYTE, counted_size
+from raftkv.replica.snapshots import Snapshots
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
-from raftkv.state.snapshot_format import decode
-from raftkv.storage.interface import SnapshotWriter, StorageError
+from raftkv.state.machine import FrozenState
+from raftkv.state.snapshot_format import Contents, check, decode
+from raftkv.storage.interface import SnapshotContent, SnapshotWriter, StorageError
 from raftkv.wire import raft_pb2 as wire
 
 _INSTALL_TIMEOUT: Final = 60.0
 """Seconds that the replica may take to install a snapshot that is durable."""
+_SPACE_TIMEOUT: Final = 4.0
+"""Seconds for which an offer waits for disk space. The leader tolerates a little more silence, and then tries again."""
+_SPACE_POLL: Final = 0.05
 
 
 class ReceiverHost(Protocol):
@@ -53,7 +64,13 @@ class SnapshotReceiver:
         host: ReceiverHost,
         incoming: IncomingSnapshot,
         note: Callable[[str], None],
+        own: Snapshots | None = None,
+        can_restart: bool = False,
     ) -> None:
+        """`own` are this member's own snapshots, which share the memory and the disk. `can_restart`: the process starts
+        itself again after `MustRestart`."""
+        self._own = own
+        self._can_restart = can_restart
         self._host = host
         self._incoming = incoming
         self._note = note
@@ -82,6 +99,7 @@ class SnapshotReceiver:
             yield self._final(wait(_INSTALL_TIMEOUT))
             return
         try:
+            self._make_space(offer.size)
             stream, arrived = self._incoming.open(offer)
             if not arrived:
                 self._note(f"gets a snapshot of {offer.size:,} bytes from node {offer.message.sender}")
@@ -100,17 +118,42 @@ class SnapshotReceiver:
         except StorageError as error:
             self._note(f"can't take in a snapshot: {error}")
             raise RpcError(StatusCode.RESOURCE_EXHAUSTED, str(error)) from None
+        finally:
+            if self._own is not None:
+                self._own.room.incoming_bytes = 0
+
+    def _make_space(self, size: int) -> None:
+        """On a small disk, let a save of this member end first, which frees the space of its log. If the leader's
+        snapshot did not fit, the leader would wait for a minute. Raises TransferAborted."""
+        if self._own is None:
+            return
+        self._own.room.incoming_bytes = size
+        deadline = time.monotonic() + _SPACE_TIMEOUT
+        while self._own.is_making_space:
+            if self._closed or time.monotonic() > deadline:
+                raise TransferAborted("its disk has no space for it until its own save has ended")
+            time.sleep(_SPACE_POLL)
+
+    def _must_restart_for(self, size: int) -> bool:
+        return self._can_restart and self._own is not None and self._own.room.must_restart_for(size)
 
     def _finish(self, stream: int, message: InstallSnapshot) -> SnapshotReceived:
         writer = self._incoming.finish(stream)
         try:
-            meta, state = decode(_StoppableReader(writer, lambda: self._closed))
+            meta, state = self._read(_StoppableReader(writer, lambda: self._closed))
             if meta != message.snapshot:
                 raise StorageError(f"{writer.name}: holds the state after {meta.last}, not {message.snapshot.last}")
         except BaseException:
             writer.discard()
             raise
         return SnapshotReceived(message, writer, state)
+
+    def _read(self, file: SnapshotContent) -> tuple[SnapshotMeta, FrozenState | Contents]:
+        if self._must_restart_for(MOST_COUNTED_PER_BYTE * file.size):  # else the file need not be read twice
+            contents = check(file)
+            if self._must_restart_for(counted_size(contents)):
+                return contents.meta, contents
+        return decode(file)
 
     def _final(self, reply: Reply | None) -> wire.InstallSnapshotReply:
         if not isinstance(reply, InstallSnapshotReply):

@@ -85,7 +85,23 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             GAUGE, "raftkv_state_bytes, plus raftkv_history_bytes if DB_SIZE_WITH_HISTORY is on, as in raftkv-etcd."
         ),
         "etcd_server_quota_backend_bytes": Row(
-            GAUGE, "The limit on the size of all keys and values (MAX_STATE_BYTES), or 0 if there is no limit."
+            GAUGE,
+            "The limit on the size of all keys and values, or 0 if there is no limit. It is MAX_STATE_BYTES, or less "
+            "on small machines.",
+        ),
+        "raftkv_state_limited_by": Row(
+            GAUGE,
+            "On the leader: 1 for each voter whose memory or disk keeps that limit from being higher. There are no "
+            "samples if a majority has room for a higher MAX_STATE_BYTES.",
+            labels="member resource",
+        ),
+        "raftkv_history_limited_by": Row(
+            GAUGE, "The same for the limit of the history, MAX_HISTORY_BYTES.", labels="member resource"
+        ),
+        "raftkv_member_too_small": Row(
+            GAUGE,
+            "On the leader: 1 for each member whose memory or disk is too small for the present keys and history.",
+            labels="member resource",
         ),
         "etcd_debugging_mvcc_current_revision": Row(GAUGE, "The revision, as etcd's API shows it."),
         "etcd_debugging_mvcc_compact_revision": Row(

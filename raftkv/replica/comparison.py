@@ -76,6 +76,8 @@ NO_REPLY: Final = HashReply()
 class HashJob:
     state: FrozenState
     began_at: float
+    progress: float = 0.0
+    """The fraction of the keys that are hashed. The driver sets this."""
 
 
 class ComparisonDriver(Protocol):
@@ -169,6 +171,9 @@ class Comparison:
     @property
     def _slack(self) -> int:
         return min(int(self._retry_after / _FIRST_RETRY), _MAX_SLACK) or 1
+
+    def _progress(self) -> float:
+        return 0.0 if self._job is None else self._job.progress
 
     def tick(self, now: float) -> None:
         """Call this every TICK seconds."""
@@ -281,7 +286,7 @@ class Comparison:
         if not has_partner or self._job or self._hash:
             return
         replica.awaited_index = self._index
-        if replica.machine.applied_index == self._index and (state := replica.snapshots.lend()):
+        if replica.machine.applied_index == self._index and (state := replica.snapshots.lend(self._progress)):
             self._job = HashJob(state, self._now)
             self._driver.compute(self._job)
 

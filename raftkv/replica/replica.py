@@ -29,6 +29,7 @@ from raftkv.replica.inputs import (
     Applied,
     ConfigurationChange,
     FollowerWaits,
+    Housekeeping,
     Input,
     LocalQuery,
     NotLeader,
@@ -54,9 +55,10 @@ from raftkv.replica.saving import Saver, SnapshotFailed, SnapshotSaved
 from raftkv.replica.snapshots import SnapshotPolicy, Snapshots
 from raftkv.replica.timekeeper import ReadAfterExpiry, Timekeeper, WallClocks
 from raftkv.state.machine import StateMachine
+from raftkv.state.snapshot_format import Contents
 from raftkv.state.store import Found
 from raftkv.state.term_starts import has_another_term_at, show_two_leaders
-from raftkv.storage.interface import LogStorage
+from raftkv.storage.interface import LogStorage, MustRestart
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +174,7 @@ class Replica:
         """Received snapshots. The next Ready says which of them to install."""
         self._saved: list[SnapshotSaved] = []
         """This member's own snapshots, which the next round adopts."""
+        self._wants_housekeeping = False
         self._next_token = 1
         self._transfer: TransferRequest | None = None
         """The leadership transfer in progress, with the target that the algorithm has chosen."""
@@ -244,6 +247,9 @@ class Replica:
             is_more = self.raft.has_ready()
         if self.raft.is_sync_deferred or self._saved:
             return True
+        if self._wants_housekeeping:
+            self._wants_housekeeping = False
+            self._snapshots.keep_house(now)
         if self._damage.is_pending:
             is_more = self._snapshots.repair(now) or is_more
         return is_more or (bool(self._snapshots.requests) and self._snapshots.work_for_requests(now))
@@ -297,6 +303,9 @@ class Replica:
         for token in self.raft.release_reads():
             self._serve(self._readers.pop(token))
 
+    def _process_housekeeping(self, item: Housekeeping, now: float) -> None:
+        self._wants_housekeeping = True  # not now: another input of this round may have begun to replace the log
+
     def _process_saved(self, item: SnapshotSaved, now: float) -> None:
         if self.raft.disk_speed.is_slow:
             # Adopting takes five syncs. Reads under the lease go on meanwhile only if this round's commits are applied.
@@ -306,8 +315,8 @@ class Replica:
 
     def _process_snapshot(self, item: SnapshotReceived, now: float) -> None:
         log, state = self.raft.log, item.state
-        committed = log.position(log.committed_index)
-        lacks_committed = committed.index <= state.applied_index and has_another_term_at(state.term_starts, committed)
+        committed, last = log.position(log.committed_index), item.message.snapshot.last.index
+        lacks_committed = committed.index <= last and has_another_term_at(state.term_starts, committed)
         if lacks_committed or show_two_leaders(self.machine.term_starts, state.term_starts):
             raise Diverged(log.committed_index)
         self._received.append(item)
@@ -450,6 +459,9 @@ class Replica:
             )
         self._received.remove(received)
         self._storage.install_snapshot(snapshot, received.writer)
+        if isinstance(received.state, Contents):
+            # The reply has not been sent, so this is like a crash at this point.
+            raise MustRestart("has stored the leader's snapshot, and lacks the memory to load it beside its old state")
         self.machine.restore(received.state)
         self._snapshots.installed()
         self._state_replaced()
@@ -569,6 +581,7 @@ _PROCESSED_BY: Final[dict[type[Input], Callable[[Replica, Any, float], None]]] =
     SeemsStopped: lambda replica, item, now: replica.raft.seems_stopped(item.peer, now),
     Paused: lambda replica, item, now: replica.raft.was_paused(item.seconds, now),
     Wake: lambda replica, item, now: None,
+    Housekeeping: Replica._process_housekeeping,
     SnapshotReceived: Replica._process_snapshot,
     SnapshotRequest: lambda replica, item, now: replica._snapshots.request(item),
     SnapshotSaved: Replica._process_saved,

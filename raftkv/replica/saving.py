@@ -8,12 +8,24 @@ from typing import Final, Protocol
 
 from raftkv.raft.types import SnapshotMeta
 from raftkv.state.machine import FrozenState, StateMachine
-from raftkv.state.snapshot_format import decode, encode
+from raftkv.state.snapshot_format import Contents, decode, encode
 from raftkv.storage.interface import Damaged, LogStorage, SnapshotWriter, StorageError
 
-_KEY_SAVING: Final = 128
+KEY_SAVING: Final = 128
 _CHANGE_SAVING: Final = 96
 """About how many bytes less a key and a change take in the file than `state_bytes` and `History.size` count."""
+MOST_COUNTED_PER_BYTE: Final = 5
+"""No state counts more bytes than this for each byte of its file, however short its keys and values are."""
+
+
+def expected_size(state_bytes: int, keys: int, changes: int, history_bytes: int) -> int:
+    """Estimate the size of a snapshot of so many keys and changes, which count so many bytes."""
+    return max(state_bytes + history_bytes - KEY_SAVING * keys - _CHANGE_SAVING * changes, 1)
+
+
+def counted_size(contents: Contents) -> int:
+    """Estimate how many bytes the keys and the history of a snapshot count once they are loaded."""
+    return contents.size + KEY_SAVING * contents.keys + _CHANGE_SAVING * contents.changes
 
 
 @dataclass(eq=False, slots=True)
@@ -30,8 +42,13 @@ class Save:
 
     def __post_init__(self) -> None:
         state = self.state
-        overhead = _KEY_SAVING * len(state.records) + _CHANGE_SAVING * len(state.history)
-        self.expected_bytes = max(state.state_bytes + state.history.size - overhead, 1)
+        self.expected_bytes = expected_size(
+            state.state_bytes, len(state.records), len(state.history), state.history.size
+        )
+
+    def progress(self) -> float:
+        """The fraction of the file that is written."""
+        return min(self.written_bytes / self.expected_bytes, 1.0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,10 +9,12 @@ The logs of all members grow alike, so all members would save at the same time. 
 would have to wait. But a quorum is enough to commit an entry, so the members take turns: the first save of each member
 is due at its own fraction of these limits, and the later ones keep the distance.
 
-A save also begins when the snapshot or a segment of the log is found damaged: the new snapshot replaces that file.
+A save also begins in three other cases. If the snapshot or a segment of the log is found damaged, the new snapshot
+replaces that file. If the disk is short, the save has to free the log's space while a snapshot still fits. And if the
+state has shrunk a lot, a restart would need the memory of the former state.
 
 A save is slow, so that clients hardly notice it. It is *urgent* while a backup waits for it, and while it falls behind
-the writes: until it ends, the frozen state keeps every value in memory that they replace.
+the writes: until it ends, the frozen state keeps every value in memory that they replace (room.py).
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from raftkv.raft.member import Leader
 from raftkv.raft.tracker.progress import ProgressState
 from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, SnapshotMeta, payload_bytes
 from raftkv.replica.inputs import SnapshotRequest
+from raftkv.replica.room import LEAST_ROOM, Room
 from raftkv.replica.saving import Save, Saver, SnapshotFailed, SnapshotSaved, short_reason
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import meta_of
@@ -50,6 +53,10 @@ _MERGED_EACH_SECOND: Final = 100_000
 time. A read of a large range copies all keys, which takes several times as long while some are not merged."""
 _LEAST_ALLOWANCE: Final = 128 << 20
 """A save should end before the log has grown by a quarter of the state, or by this many bytes if that is more."""
+_LEAST_SHRINKAGE: Final = 32 << 20
+"""A save is due if the state has been larger since the last one by half of its size, plus this many bytes."""
+_SPACE_CHECK_BYTES: Final = 1 << 20
+"""The rounds check for a lack of space whenever the log has grown by this much."""
 _APPLY_TIMEOUT: Final = 5.0
 """Seconds for which a member waits until the entries of a damaged segment are applied. The newest ones never are while
 clients write."""
@@ -117,6 +124,13 @@ class Snapshots:
         """How many snapshots this member has saved since its start. Any thread may read this."""
         self.failed_count = 0
         """The same for the attempts that have failed."""
+        self.room = Room(machine)
+        self._check_space_at = 0
+        """The value of `Room.logged_bytes` at which a round next checks whether a save is due for space."""
+        self._largest_size = max(self._size, storage.snapshot_bytes)
+        """The largest size of the keys and the history that a restart would reach."""
+        self._lacked_space = False
+        """Whether the last save has failed, and was not expected to fit on the disk."""
 
     @property
     def unsaved_bytes(self) -> int:
@@ -124,8 +138,13 @@ class Snapshots:
         return self._growth
 
     @property
+    def _size(self) -> int:
+        return self._machine.state_bytes + self._machine.history.size
+
+    @property
     def _saved_index(self) -> int:
-        return self._storage.snapshot.last.index if self._storage.snapshot else 0
+        snapshot = self._storage.snapshot
+        return snapshot.last.index if snapshot else 0
 
     def after_round(self, applied: Sequence[Entry], now: float) -> None:
         """Merge some keys, or begin a save if one is due. `applied` are the entries that the round has applied."""
@@ -133,9 +152,37 @@ class Snapshots:
             return
         growth = payload_bytes(applied) + _ENTRY_BYTES * len(applied)
         self._growth += growth
+        self.room.logged_bytes += growth
+        self._largest_size = max(self._largest_size, self._size)
         self._merge_or_save(growth, now)
         if self._save is not None and self._save.state.state_bytes > _LEAST_ALLOWANCE and not self.requests:
             self._save.is_urgent = self._is_behind(self._save)
+
+    @property
+    def needs_housekeeping(self) -> bool:
+        """Whether a merge or a save may be due that no applied entry would begin. A single node without writes has no
+        rounds, and the free disk space changes without them. Safe from any thread."""
+        if self.room.is_frozen:
+            return False
+        return not self._machine.can_freeze or self._is_due_for_space() or self._may_retry
+
+    @property
+    def is_making_space(self) -> bool:
+        """Whether the leader's snapshot has to wait for a save that is in progress or due. Safe from any thread."""
+        room = self.room
+        if self._save is not None:
+            return not room.fits_incoming(beside=room.snapshot_size)
+        return not room.fits_incoming(beside=0) and self._is_due_for_space()
+
+    @property
+    def _may_retry(self) -> bool:
+        """Whether a save that has failed for lack of space would fit now."""
+        return self._lacked_space and self.room.fits_snapshot
+
+    def keep_house(self, now: float) -> None:
+        """Merge some keys, or begin a save if one is due."""
+        self._check_space_at = 0
+        self._merge_or_save(0, now)
 
     def _is_behind(self, save: Save) -> bool:
         allowance = max(save.state.state_bytes // 4, _LEAST_ALLOWANCE)
@@ -152,17 +199,24 @@ class Snapshots:
         """Merge some keys, or begin a save if one is due. `growth` is the size of the entries that the round has
         applied. Returns whether a save has begun."""
         self._is_idle, is_held = False, now < self._held_until
+        if self._may_retry:
+            self._lacked_space = False
+            self._not_before = min(self._not_before, now)
         if not self._machine.can_freeze:  # a save is in progress, or its merge has not ended
             written, self._revision = self._machine.revision - self._revision, self._machine.revision
             due, self._merged_at = int((now - self._merged_at) * _MERGED_EACH_SECOND), now
             count = _MERGED_EACH_ROUND + max(written, growth // _BYTES_PER_KEY)
             is_urgent = is_held or self.requests or self._storage.damage.needs_snapshot
+            is_urgent = is_urgent or self.room.is_memory_short or self.room.is_disk_short
             self._machine.merge(_MERGED_AT_ONCE if is_urgent else max(count, min(due, _MERGED_AT_ONCE)))
         elif self.requests or (now >= self._not_before and self._is_due(_MOST_HELD_BACK if is_held else 1)):
             state = self._machine.freeze()
             configuration = self._raft.log.configurations.at(self._machine.applied_index)
             self._save = Save(state, meta_of(state, encode_configuration(configuration)))
             self._growth_in_save = self._growth
+            self._lacked_space = False
+            self._save.expected_bytes += self.room.long_key_bytes
+            self._note_freeze(self._save.progress)
             self._hurry_for_requests()
             self._saver.save(self._save)
             return True
@@ -170,20 +224,27 @@ class Snapshots:
             self._is_idle = now >= self._not_before and not is_held
         return False
 
+    def _note_freeze(self, progress: Callable[[], float]) -> None:
+        applied = self._machine.applied_index
+        self.room.freeze(progress, self._storage.log_bytes(applied + 1) if applied < self._storage.last_index() else 0)
+
     def hold_back(self, until: float) -> None:
         """Get ready for `lend`: merge quickly, and put off a regular save until then, or until `take_back`."""
         self._held_until = until
 
-    def lend(self) -> FrozenState | None:
-        """Freeze the state for another reader; None if it is in use. No save begins until `take_back`."""
+    def lend(self, progress: Callable[[], float] = float) -> FrozenState | None:
+        """Freeze the state for another reader; None if it is in use. No save begins until `take_back`. `progress` is as
+        for `Room.freeze`."""
         if not self._machine.can_freeze:
             return None
         self._is_lent = True
+        self._note_freeze(progress)
         return self._machine.freeze()
 
     def take_back(self) -> None:
         self._is_lent = self._is_idle = False
         self._held_until = 0.0
+        self.room.thaw()
         self._machine.thaw()
 
     # ---- damaged files -----------------------------------------------------------------------------------------------
@@ -264,7 +325,26 @@ class Snapshots:
         growth = fraction * max(policy.log_bytes, self._storage.snapshot_bytes)
         if self._storage.damage.needs_snapshot:
             return self._can_repair()
+        room = self.room
+        if room.logged_bytes >= self._check_space_at:
+            self._check_space_at = room.logged_bytes + _SPACE_CHECK_BYTES
+            if self._is_due_for_space():
+                return True
+        if room.incoming_bytes and room.fits_incoming(beside=0) and not room.fits_incoming(room.snapshot_size):
+            return False  # the leader's snapshot needs the space, and will replace the log anyway
         return entries > 0 and (self._growth >= growth or entries >= fraction * policy.log_entries)
+
+    def _is_due_for_space(self) -> bool:
+        """Whether to save before the log has reached its limit, because the disk is short or the state has shrunk."""
+        if self._machine.applied_index <= self._saved_index:
+            return False
+        room = self.room
+        is_short = room.is_disk_short or not room.fits_incoming(beside=0)
+        return (is_short and self._growth >= LEAST_ROOM and room.fits_snapshot) or self._has_shrunk()
+
+    def _has_shrunk(self) -> bool:
+        """Whether a restart would need much more memory than the state takes now."""
+        return self._largest_size > 1.5 * self._size + _LEAST_SHRINKAGE
 
     def _grows_with_others(self) -> bool:
         """Whether a save of this member may be due at the same time as those of others, because their logs grow from
@@ -300,6 +380,10 @@ class Snapshots:
         self._saver.clean()
         saved = f"its state after entry {meta.last.index}, in {self._storage.snapshot_bytes} bytes"
         self._note(f"has saved {saved}; its log begins with entry {self._storage.first_index()}")
+        had_shrunk, frozen = self._has_shrunk(), result.save.state
+        self._largest_size = max(frozen.state_bytes + frozen.history.size, self._size)
+        if had_shrunk and not self._has_shrunk():
+            self._note("has shrunk its files, so a restart needs less memory")
         self._serve_requests()
 
     def failed(self, result: SnapshotFailed, now: float) -> None:
@@ -307,6 +391,7 @@ class Snapshots:
             return
         self._end_save()
         self.failed_count += 1
+        self._lacked_space = result.save.expected_bytes + LEAST_ROOM > self.room.free_disk
         self._not_before = now + self._retry_after
         # If the save was only for `requests`, it is not tried again.
         retry = f"; tries again in {self._retry_after:g} s" if self._is_due() else ""
@@ -320,11 +405,14 @@ class Snapshots:
             self._save.is_needed = False
             self._save = None
         self._growth, self._is_lent = 0, False
+        self._largest_size = self._size
+        self.room.thaw()
         self._saver.clean()
         self._serve_requests()
 
     def _end_save(self) -> None:
         self._save = None
+        self.room.thaw()
         self._machine.thaw()
 
     def _keep_from(self, meta: SnapshotMeta, snapshot_bytes: int) -> int:
@@ -332,10 +420,11 @@ class Snapshots:
 
         A follower that gets a snapshot needs the entries after it. If they were deleted before the snapshot has
         arrived, the follower would need another one, and so on. But if these entries are more than twice as large as
-        the snapshot, it is cheaper to send another snapshot.
+        the snapshot, it is cheaper to send another snapshot. On a small disk, the next snapshot needs the space more.
         """
-        kept_bytes = self._policy.kept_log_bytes
-        most_kept = self._storage.tail(max(kept_bytes, 2 * snapshot_bytes))
+        spare_bytes = max(self.room.free_disk - snapshot_bytes, 0.0) / 2
+        kept_bytes = int(min(self._policy.kept_log_bytes, spare_bytes))
+        most_kept = self._storage.tail(max(kept_bytes, int(min(2 * snapshot_bytes, spare_bytes))))
         return min(self._storage.tail(kept_bytes), max(self._needed_from(), most_kept), meta.last.index + 1)
 
     def _needed_from(self) -> int:

@@ -61,6 +61,10 @@ class ServiceLimits(SizeLimits):
     """FOUNDING = init."""
     slow_request: float = 0.0
     """A request that takes so long is logged; 0: none."""
+    default_state_bytes: int = 0
+    default_history_bytes: int = 0
+    """The defaults of MAX_STATE_BYTES and MAX_HISTORY_BYTES, or 0 for one that is set. A limit in force below such a
+    default was lowered to fit the machines."""
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises

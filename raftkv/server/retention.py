@@ -47,16 +47,19 @@ class Retention:
         seconds: float,
         min_bytes: int,
         revisions: int = 0,
+        default_limit: int = 0,
     ) -> None:
         """`read` calls a function under the replica's lock. `compact` proposes a compaction, which may fail silently.
         Revisions are kept for `seconds` (0: for ever), and beyond that as far as they fit into `min_bytes`. With
-        `revisions`, all but so many are dropped at intervals, whatever their age."""
+        `revisions`, all but so many are dropped at intervals, whatever their age. `default_limit` is as in
+        `ServiceLimits.default_history_bytes`."""
         self._machine = machine
         self._read = read
         self._compact = compact
         self._seconds = seconds
         self._min_bytes = min_bytes
         self._revisions = revisions
+        self._default_limit = default_limit
         self._counted_at: float | None = None
         self._samples: list[_Sample] = []
         """Only the first may be older than the retention time. Other threads read the list, so it is replaced."""
@@ -110,7 +113,10 @@ class Retention:
     def _limit_long_keys(self) -> None:
         """The size of the history leaves out the keys, which could take several times its memory."""
         history, (_, limit) = self._machine.history, self._machine.history_limits
-        if self._min_bytes < limit and (revision := history.revision_within_memory(limit)) > history.compacted:
+        is_lowered = 0 < limit < self._default_limit
+        if (self._min_bytes < limit or is_lowered) and (
+            revision := history.revision_within_memory(limit)
+        ) > history.compacted:
             self._cut_at = revision
             self._compact(revision)
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeVar
 
+from raftkv.config.fitted_limits import FittedLimits
 from raftkv.protocol.checks import ENCODING_BYTES
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import RequestKind, request_operation
@@ -66,8 +67,10 @@ class Server:
         needs_proof: Callable[[], bool] = lambda: False,
         profile: Profile = DEFAULT_PROFILE,
         pending_handshakes: Callable[[], int] = lambda: 0,
+        fitted: Callable[[], FittedLimits] = FittedLimits,
     ) -> None:
-        """For `needs_proof` see `Callers`. `profile` is that of this member."""
+        """For `needs_proof` see `Callers`. `profile` is that of this member. `fitted` returns what this member knows
+        of the limits that fit the machines."""
         self.host = host
         self.limits = limits
         self.timeout = timeout = 5.0 + 2 * election_timeout
@@ -104,15 +107,22 @@ class Server:
             WatchLimit(limits.max_watches, limits.share_per_address, limits.max_unsent_bytes // 2),
         )
         self.leases = LeaseService(
-            self.backend, self.kv, self.callers, self.link, self.read_locally, election_timeout, pending_handshakes
+            self.backend,
+            self.kv,
+            self.callers,
+            self.link,
+            self.read_locally,
+            election_timeout,
+            pending_handshakes,
+            fitted,
         )
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
         self.waits = Waits(self.backend)
         self.traffic = Traffic(machine, limits.slow_request)
         self.holders = Holders(self.backend, self.traffic.clients)
         self.queues = Queues(self.backend, self.traffic.clients)
-        self.space = Space(self.backend, self.sorter, self.read_locally)
         self.many_keys = ManyKeys(self.backend, run_in_background, limits.max_batch_operations)
+        self.space = Space(self.backend, self.sorter, self.read_locally, fitted, limits.default_state_bytes)
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
@@ -126,6 +136,7 @@ class Server:
             limits.history_retention,
             limits.min_history_bytes,
             limits.compaction_revisions,
+            limits.default_history_bytes,
         )
         self._revision = -1
         """The last revision for which the watches were notified."""
@@ -172,6 +183,9 @@ class Server:
             self._write_once(request_operation(RequestKind.ALARM, request))
 
     def _raise_nospace_alarm(self, done: Callable[[object], None]) -> None:
+        if self._machine.max_state_bytes < self.limits.default_state_bytes:
+            done(None)  # a lowered limit rises by itself, but the alarm would last until an operator disarms it
+            return
         request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=self.host.member_id, alarm=rpc.NOSPACE)
         self._write_as_member(request_operation(RequestKind.ALARM, request), done)
 

@@ -1,16 +1,21 @@
-"""Tells callers what takes the space of the store, and logs when the store or a quota is full."""
+"""Tells callers what takes the space of the store and why it is full, and logs when the store or a quota is full."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from threading import BoundedSemaphore
 from typing import Final, NamedTuple
 
+from raftkv.config.fitted_limits import FittedLimits
+from raftkv.protocol.errors import NO_SPACE
 from raftkv.protocol.key_ranges import prefix_bounds, prefix_range, quoted
+from raftkv.protocol.operations import NO_SPACE_TEXT, Result, Status
+from raftkv.protocol.shortages import describe_shortage, shortage_fix
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
@@ -39,6 +44,9 @@ _SCANNED_PER_LOOKUP: Final = 4
 """Finding a key's record through the index takes as long as passing over this many records."""
 _RELIEVED: Final = 0.8
 """A limit is logged again only after the size has fallen to this part of what it was."""
+_NO_SPACE: Final = Result(Status.NO_SPACE)
+_FAILED_FOR_SPACE: Final = Result(Status.FAILED, NO_SPACE.number)
+_status_of: Final = attrgetter("status")
 
 _Items = Iterator[tuple[bytes, bytes]]
 """Keys and their records."""
@@ -60,7 +68,17 @@ def _copy_index(machine: StateMachine, start: bytes, end: bytes | None) -> Sorte
 
 
 class Space:
-    def __init__(self, backend: Backend, sorter: Sorter, read_locally: ReadLocally) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        sorter: Sorter,
+        read_locally: ReadLocally,
+        fitted: Callable[[], FittedLimits],
+        default_limit: int,
+    ) -> None:
+        """For `fitted` see `Server`. `default_limit` is `ServiceLimits.default_state_bytes`."""
+        self._fitted = fitted
+        self._default_limit = default_limit
         self._sorter = sorter
         self._read_locally = read_locally
         self._backend = backend
@@ -162,6 +180,35 @@ class Space:
             response.parts.add(name=part.name, keys=part.keys, size=part.size)
         return response
 
+    def why_full(self) -> str:
+        """The error for a write that does not fit into the store. It advises a higher limit only if that would fit."""
+        if not (shortage := self._shortage()):
+            return NO_SPACE_TEXT
+        size = show_bytes(self._machine.max_state_bytes)
+        problem = f"the store is full ({size}, all that fits {describe_shortage(shortage)})"
+        return f"{problem}: delete some keys, or {self._store_fix()}"
+
+    def explain(self, results: Sequence[Result]) -> Sequence[Result]:
+        """Add the text of `why_full` to the results of writes that did not fit, unless clients know it already."""
+        if not self._fitted().state_shortage or max(map(_status_of, results), default=0) < Status.NO_SPACE:
+            return results
+        if self._machine.alarms:  # they cause the same result
+            return results
+        text = self.why_full().encode()
+        unexplained = _NO_SPACE, _FAILED_FOR_SPACE
+        return [Result(each.status, NO_SPACE.number, text) if each in unexplained else each for each in results]
+
+    def _shortage(self) -> Mapping[int, str]:
+        """Only the leader knows the budgets of the other members."""
+        shortage = self._fitted().state_shortage
+        return shortage if shortage and self._backend.host.is_leader else {}
+
+    def _store_fix(self) -> str:
+        is_lowered = self._machine.max_state_bytes < self._default_limit
+        if shortage := self._shortage():
+            return shortage_fix(shortage, "MAX_STATE_BYTES", is_lowered)
+        return "ask DOCTOR what limits the store" if is_lowered else "raise MAX_STATE_BYTES"
+
     def tick(self) -> None:
         """Log each limit that has begun to refuse writes."""
         limits, logged = self._limits(), {}
@@ -175,7 +222,7 @@ class Space:
                     f"the prefix {quoted(prefix)}" if prefix else "the store",
                     show_bytes(size),
                     show_bytes(limit),
-                    f"find the largest keys with USAGE, or raise {'its QUOTA' if prefix else 'MAX_STATE_BYTES'}",
+                    f"find the largest keys with USAGE, or {'raise its QUOTA' if prefix else self._store_fix()}",
                 )
         self._logged, self._refusals = logged, {prefix: refused for prefix, _, _, refused in limits}
 

@@ -82,7 +82,7 @@ class AppendEntriesRequest(_message.Message):
     def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., leader_commit: _Optional[int] = ..., lease_duration: _Optional[int] = ..., round: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., rank: _Optional[int] = ...) -> None: ...
 
 class AppendEntriesReply(_message.Message):
-    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms", "priority", "has_resigned", "backlog_ms", "sync_us")
+    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms", "priority", "has_resigned", "backlog_ms", "sync_us", "budget")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     CONFLICTING_TERM_FIELD_NUMBER: _ClassVar[int]
@@ -100,6 +100,7 @@ class AppendEntriesReply(_message.Message):
     HAS_RESIGNED_FIELD_NUMBER: _ClassVar[int]
     BACKLOG_MS_FIELD_NUMBER: _ClassVar[int]
     SYNC_US_FIELD_NUMBER: _ClassVar[int]
+    BUDGET_FIELD_NUMBER: _ClassVar[int]
     term: int
     success: bool
     conflicting_term: int
@@ -117,7 +118,22 @@ class AppendEntriesReply(_message.Message):
     has_resigned: bool
     backlog_ms: int
     sync_us: int
-    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ..., backlog_ms: _Optional[int] = ..., sync_us: _Optional[int] = ...) -> None: ...
+    budget: bytes
+    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ..., backlog_ms: _Optional[int] = ..., sync_us: _Optional[int] = ..., budget: _Optional[bytes] = ...) -> None: ...
+
+class Budget(_message.Message):
+    __slots__ = ("is_pending", "memory", "disk", "recent_disk", "snapshot")
+    IS_PENDING_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
+    RECENT_DISK_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    is_pending: bool
+    memory: int
+    disk: int
+    recent_disk: int
+    snapshot: int
+    def __init__(self, is_pending: bool = ..., memory: _Optional[int] = ..., disk: _Optional[int] = ..., recent_disk: _Optional[int] = ..., snapshot: _Optional[int] = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
     __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank", "by_operator")
@@ -717,7 +733,7 @@ class Examination(_message.Message):
     def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ...) -> None: ...
 
 class Deployment(_message.Message):
-    __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "correct_port", "memory_bytes", "backup_time")
+    __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "correct_port", "memory_bytes", "backup_time", "is_in_container", "derived_settings")
     MAY_FOUND_FIELD_NUMBER: _ClassVar[int]
     HAS_MEMBER_PORT_FIELD_NUMBER: _ClassVar[int]
     REQUIRES_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
@@ -725,6 +741,8 @@ class Deployment(_message.Message):
     CORRECT_PORT_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     BACKUP_TIME_FIELD_NUMBER: _ClassVar[int]
+    IS_IN_CONTAINER_FIELD_NUMBER: _ClassVar[int]
+    DERIVED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     may_found: bool
     has_member_port: bool
     requires_certificates: bool
@@ -732,7 +750,9 @@ class Deployment(_message.Message):
     correct_port: int
     memory_bytes: int
     backup_time: float
-    def __init__(self, may_found: bool = ..., has_member_port: bool = ..., requires_certificates: bool = ..., member_address: _Optional[str] = ..., correct_port: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., backup_time: _Optional[float] = ...) -> None: ...
+    is_in_container: bool
+    derived_settings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, may_found: bool = ..., has_member_port: bool = ..., requires_certificates: bool = ..., member_address: _Optional[str] = ..., correct_port: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., backup_time: _Optional[float] = ..., is_in_container: bool = ..., derived_settings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("id", "address", "is_learner", "is_wiped", "joined", "disk", "former_addresses", "member_address")

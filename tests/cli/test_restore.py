@@ -20,7 +20,7 @@ import pytest
 from raftkv.cli.admin import CONFIRMATION, main
 from raftkv.cli.program import Failed
 from raftkv.cli.restore import UNFINISHED, make_directory, read_survivor
-from raftkv.node.node import recover
+from raftkv.node.loading import recover
 from raftkv.protocol.operations import Batch, Status, encode_batch
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.configuration import decode_configuration

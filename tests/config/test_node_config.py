@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
+from raftkv.config.fields import is_derived
 from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 
 ROOT = Path(__file__).parents[2]
@@ -35,15 +36,28 @@ def refusal(path: Path, text: str) -> str:
 # ---- The file in the repository --------------------------------------------------------------------------------------
 
 
-def test_the_files_values_are_the_defaults_key_by_key():
-    lines = (ROOT / "config.ini").read_text().splitlines()
-    keys = [line.split(" =")[0] for line in lines if re.match(r"\w+ =", line)]
+DERIVED_KEYS = ["MAX_WAITING_BYTES", "MAX_UNSENT_BYTES", "MAX_STATE_BYTES", "MIN_HISTORY_BYTES", "MAX_HISTORY_BYTES"]
+
+
+def all_set():
+    """The file's text, with the limits set that it has commented out."""
+    return re.sub(rf"(?m)^# (?=({'|'.join(DERIVED_KEYS)}) = \d+$)", "", (ROOT / "config.ini").read_text())
+
+
+def test_the_files_values_are_the_defaults_key_by_key(config_file):
+    keys = [line.split(" =")[0] for line in all_set().splitlines() if re.match(r"\w+ =", line)]
     assert keys == list(EVERY_KEY)
-    assert load_config(ROOT / "config.ini") == NodeConfig()
+    config_file.write_text(all_set())
+    assert load_config(config_file) == load_config(ROOT / "config.ini") == NodeConfig()
+
+
+def test_the_file_leaves_the_limits_to_the_machine():
+    config = load_config(ROOT / "config.ini")
+    assert [key for key in EVERY_KEY if is_derived(getattr(config, key.lower()))] == DERIVED_KEYS
 
 
 def test_every_key_in_the_file_has_a_comment_right_above_it():
-    paragraphs = (ROOT / "config.ini").read_text().split("\n\n")
+    paragraphs = all_set().split("\n\n")
     for key in EVERY_KEY:
         (paragraph,) = [p for p in paragraphs if re.search(rf"^{key} =", p, re.MULTILINE)]
         *comment, setting = paragraph.strip().splitlines()
@@ -55,7 +69,7 @@ def test_every_key_in_the_file_has_a_comment_right_above_it():
 @pytest.mark.parametrize("key", [f.name.upper() for f in dataclasses.fields(NodeConfig) if f.metadata["unit"]])
 def test_the_comment_in_the_file_gives_the_unit(key):
     unit = next(f.metadata["unit"] for f in dataclasses.fields(NodeConfig) if f.name.upper() == key)
-    (paragraph,) = [p for p in (ROOT / "config.ini").read_text().split("\n\n") if f"\n{key} = " in p]
+    (paragraph,) = [p for p in all_set().split("\n\n") if f"\n{key} = " in p]
     assert unit in paragraph.lower()
 
 
@@ -209,7 +223,7 @@ def test_value_that_does_not_parse_is_refused_by_the_keys_name(config_file, text
         expected = {
             "seconds": "a number of seconds, or a time as in 500 ms",
             "bytes": "a whole number of bytes, or a size as in 64 MiB",
-            "": {bool: "on or off", int: "a whole number", float: "a number"}[type(field.default)],
+            "": {bool: "on or off", int: "a whole number", float: "a number"}.get(type(field.default)),
         }.get(field.metadata["unit"], "a whole number")
         assert refusal(config_file, f"{key} = {text}\n") == f"{key} must be {expected}, not {text!r}"
 

@@ -10,7 +10,7 @@ import random
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from raftkv.node.node import recover
+from raftkv.node.loading import recover
 from raftkv.peers.belonging.types import State
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.conversion import request_to_wire

@@ -15,7 +15,8 @@ import grpc
 import pytest
 
 from raftkv.config import NodeConfig
-from raftkv.node.node import NodeRuntime, recover
+from raftkv.node.loading import recover
+from raftkv.node.node import NodeRuntime
 from raftkv.node.settings import listener_limits
 from raftkv.peers.conversion import request_to_wire
 from raftkv.protocol.operations import Batch, Code, Operation, encode_batch, encode_operations

@@ -93,6 +93,7 @@ def test_service_gets_its_limits():
         share_per_address=0.5,
         max_request_bytes=2016,
         max_txn_ops=117,
+        default_state_bytes=0,
     )
 
 

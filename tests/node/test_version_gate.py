@@ -7,6 +7,7 @@ import pytest
 
 from raftkv import Client, NotApplied
 from raftkv.config import NodeConfig
+from raftkv.config.fitted_limits import FittedLimits
 from raftkv.node.settings import SettingsProposer
 from raftkv.peers.registry import PeerRegistry
 from raftkv.protocol.operations import OPERATIONS, Code
@@ -80,5 +81,5 @@ def test_only_a_new_cluster_assumes_a_version(monkeypatch, saw_founding, recorde
     writes, state = [], SimpleNamespace(cluster_version=recorded, revision=revision, history_limits=None)
     membership = SimpleNamespace(me=1, addresses=dict.fromkeys([1, 2, 3]), incarnations={3: NO_INCARNATION})
     host = SimpleNamespace(state=state, membership=membership, delegate=writes.append)
-    SettingsProposer(host, NodeConfig(), b"").propose(lambda: reported, saw_founding)
+    SettingsProposer(host, NodeConfig(), b"").propose(lambda: reported, saw_founding, FittedLimits())
     assert [version for write in writes if (version := decode_version(write.proposal.payload))] == proposed

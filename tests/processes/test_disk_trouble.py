@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +15,7 @@ from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster, unexpected_in, wait_until
 from tests.support.rolling import Writers
 from tests.support.slow_syncs import node_with_slow_syncs
+from tests.support.small_machines import small_disk
 
 needs_strace = pytest.mark.skipif(bool(strace.why_not()), reason=strace.why_not() or "strace is there")
 
@@ -46,20 +46,6 @@ def test_another_member_leads_when_the_leaders_disk_is_too_slow(
     assert not noticed.failed
     cluster.wait_caught_up()
     assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
-
-
-@contextlib.contextmanager
-def small_disk(directory: Path, megabytes: int) -> Iterator[None]:
-    """A small file system in memory. Skips the test where it can't be mounted."""
-    directory.mkdir(mode=0o700, parents=True)
-    mount = ["mount", "-t", "tmpfs", "-o", f"mode=700,size={megabytes}m", "raftkv-test", str(directory)]
-    done = subprocess.run(mount, capture_output=True, text=True, check=False)
-    if done.returncode:
-        pytest.skip(f"needs to mount a file system: {done.stderr.strip()}")
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "-l", str(directory)], check=True)
 
 
 @slow_test

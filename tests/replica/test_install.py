@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
@@ -14,9 +14,11 @@ from raftkv.raft.messages import AppendEntries, InstallSnapshot, InstallSnapshot
 from raftkv.raft.types import ORIGIN, Config, Configuration, Entry, EntryKind, HardState, LogPosition, SnapshotMeta
 from raftkv.replica.inputs import SnapshotReceived
 from raftkv.replica.replica import Replica
+from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.state.machine import StateMachine
-from raftkv.storage.interface import SnapshotWriter, StorageError
+from raftkv.state.snapshot_format import check
+from raftkv.storage.interface import MustRestart, SnapshotWriter, StorageError
 from tests.support.lone_member import at, entries
 from tests.support.lone_replica import ManualSaver
 from tests.support.machines import digest_of
@@ -239,3 +241,24 @@ def test_installed_snapshot_cancels_a_save() -> None:
     assert follower.storage.snapshot.last == at(9, 2)
     assert saver.cleans == 1, "the files that the installed snapshot has replaced"
     assert [save.meta.last.index for save in saver.saves] == [3, 10], "the next save is of the new state"
+
+
+def test_snapshot_that_does_not_fit_into_memory_is_stored_but_not_acknowledged_before_the_restart() -> None:
+    follower = Follower()
+    item = follower.received(9)
+
+    with pytest.raises(MustRestart):
+        follower.run_round(replace(item, state=check(item.writer)), append(at(9, 2), [3]))
+
+    assert follower.events == ["persist term 3", "install 9"]
+    load_snapshot(follower.storage, restarted := StateMachine())
+    assert digest_of(restarted) == digest_of(machine_after([1] * 8 + [2]))
+
+
+def test_snapshot_that_is_not_needed_causes_no_restart() -> None:
+    follower = Follower()
+    item = follower.received(2, last_term=1)
+
+    follower.run_round(replace(item, state=check(item.writer)))
+
+    assert follower.sent == [InstallSnapshotReply(1, 2, 3, success=True, match_index=2)]

@@ -18,10 +18,10 @@ from tests.support.request_machine import SETTINGS, Machine
 class Member:
     """Writes once a second, so revision `n` is that of second `n`."""
 
-    def __init__(self, seconds=100, min_bytes=0, max_changes=10**9, revisions=0):
+    def __init__(self, seconds=100, min_bytes=0, max_changes=10**9, revisions=0, default_limit=0):
         self.machine = Machine(replace(SETTINGS, max_history_changes=max_changes))
         self.retention = Retention(
-            self.machine, lambda read: read(self.machine), self.compact, seconds, min_bytes, revisions
+            self.machine, lambda read: read(self.machine), self.compact, seconds, min_bytes, revisions, default_limit
         )
         self.now = self.compactions = 0
 
@@ -102,6 +102,14 @@ def test_long_keys_count_towards_the_limit_unless_all_that_fits_is_to_be_kept(ke
     member.machine.run(*[Operation(Code.SET, bytes(key_bytes))] * 5000)
     member.run(2)
     assert (len(member.machine.history) < 1000, member.retention.measure().is_cut_short) == (is_cut, is_cut)
+
+
+def test_long_keys_count_towards_a_limit_that_was_lowered_below_the_minimum():
+    member = Member(min_bytes=32 << 20, default_limit=512 << 20)
+    member.run(1)
+    member.machine.run(*[Operation(Code.SET, bytes(1000))] * 5000)
+    member.run(2)
+    assert len(member.machine.history) < 1000
 
 
 def test_compaction_by_a_client_is_not_reported():

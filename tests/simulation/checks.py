@@ -318,7 +318,9 @@ class Checks(LeaderChecks):
         size += sum(_DEADLINE_BYTES - _LEASE_BYTES for record in machine.find_all([*records]) if ttl_of(record))
         if machine.state_bytes != size:
             raise Violation(f"n{member} counts {machine.state_bytes} bytes of state, and has {size}")
-        if 0 < machine.max_state_bytes < size:  # the limit is the same from the beginning on
+        # The limit may have been lowered below the size, but then the state must not grow.
+        self._sizes[machine.applied_index] = size
+        if 0 < machine.max_state_bytes < size > self._sizes.get(machine.applied_index - 1, 0):
             raise Violation(f"n{member}'s state of {size} bytes is larger than {machine.max_state_bytes}")
 
     def _check_executed(self, entry: Entry, machine: StateMachine, revision_before: int) -> None:

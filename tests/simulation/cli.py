@@ -101,8 +101,9 @@ def _special_seeds() -> str:
         (plan.GROUPS_FROM, plan.GROUPS_EVERY, "writes that share a log entry"),
         (plan.LONG_WORK_FROM, plan.LONG_WORK_EVERY, "long work that pauses for heartbeats"),
         (plan.WRITE_PAUSES_FROM, plan.WRITE_PAUSES_EVERY, "leaders that hold writes after a sync"),
+        (plan.SMALL_MACHINES_FROM, plan.SMALL_MACHINES_EVERY, "changing limits, and other effects of small machines"),
     ]
-    lines = (f"  --first {first:<3} --every {every:<2}  {what}" for first, every, what in rows)
+    lines = (f"  --first {first:<4} --every {every:<2}  {what}" for first, every, what in rows)
     return "\n".join(["what only some seeds have:", *lines])
 
 

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 
-from raftkv.node.node import recover
+from raftkv.node.loading import recover
 from raftkv.peers import cluster_identity, registry
 from raftkv.peers.belonging.start import decide_start
 from raftkv.peers.belonging.types import CommandLine, State

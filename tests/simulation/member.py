@@ -62,7 +62,7 @@ from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.server.host import BlockingCaller
 from raftkv.state.hooks import Hooks
 from raftkv.state.term_settings import encode_settings, encode_version
-from raftkv.storage.interface import Identity, StorageError
+from raftkv.storage.interface import Identity, MustRestart, StorageError
 from tests.simulation.calls import WITHOUT_LOCK, Call, Get, Response, describe
 from tests.simulation.checks import Checks
 from tests.simulation.clones import CallBack, Claim
@@ -72,6 +72,7 @@ from tests.simulation.etcd.service import Service
 from tests.simulation.network import Network, Packet
 from tests.simulation.observed_members import incarnation_of
 from tests.simulation.plan import Fault, Plan
+from tests.simulation.small_machines import SmallMachine
 from tests.simulation.snapshot_saver import SimulatedSaver
 from tests.simulation.snapshot_streams import SnapshotPacket, SnapshotStreams
 from tests.simulation.starting import Starter
@@ -193,6 +194,7 @@ class Member:
         self.replica: WatchedReplica | None = None
         self._storage: WatchedStorage | None = None
         self._snapshots: SnapshotStreams | None = None
+        self.small_machine: SmallMachine | None = None
         self._crash: Crashed | None = None
         self._inbox: list[Input] = []
         self._stopped: list[tuple[str, Packet]] = []
@@ -222,6 +224,11 @@ class Member:
     @property
     def is_up(self) -> bool:
         return self.state is not State.DOWN
+
+    @property
+    def has_faults(self) -> bool:
+        """Whether the time of faults still lasts."""
+        return self._world.now < self._plan.fault_seconds
 
     @property
     def is_paused(self) -> bool:
@@ -342,6 +349,8 @@ class Member:
             lambda: self.comparer and self.comparer.state_replaced(),
         )
         self.checks.started(self.id, self.replica)
+        if plan.has_small_machines:
+            self.small_machine = SmallMachine(self, plan, world.random(f"{self.name}/machine {self._process}"))
         if self.comparer is not None:
             self.comparer.begin()
         if self.serve is not None:
@@ -405,6 +414,10 @@ class Member:
         except Crashed as crash:
             self._world.count("crashes at", str(crash))
             self._end(f"crashes at: {crash}", crash.power_lost)
+        except MustRestart as reason:
+            self._world.count("small machines", "snapshots installed by a restart")
+            self._end(str(reason), power_lost=self.has_faults and self._rng.random() < 0.3)
+            self._world.after(0.1 * self._plan.step, self.start)
         except StorageError as error:
             if not self.disk.has_failed and not self.disk.is_damaged:
                 raise Violation(f"{self.name} gives up without a reason: {error}") from None
@@ -559,6 +572,9 @@ class Member:
             self._inbox.append(inputs.pop())  # it arrives during the round
         self._latency = 0.0
         self._in_round = True
+        throttle = self.small_machine and self.small_machine.throttle
+        if throttle:
+            inputs = throttle.admit(inputs, self._time_in_round())
         more = self._run_replica(inputs, self._time_in_round())
         if self.replica.raft.is_sync_deferred:
             more = self.replica.finish_deferred_sync(self._serve_queued_reads, self._run_replica, self._time_in_round)
@@ -570,6 +586,10 @@ class Member:
         self._busy_until = world.now + self._latency
         if more or (self._plan.extra_rounds and self.replica.had_work) or self._inbox:
             self._schedule(world.now)
+            return
+        if throttle and throttle.delayed:
+            world.count("small machines", "rounds with delayed writes")
+            self._schedule(self.clock.true_time(min(throttle.deadline, self.replica.deadline())))
             return
         if self._pending:
             raise Violation(f"{self.name} does not reply to {describe(next(iter(self._pending.values())))}")

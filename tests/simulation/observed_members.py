@@ -138,6 +138,8 @@ class ObservedMembers:
         self.digests: dict[int, bytes] = {}
         self._executed: dict[bytes, int] = {}
         """A written value -> the index of the entry that wrote it. No value is written twice."""
+        self._sizes: dict[int, int] = {}
+        """Index -> the size of the state after that entry."""
         self._executed_to = 0
         self.committed_changes: CommittedChanges | None = None
         """Gets each committed entry once, in order, when the first member applies it."""

@@ -96,6 +96,8 @@ SLOW_SYNCS_EVERY, SLOW_SYNCS_FROM = 11, 213
 """Likewise for members that measure their syncs, and mostly find them so slow that a leader applies before it syncs."""
 SLOW_INSTALL_EVERY, SLOW_INSTALL_FROM = 29, 420
 """Likewise for followers that take so long to sync their first snapshot that the leader begins another transfer."""
+SMALL_MACHINES_EVERY, SMALL_MACHINES_FROM = 5, 1028
+"""Likewise for members that are short of memory and disk space (small_machines.py)."""
 PROGRAMS_EVERY: Final = 16
 """One of so many seeds (12, 28, ...) has programs that use the client library's locks, queues and times to live."""
 USERS_EVERY, USERS_FROM = 2 * PROGRAMS_EVERY, 156
@@ -181,6 +183,7 @@ class Plan:
     has_groups: bool = False
     has_slow_syncs: bool = False
     has_slow_install: bool = False
+    has_small_machines: bool = False
     is_upgraded: bool = False
     """The founding members begin with logs of the earlier release, which name no disks."""
     late_founder: int = 0
@@ -250,6 +253,8 @@ def draw(seed: int, has_users: bool = True) -> Plan:
     plan = _with_slow_syncs(plan, random.Random(f"{seed}/syncs"))
     if seed >= SLOW_INSTALL_FROM and (seed - SLOW_INSTALL_FROM) % SLOW_INSTALL_EVERY == 0:
         plan = replace(plan, has_slow_install=True)
+    if seed >= SMALL_MACHINES_FROM and (seed - SMALL_MACHINES_FROM) % SMALL_MACHINES_EVERY == 0:
+        plan = replace(plan, has_small_machines=True)
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
 

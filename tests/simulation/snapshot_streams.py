@@ -31,7 +31,7 @@ from raftkv.peers.snapshot_protocol import (
 from raftkv.peers.snapshot_sender import MAX_TRANSFERS
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.replica.inputs import SnapshotReceived, Unreachable
-from raftkv.state.snapshot_format import decode
+from raftkv.state.snapshot_format import check, decode
 from raftkv.storage.interface import SnapshotReader, StorageError
 from raftkv.storage.snapshot_file import checksum_of
 from raftkv.wire import raft_pb2 as wire
@@ -261,6 +261,8 @@ class SnapshotStreams:
         with self._refusing(receiving.source, receiving.stream):
             writer = self._staging.finish(receiving.number)
             meta, state = decode(writer)
+            if (machine := self._member.small_machine) is not None and machine.must_restart():
+                state = check(writer)
             if meta != message.snapshot:
                 raise Violation(f"{self._member.name} is sent {meta}, which is not {message.snapshot}")
             call = self._member.bring_request(message, lambda message: SnapshotReceived(message, writer, state))

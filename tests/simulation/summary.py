@@ -35,11 +35,13 @@ _TABLES = (
     "messages",
     "liveness",
     "snapshots sent",
+    "small machines",
     "etcd's API",
     "locks and elections",
     "jobs and times to live",
 )
 EXPECTED: dict[str, tuple[str, ...]] = {
+    "small machines": ("changes of the limits", "rounds with delayed writes", "snapshots installed by a restart"),
     "crashes at": tuple(boundary.value for boundary in Boundary),
     "faults": tuple(fault.value for fault in Fault),
     "crashes": (

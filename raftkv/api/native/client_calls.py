@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from raftkv.api.call_meter import CallMeter
@@ -21,7 +22,7 @@ from raftkv.api.native.key_lists import encode_with_keys
 from raftkv.api.native.requests import NOT_READ, NativeRequests, Reasons, Refusals
 from raftkv.protocol import errors
 from raftkv.protocol.errors import ERRORS
-from raftkv.protocol.operations import Result, Status, encode_operations, session_of
+from raftkv.protocol.operations import Operation, Result, Status, encode_operations, session_of
 from raftkv.replica.inputs import NotLeader, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, fail_call
@@ -127,9 +128,13 @@ class UnaryCall(NativeRequests):
                 # A text write that would fail for lack of space need not be proposed. A batch must be: it may belong to
                 # a session, and all members store the results of a session's writes, even refusals.
                 if self.context.host.lacks_space_for(operation):
-                    raise text_form.no_space()
+                    raise text_form.no_space(self.context.server.space.why_full())
                 batch = encode_operations([operation], 0, 0)
-                self._write(batch, lambda results: self._success(text_form.show_result(operation, results[0])), text)
+                self._write(batch, partial(self._with_text_result, operation), text)
+
+    def _with_text_result(self, operation: Operation, results: Sequence[Result]) -> wire.ServeClientReply:
+        [result] = self.context.server.space.explain(results)
+        return self._success(text_form.show_result(operation, result))
 
     def _write(self, batch: bytes, encode: Encode, text: str = "") -> None:
         def respond(results: Sequence[Result]) -> None:

@@ -202,6 +202,8 @@ class StreamRequests(NativeRequests):
             if has_requests:
                 self._server.kv.deletions.applied_batch(caller, batch, results)
             results = self._order.end(results, revision, opens_session)
+            if not is_forwarded:
+                results = self._server.space.explain(results)
             if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
                 reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)
                 self.context.run_long(partial(self._respond_to_large_writes, [*results], reply_of))

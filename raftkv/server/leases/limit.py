@@ -14,11 +14,12 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Callable, Container
 from contextlib import suppress
 from enum import Enum
 from typing import Final, NamedTuple
 
+from raftkv.config.fitted_limits import FittedLimits
 from raftkv.protocol.capacity import SHORTAGES
 from raftkv.protocol.operations import Code, Malformed, Operation, arguments_of, codes_where, decode_batch
 from raftkv.protocol.requests import ENDS_WITH_KEYS, OF_USERS_RESERVE, SIGN_OF_LIFE, RequestKind, decode_request
@@ -68,8 +69,9 @@ class _Grant(NamedTuple):
 class LeaseLimit:
     """Safe from any thread."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, fitted: Callable[[], FittedLimits] = FittedLimits) -> None:
         self._host = host
+        self._fitted = fitted
         self._lock = threading.Lock()  # guards the rest
         self._admitted: dict[Reserve | str, dict[int, float]] = {}
         """For each reserve and each user: id of a lease -> when its grant was admitted."""
@@ -83,7 +85,7 @@ class LeaseLimit:
     def max_leases(self) -> int:
         """0: no limit."""
         max_bytes = self._host.state.max_state_bytes
-        return max_bytes and max(max_bytes // STATE_BYTES_PER_LEASE, MIN_LEASES)
+        return max_bytes and max(max(max_bytes, self._fitted().state_of_memory) // STATE_BYTES_PER_LEASE, MIN_LEASES)
 
     def check_batch(
         self, batch: bytes, count: int, skipped: Container[int], user: str = "", is_forwarded: bool = False

@@ -82,7 +82,8 @@ def test_scrape_blocks_no_client_while_a_file_system_hangs(tmp_path, monkeypatch
     original, calls, is_over = os.statvfs if hanging == "os.statvfs" else Reloading._stamp, [], threading.Event()
 
     def hang(path):
-        calls.append(path)
+        if threading.current_thread().name != "budget":  # that thread measures the disk on its own
+            calls.append(path)
         is_over.wait()
         return original(path)
 

@@ -16,7 +16,7 @@ from raftkv.client.internal import cluster_of
 from raftkv.doctor.diagnosis import production_report_on, report_on
 from raftkv.doctor.production_checks import check_backups
 from raftkv.doctor.view import ExaminedCluster
-from raftkv.node.deployment import memory_limits
+from raftkv.node.memory import memory_limit
 from raftkv.wire.raft_pb2 import Deployment
 from tests.cli.doctor.test_findings import NOW, cluster
 from tests.support.long_tests import slow_test
@@ -93,7 +93,7 @@ def test_limit_of_a_container_counts_as_its_memory(tmp_path, line, file):
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{text}\n")
-    assert min(memory_limits(tmp_path)) == 4096
+    assert memory_limit(tmp_path) == 4096
 
 
 @pytest.mark.parametrize(("uptime_h", "age_h", "levels"), [(99, 24, []), (99, 26, ["warning"]), (1, 26, ["notice"])])

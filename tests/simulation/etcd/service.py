@@ -311,5 +311,7 @@ class Service:
         limits = settings.max_history_changes, settings.max_history_bytes
         if self._member._plan.programs and replica.raft.is_serving and replica.machine.cluster_version < STATE_VERSION:
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_version(STATE_VERSION)), BlockingCaller()))
-        if replica.raft.is_serving and replica.machine.history_limits != limits:
+        in_force = replica.machine.history_limits
+        is_changing = self._member.small_machine is not None and self._member.has_faults and in_force[0] == limits[0]
+        if replica.raft.is_serving and in_force != limits and not is_changing:
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_settings(settings)), BlockingCaller()))

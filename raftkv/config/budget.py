@@ -1,0 +1,104 @@
+"""Computes a member's *budget*: how many bytes of keys and history its memory and its disk can hold. No I/O.
+
+A budget is in the bytes that `Store.state_bytes` and `History.size` count. It does not depend on the resident memory of
+the process, which does not fall when data is freed.
+
+A budget covers one copy of the state. Writes are slowed down so that a save needs no second one (replica/throttle.py),
+and a follower without memory for two installs a snapshot by a restart (peers/snapshot_receiver.py).
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+from raftkv.config.fields import MIB, TIB
+
+Resource = Literal["memory", "disk"]
+
+UNLIMITED: Final = 4 * TIB
+"""Stands for a size that is not known. It is above the range of every setting."""
+_SYSTEM_SHARE: Final = 0.1
+_EMPTY_NODE_BYTES: Final = 80 * MIB
+"""The memory of the interpreter, the cache of log entries, and the requests and responses in flight."""
+_RESIDENT_RATIO: Final = 1.1
+"""Bytes of memory for each counted byte."""
+_FROZEN_RATIO: Final = 1.25
+"""A full member has memory for a quarter more, which the values take that are overwritten during a save."""
+_LOG_BYTES: Final = 64 * MIB
+"""The disk space for the log of a small state."""
+_COPIES_ON_DISK: Final = 3
+"""The latest snapshot, the next one, and the log between them."""
+_LEAST_BYTES: Final = 8 * MIB
+"""No limit is derived from a smaller budget. So a nearly full laptop still runs a trial, and no limit becomes 0, which
+would mean that there is none."""
+_LEAST_USEFUL_HISTORY: Final = MIB
+_HISTORY_SLACK: Final = 1.125
+"""The history may exceed its limit by an eighth."""
+
+
+class Budget(NamedTuple):
+    memory: int = UNLIMITED
+    disk: int = UNLIMITED
+    recent_disk: int = UNLIMITED
+    """The largest value of `disk` in the last minutes."""
+    snapshot: int = UNLIMITED
+    """The largest state whose snapshot fits on the disk now. Only a snapshot can free the space of the log."""
+
+    @property
+    def scarcer(self) -> Resource:
+        """The resource that holds fewer bytes."""
+        return "memory" if self.memory <= min(self.disk, self.snapshot) else "disk"
+
+    def state_limit(self) -> int:
+        """The largest MAX_STATE_BYTES that fits. It leaves space for the shortest history, and for the reserve that
+        workers may use above the limit (state/quotas/admission.py)."""
+        budget = max(min(self.memory, self.disk, self.snapshot), _LEAST_BYTES)
+        return budget - _shortest_history(budget) - min(budget // 8, 64 * MIB)
+
+    def history_limit(self, state_bytes: int) -> tuple[int, Resource]:
+        """The largest MAX_HISTORY_BYTES that fits beside keys of this size, and the resource that bounds it.
+
+        The history is the user's undo. So a lack of disk space shortens it only if the lack has lasted for minutes, or
+        as far as the next snapshot needs; and not at all if that snapshot would not fit even without the history.
+        """
+        of_memory = _share_of_history(self.memory, state_bytes)
+        beside_keys = int((self.snapshot - state_bytes) / _HISTORY_SLACK)
+        of_disk = min(_share_of_history(self.recent_disk, state_bytes), beside_keys)
+        if beside_keys < _LEAST_USEFUL_HISTORY or of_memory <= of_disk:
+            return of_memory, "memory"
+        return of_disk, "disk"
+
+
+def _shortest_history(budget: int) -> int:
+    return min(budget // 8, 32 * MIB)
+
+
+def _share_of_history(budget: int, state_bytes: int) -> int:
+    """The history gets what the keys leave, but at most half of the budget."""
+    budget = max(budget, _LEAST_BYTES)
+    return max(int(min(budget - state_bytes, budget // 2) / _HISTORY_SLACK), _shortest_history(budget))
+
+
+def memory_capacity(memory: int, uncounted: int = 0) -> int:
+    """How many counted bytes fit into this much memory, with no room to spare. 0 stands for an unknown memory.
+    `uncounted` is the memory that the state takes beyond what it counts, as for leases and the indexes of queues."""
+    if not memory:
+        return UNLIMITED
+    usable = (1 - _SYSTEM_SHARE) * memory - _EMPTY_NODE_BYTES - uncounted
+    return int(min(max(usable / _RESIDENT_RATIO, _LEAST_BYTES), UNLIMITED))
+
+
+def memory_budget(memory: int, uncounted: int = 0) -> int:
+    """`Budget.memory`. For the arguments see `memory_capacity`."""
+    return int(memory_capacity(memory, uncounted) / _FROZEN_RATIO)
+
+
+def disk_budget(available: int, not_on_disk: int) -> int:
+    """`Budget.disk`. `available` is the free space plus the size of the node's own files: otherwise the budget would
+    fall as the store grows. `not_on_disk` is by how much the keys count more than they take in a snapshot."""
+    return min(max((available - _LOG_BYTES) // _COPIES_ON_DISK, 0) + not_on_disk + 1, UNLIMITED)
+
+
+def snapshot_budget(free: int, not_on_disk: int) -> int:
+    """`Budget.snapshot`. A part of the free space stays for the writes that arrive during the save."""
+    return min(max(free * 7 // 8 - 16 * MIB, 0) + not_on_disk + 1, UNLIMITED)

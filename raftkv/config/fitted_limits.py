@@ -1,0 +1,117 @@
+"""Chooses the limits of the keys and of the history that a majority of the voters can hold. No I/O.
+
+Only a limit that the user has not set is lowered. The leader writes the result into the log (node/settings.py), and the
+state machine treats it like any other limit. No member drops history by itself: a transaction can read an old revision,
+so the replicas would diverge.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from raftkv.config.budget import UNLIMITED, Budget, Resource
+from raftkv.config.fields import is_derived
+from raftkv.config.node_config import NodeConfig
+
+_TOLERANCE: Final = 16
+"""A limit that would change by less than this fraction (1/16) stays, so that few log entries are needed."""
+_TOO_SMALL: Final = 1.1
+"""A member is too small if the data exceeds its budget by this factor. The limits themselves allow a small excess."""
+
+
+class StoreUsage(NamedTuple):
+    """The sizes of the keys and of the history, and the limits that are in force; a limit of 0 is none."""
+
+    state_bytes: int
+    history_bytes: int
+    state_limit: int
+    history_limit: int
+
+
+@dataclass(frozen=True, slots=True)
+class FittedLimits:
+    state: int = 0
+    history: int = 0
+    """The limits that should be in force."""
+    state_shortage: Mapping[int, Resource] = field(default_factory=dict)
+    history_shortage: Mapping[int, Resource] = field(default_factory=dict)
+    """The voters that keep this limit from being any higher, each with its scarce resource. Empty if a majority has
+    room for a higher limit."""
+    too_small: Mapping[int, Resource] = field(default_factory=dict)
+    """The members that can't hold the present data."""
+    state_of_memory: int = 0
+    """What the limit of the keys would be if disks did not count; 0 if they do not lower it. The number of leases
+    follows this, since a lack of disk space must not refuse locks."""
+
+
+def fit_limits(
+    config: NodeConfig, usage: StoreUsage, budgets: Mapping[int, Budget | None], voters: Collection[int]
+) -> FittedLimits:
+    """`budgets` has the latest report of each member that has made one. None stands for a member of 1.7.0 or earlier.
+    While there is such a member, no limit is lowered: it would undo that as the leader, and take a lowered limit for a
+    reason to raise etcd's alarm NOSPACE."""
+    reported = {id: budget or Budget() for id, budget in budgets.items()}
+    known = {id: budget for id, budget in reported.items() if id in voters}
+    majority = _Majority(len(voters), may_lower=None not in budgets.values())
+    of_state = {id: (budget.state_limit(), budget.scarcer) for id, budget in known.items()}
+    of_history = {id: budget.history_limit(usage.state_bytes) for id, budget in known.items()}
+
+    state, history, state_of_memory = config.max_state_bytes, config.max_history_bytes, 0
+    if is_derived(config.max_state_bytes):
+        in_force = min(usage.state_limit or state, state)
+        # The reserve for locks and results lies just above the limit, so the limit stays at the keys' present size.
+        lowest = min(usage.state_bytes, in_force)
+        state = majority.choose(of_state, in_force, lowest, highest=state)
+        if any(resource == "disk" for _, resource in of_state.values()):
+            of_memory = [Budget(budget.memory).state_limit() for budget in known.values()]
+            state_of_memory = min(majority.at_least(of_memory), config.max_state_bytes)
+    if is_derived(config.max_history_bytes):
+        in_force = min(usage.history_limit or history, history)
+        lowest = 0 if is_derived(config.min_history_bytes) else min(config.min_history_bytes, history)
+        history = majority.choose(of_history, in_force, lowest, highest=history)
+
+    size = usage.state_bytes + usage.history_bytes
+    too_small: dict[int, Resource] = {}
+    for id, budget in reported.items():
+        if size > _TOO_SMALL * min(budget.memory, budget.disk):
+            too_small[id] = "memory" if budget.memory <= budget.disk else "disk"
+    shortages = majority.shortage(of_state, state), majority.shortage(of_history, history)
+    return FittedLimits(state, history, *shortages, too_small, state_of_memory)
+
+
+_Limits = Mapping[int, tuple[int, Resource]]
+"""Voter -> the highest limit that it can hold, and the resource that bounds it. Some voters may be missing."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Majority:
+    voters: int
+    may_lower: bool
+
+    def at_least(self, limits: Collection[int]) -> int:
+        """The highest limit that a majority certainly holds, whatever the voters hold that have not reported."""
+        return self._of([*limits, *[0] * (self.voters - len(limits))])
+
+    def at_most(self, limits: Collection[int]) -> int:
+        """The highest limit that a majority may hold."""
+        return self._of([*limits, *[UNLIMITED] * (self.voters - len(limits))])
+
+    def _of(self, limits: list[int]) -> int:
+        return sorted(limits, reverse=True)[self.voters // 2] if limits else 0
+
+    def choose(self, limits: _Limits, in_force: int, lowest: int, highest: int) -> int:
+        """Change the limit in force only as far as the reports prove that it should change."""
+        sizes = [size for size, _ in limits.values()]
+        wanted = max(in_force, self.at_least(sizes))
+        if self.may_lower and self.voters:
+            wanted = min(wanted, self.at_most(sizes))
+        wanted = min(max(wanted, lowest), highest)
+        is_small_change = abs(wanted - in_force) <= in_force // _TOLERANCE and in_force >= lowest
+        return in_force if is_small_change and wanted != highest else wanted
+
+    def shortage(self, limits: _Limits, limit: int) -> dict[int, Resource]:
+        higher = limit + limit // _TOLERANCE
+        short = {id: resource for id, (size, resource) in sorted(limits.items()) if size <= higher}
+        return short if self.at_least([size for size, _ in limits.values()]) <= higher else {}

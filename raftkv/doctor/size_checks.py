@@ -1,0 +1,116 @@
+"""Checks whether the members' memory and disks are large enough for the data and for the limits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftkv.doctor.report import Finding
+from raftkv.doctor.view import ExaminedCluster, ExaminedMember
+from raftkv.protocol.shortages import describe_shortage
+from raftkv.protocol.units import show_bytes
+
+_USABLE_MEMORY: Final = 0.9
+"""A machine reports less than its nominal memory."""
+_IN_MEMORY: Final = "MAX_STATE_BYTES", "MAX_HISTORY_BYTES", "MAX_UNSENT_BYTES", "MAX_WAITING_BYTES"
+
+
+def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
+    """Ask the leader, which also remembers the budget of a member that has run out of memory since."""
+    if view.leader is None:
+        return
+    size = view.leader.reply.state_bytes + view.leader.metric("raftkv_history_bytes")
+    for id, resource in sorted(view.leader.shortage("raftkv_member_too_small").items()):
+        yield Finding.of(
+            "member_too_small",
+            f"{describe_shortage({id: resource})} is too small for the {show_bytes(size)} of keys and history, so "
+            "that member may stop",
+            "Give it as much as the other members have, or delete keys. The limits follow only a majority.",
+            [id],
+        )
+
+
+def check_containers(view: ExaminedCluster) -> Iterator[Finding]:
+    """A machine may have swap space, and its data may never reach the limits. So only `check_capacities` reports it."""
+    for member in view.responding:
+        if member.reply.examination.deployment.is_in_container:
+            yield from _check_set_limits(member)
+
+
+def _check_set_limits(member: ExaminedMember) -> Iterator[Finding]:
+    """Report if the limits that are set exceed the member's memory by themselves. The others adapt."""
+    from raftkv.config.budget import memory_capacity  # here, so that other commands of the client start without it
+
+    memory = member.reply.examination.deployment.memory_bytes
+    limits = {key: member.setting(key) for key in _IN_MEMORY if not member.derives(key)}
+    if member.derives("MAX_HISTORY_BYTES") and not member.derives("MIN_HISTORY_BYTES"):
+        limits["MIN_HISTORY_BYTES"] = min(member.setting("MIN_HISTORY_BYTES"), member.setting("MAX_HISTORY_BYTES"))
+    if memory and (sum(limits.values()) > memory_capacity(memory) or limits.get("MAX_STATE_BYTES") == 0):
+        values = ", ".join(f"{key} = {show_bytes(size) if size else 0}" for key, size in limits.items())
+        yield Finding.of(
+            "small_memory",
+            f"{member.name} has {show_bytes(memory)} of memory, which is too little for its settings {values}",
+            "Remove these settings, also from a copied config.ini, so that the limits follow the machine. Otherwise "
+            "lower them, or give the node more memory.",
+            [member.id],
+        )
+
+
+def check_capacities(view: ExaminedCluster) -> Iterator[Finding]:
+    """For `DOCTOR --production`: whether a full store would fit, and how much fits if the limit was lowered."""
+    leader = view.leader
+    if leader is not None and not leader.reply.quota_bytes:
+        problem = "the store has no limit, so it can grow until the nodes run out of memory"
+        yield Finding.of("no_state_limit", problem, "Set MAX_STATE_BYTES on all members.")
+    if leader is not None and leader.derives("MAX_STATE_BYTES"):
+        yield from _check_lowered_limit(view, leader)
+    for member in view.responding:
+        if not member.reply.examination.HasField("deployment"):
+            continue
+        is_reported = member.reply.examination.deployment.is_in_container and any(_check_set_limits(member))
+        if not (member.derives("MAX_STATE_BYTES") or member.derives("MAX_HISTORY_BYTES")):
+            yield from () if is_reported else _check_memory(member)
+        elif not is_reported:
+            yield from _check_set_limits(member)
+        yield from _check_disk(member)
+
+
+def _check_lowered_limit(view: ExaminedCluster, leader: ExaminedMember) -> Iterator[Finding]:
+    shortage, limit = leader.shortage("raftkv_state_limited_by"), leader.reply.quota_bytes
+    if shortage and limit < leader.setting("MAX_STATE_BYTES"):
+        sizes = [
+            each.reply.examination.deployment.memory_bytes
+            for each in view.responding
+            if shortage.get(each.id) == "memory"
+        ]
+        memory = f" (the smallest has {show_bytes(min(sizes))} of memory)" if sizes else ""
+        yield Finding.of(
+            "lowered_limit",
+            f"the store holds {show_bytes(limit)}, since no more fits {describe_shortage(shortage)}{memory}",
+            "If the data may outgrow that, use larger machines.",
+        )
+
+
+def _check_memory(member: ExaminedMember) -> Iterator[Finding]:
+    """The sum is that of docs/operating/sizing.md."""
+    from raftkv.config.memory import memory_needed  # as above
+
+    history, unsent = member.setting("MAX_HISTORY_BYTES"), member.setting("MAX_UNSENT_BYTES")
+    needed = memory_needed(member.reply.quota_bytes, history, unsent)
+    if 0 < (memory := member.reply.examination.deployment.memory_bytes) < _USABLE_MEMORY * needed:
+        problem = f"{member.name} has {show_bytes(memory)} of memory, but a full store needs {show_bytes(needed)}"
+        advice = _advice("MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES")
+        yield Finding.of("small_memory", problem, advice, [member.id])
+
+
+def _check_disk(member: ExaminedMember) -> Iterator[Finding]:
+    limits = {"MAX_STATE_BYTES": member.reply.quota_bytes, "MAX_HISTORY_BYTES": member.setting("MAX_HISTORY_BYTES")}
+    limits = {key: size for key, size in limits.items() if not member.derives(key)}
+    needed = 3 * sum(limits.values())
+    if 0 < (size := member.metric("raftkv_disk_size_bytes")) < needed:
+        problem = f"{member.name} has a disk of {show_bytes(size)}, but a full store needs over {show_bytes(needed)}"
+        yield Finding.of("small_disk", problem, _advice(" and ".join(limits)), [member.id])
+
+
+def _advice(settings: str) -> str:
+    return f"Give the node more, or lower {settings} (raftkv setup DIR --memory SIZE)."

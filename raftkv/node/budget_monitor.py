@@ -1,0 +1,113 @@
+"""Measures this member's memory and disk, and computes its budget (config/budget.py).
+
+The measurements have a thread of their own, since they block while the file system hangs. The last budget stays valid
+meanwhile.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from raftkv.config import budget
+from raftkv.config.budget import UNLIMITED, Budget
+from raftkv.config.fields import GIB
+from raftkv.node.memory import memory_limit
+from raftkv.replica.room import Room
+from raftkv.replica.saving import KEY_SAVING
+from raftkv.state.machine import StateMachine
+from raftkv.storage.interface import DiskUsage, LogStorage
+
+_MEMORY_INTERVAL_S: Final = 5.0
+"""A container's limit can change while it runs."""
+_STEADY_S: Final = 1.0
+"""The disk's budget is the largest of this many seconds, since a file system may free a deleted file's space late."""
+_RECENT_S: Final = 600.0
+"""For `Budget.recent_disk`."""
+_AMPLE_BYTES: Final = 16 * GIB
+"""With so much free space, and four times the state's size, the node's own files are not added up."""
+_LEASE_BYTES: Final = 700
+_QUEUE_BYTES: Final = 150
+
+
+class BudgetMonitor:
+    """One thread calls `measure`. Any thread may read the attributes."""
+
+    def __init__(
+        self, storage: LogStorage, machine: StateMachine, room: Room, memory: Callable[[], int] = memory_limit
+    ) -> None:
+        self._storage = storage
+        self._machine = machine
+        self._room = room
+        self._read_memory = memory
+        self._memory = 0
+        self._memory_read_at = -math.inf
+        self._disk = _RecentMaximum(_STEADY_S)
+        self._recent_disk = _RecentMaximum(_RECENT_S)
+        self._snapshot = _RecentMaximum(_STEADY_S)
+        self.budget: Budget | None = None
+        """None until the first measurement has ended."""
+        self.must_clean = False
+        """Whether the obsolete files have to be deleted without pauses, because the log needs their space."""
+
+    def measure(self, now: float) -> None:
+        """Called several times a second."""
+        room = self._room
+        if now >= self._memory_read_at + _MEMORY_INTERVAL_S:
+            self._memory_read_at = now
+            self._memory = self._read_memory()
+        uncounted = _uncounted_bytes(self._machine)
+        room.memory = budget.memory_capacity(self._memory, uncounted)
+        room.long_key_bytes = self._machine.history.long_key_bytes()
+        disk = snapshot = UNLIMITED
+        if (usage := self._disk_usage()) is not None:
+            for_snapshot = usage.free + usage.obsolete + usage.unfinished
+            room.measured_disk(for_snapshot)
+            self.must_clean = 4 * usage.obsolete > usage.free
+            disk = budget.disk_budget(usage.free + usage.used, KEY_SAVING * len(self._machine))
+            snapshot = budget.snapshot_budget(for_snapshot, room.state_size - room.snapshot_size)
+        else:
+            room.measured_disk(math.inf)
+        self.budget = Budget(
+            budget.memory_budget(self._memory, uncounted),
+            self._disk.add(disk, now),
+            self._recent_disk.add(disk, now),
+            self._snapshot.add(snapshot, now),
+        )
+
+    def _disk_usage(self) -> DiskUsage | None:
+        """None if it is not known. Some file systems always report that 0 bytes are free."""
+        with suppress(OSError):
+            free, _ = self._storage.space()
+            if free > max(_AMPLE_BYTES, 4 * self._room.state_size):
+                return DiskUsage(free)
+            if free:
+                return self._storage.disk_usage()
+        return None
+
+
+def _uncounted_bytes(machine: StateMachine) -> int:
+    """Estimate the memory of the leases and of the queues' index, which no limit counts."""
+    return _LEASE_BYTES * len(machine.leases) + _QUEUE_BYTES * len(machine.jobs.queues) + machine.jobs.heap_bytes
+
+
+class _RecentMaximum:
+    """The largest of the values that were added within some seconds."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._candidates: deque[tuple[float, int]] = deque()
+        """(time, value), with rising times and falling values."""
+
+    def add(self, value: int, now: float) -> int:
+        """Add a value, and return the maximum."""
+        candidates = self._candidates
+        while candidates and candidates[-1][1] <= value:
+            candidates.pop()
+        candidates.append((now, value))
+        while candidates[0][0] < now - self._seconds:
+            candidates.popleft()
+        return candidates[0][1]

@@ -1,0 +1,48 @@
+"""Rebuilds the state machine from a member's snapshot and log when the node starts."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from raftkv.config.budget import memory_capacity
+from raftkv.node.memory import memory_limit
+from raftkv.protocol.units import show_bytes
+from raftkv.replica.saving import load_snapshot
+from raftkv.state.hooks import NO_HOOKS, Hooks
+from raftkv.state.machine import StateMachine
+from raftkv.state.sorting import replay
+from raftkv.storage.interface import LogStorage
+
+log = logging.getLogger("raftkv")
+
+
+def recover(
+    storage: LogStorage,
+    progress: Callable[[int, int], None],
+    hooks: Hooks = NO_HOOKS,
+    warn: Callable[[str], None] = log.warning,
+) -> StateMachine:
+    """Return the state machine with all entries up to the storage's commit index applied. `progress` gets the number
+    of entries replayed so far, and that of all entries to replay. `warn` gets a line before the state outgrows the
+    memory, since a node that the system kills can say nothing."""
+    memory = memory_limit()
+    capacity = memory_capacity(memory)
+    if has_warned := storage.snapshot_bytes > capacity:
+        warn(_out_of_memory(memory))
+    machine = StateMachine(hooks)
+    load_snapshot(storage, machine)
+    total = storage.commit_index - machine.applied_index  # the snapshot contains the earlier entries
+    for done in replay(machine, storage.replay()):
+        progress(done, total)
+        if not has_warned and machine.state_bytes + machine.history.size > capacity:
+            has_warned = True
+            warn(_out_of_memory(memory))
+    return machine
+
+
+def _out_of_memory(memory: int) -> str:
+    return (
+        f"loads more keys and history than its {show_bytes(memory)} of memory can hold; if it is killed, start the "
+        'members once with more memory and RAFTKV_MAX_HISTORY_BYTES=16MiB, until each logs "has shrunk its files"'
+    )

@@ -1,0 +1,51 @@
+"""Returns memory to the system after the state has shrunk, as after a large deletion."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from raftkv.state.machine import StateMachine
+
+_LEAST_BYTES: Final = 16 << 20
+_DELAYS_S: Final = (1.0, 5.0, 30.0)
+"""Memory is released so long after the state has shrunk. Other threads free the dropped history and the index of the
+deleted keys meanwhile, which takes longer on a busy node."""
+
+
+class MemoryRelease:
+    """One thread calls `tick`, without the replica's lock."""
+
+    def __init__(self, machine: StateMachine, with_lock: Callable[[Callable[[StateMachine], None]], None]) -> None:
+        """`with_lock` lets another thread call a function soon, with the replica's lock held."""
+        self._machine = machine
+        self._with_lock = with_lock
+        self._largest_size = 0
+        """The largest size of the keys and the history since they last shrank."""
+        self._due_times: list[float] = []
+
+    def tick(self, now: float) -> None:
+        machine = self._machine
+        if not machine.can_freeze:
+            return  # a frozen state still has the deleted values
+        size = machine.state_bytes + machine.history.size
+        self._largest_size = max(self._largest_size, size)
+        # The history's limit alone never causes a fall by a quarter.
+        if self._largest_size - size > max(_LEAST_BYTES, self._largest_size // 4):
+            self._largest_size = size
+            self._due_times = [now + delay for delay in _DELAYS_S]
+        elif self._due_times and now >= self._due_times[0]:
+            del self._due_times[0]
+            self._with_lock(StateMachine.shrink_tables)
+            _trim_heap()
+
+
+def _trim_heap() -> None:
+    """Return the free pages of glibc's heap. By itself, glibc returns only those at the heap's end."""
+    if sys.platform == "linux":
+        with suppress(AttributeError, ImportError, OSError):  # another C library, or a Python without ctypes
+            import ctypes
+
+            ctypes.CDLL(None).malloc_trim(0)

@@ -1,0 +1,131 @@
+"""Tracks the memory and the disk space that a member has left, and how much of it a frozen state is using up.
+
+While the state is frozen for a save or a comparison, no overwritten value is freed, and no log entry is deleted. So the
+reader of the frozen state has to finish before the writes have used up the room. If it falls behind, it first stops
+pausing (`must_hurry`). If that does not suffice, the writes have to wait (`allowance`, and throttle.py).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from raftkv.replica.saving import expected_size
+from raftkv.state.machine import StateMachine
+
+LEAST_ROOM: Final = 8 << 20
+"""However full the machine is, the log may grow by this many bytes between two saves, and during one."""
+_BYTES_PER_REVISION: Final = 300
+"""The memory that a write takes besides its key and its value: a change in the history, and a place in a dict."""
+
+
+class Room:
+    """Unlimited until a driver reports its measurements. Only the holder of the replica's lock may call the methods,
+    unless they say otherwise."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        self.memory = math.inf
+        """How many bytes of keys and history fit into memory, with no room to spare. Any thread may set this."""
+        self.long_key_bytes = 0
+        """As in `History`, which takes too long for each round. Any thread may set this."""
+        self.logged_bytes = 0
+        """The size of all entries that were applied since the start."""
+        self._disk_full_at = math.inf
+        """The value of `logged_bytes` at which the disk would be full."""
+        self.incoming_bytes = 0
+        """The size of the snapshot that the leader is sending; 0 if there is none. Any thread may set this."""
+        self.is_frozen = False
+        self._progress: Callable[[], float] = float
+        self.must_hurry = False
+        """Whether the reader of the frozen state has to work without pauses. Any thread may read this."""
+        self._frozen_bytes = 0
+        self._frozen_revision = 0
+        self._disk_room = math.inf
+        self._backlog_bytes = 0
+        self._admitted_bytes = 0
+
+    def measured_disk(self, free_bytes: float) -> None:
+        """Report the space for the next snapshot: the free space, plus the obsolete and unfinished files. Safe from
+        any thread."""
+        self._disk_full_at = self.logged_bytes + free_bytes
+
+    @property
+    def free_disk(self) -> float:
+        """The last measurement, less the growth of the log since then."""
+        return max(self._disk_full_at - self.logged_bytes, 0.0)
+
+    @property
+    def state_size(self) -> int:
+        """The counted bytes of the keys and the history, with the history's long keys."""
+        return self._machine.state_bytes + self._machine.history.size + self.long_key_bytes
+
+    @property
+    def snapshot_size(self) -> int:
+        """An estimate of the next snapshot's size."""
+        machine = self._machine
+        return expected_size(
+            machine.state_bytes, len(machine), len(machine.history), machine.history.size + self.long_key_bytes
+        )
+
+    @property
+    def fits_snapshot(self) -> bool:
+        return self.free_disk >= self.snapshot_size + LEAST_ROOM
+
+    def fits_incoming(self, beside: int) -> bool:
+        """Whether the leader's snapshot, if one is being sent, fits on the disk beside so many more bytes."""
+        return not self.incoming_bytes or self.free_disk >= self.incoming_bytes + beside + 2 * LEAST_ROOM
+
+    @property
+    def is_disk_short(self) -> bool:
+        """Whether the next snapshot would soon not fit. After that, nothing could free the space of the log."""
+        free = self.free_disk
+        # The first comparison is only a shortcut for large disks.
+        return free < 2 * self.state_size + 4 * LEAST_ROOM and free < 1.5 * self.snapshot_size + 4 * LEAST_ROOM
+
+    @property
+    def is_memory_short(self) -> bool:
+        """Whether the memory can't hold the last frozen state and the present one completely apart."""
+        return self._frozen_bytes + self.state_size > self.memory
+
+    def must_restart_for(self, size: int) -> bool:
+        """Whether a second state of this size does not fit into memory, and dropping the present one would help. Safe
+        from any thread."""
+        present = self.state_size
+        return present + size > self.memory and present > LEAST_ROOM / 2
+
+    def freeze(self, progress: Callable[[], float], backlog_bytes: int) -> None:
+        """The state is being frozen. `progress` returns the fraction of it that its reader has finished.
+        `backlog_bytes` is the size of the log entries that are not applied yet."""
+        self.is_frozen = True
+        self._progress = progress
+        self._frozen_bytes = self.state_size
+        self._frozen_revision = self._machine.revision
+        self._disk_room = self.free_disk - self.snapshot_size - 2 * LEAST_ROOM
+        self._backlog_bytes = backlog_bytes
+        self._admitted_bytes = 0
+
+    def thaw(self) -> None:
+        self.is_frozen = False
+        self.must_hurry = False
+        self._progress = float  # it refers to the frozen state
+
+    def admit(self, size: int) -> None:
+        """Count entries of this size that the log gets while the state is frozen."""
+        self._admitted_bytes += size
+        self.must_hurry = self._left_of(0.1 + 0.3 * self._progress()) < 0
+
+    def allowance(self) -> float:
+        """By how many bytes the log may grow now. It is negative if the writes are ahead of the reader."""
+        return self._left_of(0.4 + 0.4 * self._progress()) if self.is_frozen else math.inf
+
+    def _left_of(self, share: float) -> float:
+        """How many bytes of this share of the room the writes since the freeze have left."""
+        least = max(LEAST_ROOM, self._frozen_bytes / 16)
+        left = share * max(self._disk_room, least) - self._admitted_bytes
+        if self.is_memory_short:
+            revisions = self._machine.revision - self._frozen_revision
+            used = self._backlog_bytes + self._admitted_bytes + _BYTES_PER_REVISION * revisions
+            left = min(left, share * max(self.memory - self._frozen_bytes, least) - used)
+        return left

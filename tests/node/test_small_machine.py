@@ -1,0 +1,145 @@
+"""What a node does with lowered limits. tests/processes/test_small_machines.py fills real machines."""
+
+from dataclasses import replace
+
+import pytest
+
+from raftkv import Client, NotApplied, Put
+from raftkv.config import NodeConfig
+from raftkv.config.budget import Budget, memory_budget
+from raftkv.config.fields import GIB, MIB
+from raftkv.node.budget_monitor import BudgetMonitor
+from raftkv.node.limit_fitter import LimitFitter
+from raftkv.node.settings import service_limits
+from raftkv.replica.room import Room
+from raftkv.state.machine import StateMachine
+from raftkv.state.term_settings import decode_settings
+from raftkv.storage import Storage
+from raftkv.storage.interface import DiskUsage
+from tests.support.memory_disk import MemoryDisk
+from tests.support.nodes import QUICK, Members, metrics_of
+from tests.support.processes import PlainCaller, wait_until
+
+
+@pytest.fixture
+def short_of_disk(tmp_path, monkeypatch):
+    """A node with 20 MiB of free disk space, and a client."""
+    monkeypatch.setattr(Storage, "space", lambda _: (20 * MIB, GIB))
+    members = Members(tmp_path, 1, replace(QUICK, nospace_alarm=True))
+    members.start()
+    node = members.nodes[1]
+    wait_until(lambda: node.etcd_api_enabled and node.state.max_state_bytes < 10 * MIB, "the limit is lowered")
+    with Client(members.addresses[1], timeout=30) as client:
+        yield node, client
+    members.close()
+
+
+def fill(client):
+    for size in 1_000_000, 50_000:
+        futures = [client.set_async(f"{size}/{n}", bytes(size)) for n in range(25)]
+        errors = [future.exception() for future in futures]
+    return errors[-1]
+
+
+def test_every_kind_of_write_names_the_resource_and_raises_no_alarm(short_of_disk):
+    node, client = short_of_disk
+    reason = r"all that fits the disk space of member 1\): delete some keys, or add disk space"
+    with pytest.raises(NotApplied, match=reason) as refusal:
+        raise fill(client)
+    assert refusal.value.code == "RESOURCE_EXHAUSTED"
+    with pytest.raises(NotApplied, match=reason):
+        client.transaction([], [Put("more", bytes(100_000))])
+    with pytest.raises(NotApplied, match=reason):
+        client.queue("jobs").put("x" * 100_000)
+    caller = PlainCaller(node.membership.address_of(1))
+    with caller.channel:
+        with pytest.raises(Exception, match=reason):
+            caller.ask("SET more " + "x" * 100_000)
+        with pytest.raises(Exception, match="etcdserver: mvcc: database space exceeded"):
+            caller.channel.unary_unary("/etcdserverpb.KV/Put")(b"\n\x01k\x12\xa0\x8d\x06" + bytes(100_000), timeout=30)
+    assert not node.state.alarms
+    assert metrics_of(node)['raftkv_state_limited_by{member="1",resource="disk"}'] == 1
+
+
+def test_a_lack_of_disk_space_does_not_lower_the_limit_of_leases(short_of_disk):
+    node, _ = short_of_disk
+    assert node.server.leases.limit.max_leases > 10_000
+
+
+def test_the_first_entry_of_a_term_repeats_the_lowered_limit(short_of_disk):
+    node, client = short_of_disk
+    client.set("another", "round")
+    assert decode_settings(node._replica.raft.config.term_settings).max_state_bytes == node.state.max_state_bytes
+
+
+def test_a_lowered_limit_is_raised_to_the_writes_that_were_in_the_log_before_it():
+    machine, budgets = StateMachine(), {1: Budget(memory_budget(256 * MIB))}
+    machine.max_state_bytes, machine.state_bytes = 2 * GIB, 100 * MIB
+    fitter = LimitFitter(NodeConfig(), machine)
+    fitter.update(budgets, {1}, is_leader=True)
+    machine.max_state_bytes, machine.state_bytes = fitter.fitted.state, 130 * MIB
+    fitter.update(budgets, {1}, is_leader=True)
+    assert fitter.fitted.state == 130 * MIB
+
+
+def test_buffers_follow_the_memory_unless_they_are_set():
+    limits = service_limits(NodeConfig(max_waiting_bytes=64 * MIB), 512 * MIB)
+    assert (limits.max_waiting_bytes, limits.max_unsent_bytes) == (64 * MIB, 32 * MIB)
+    assert service_limits(NodeConfig(), 4 * GIB) == service_limits(NodeConfig())
+
+
+class Measured:
+    def __init__(self, usage, memory=0):
+        self.usage = usage
+        self.machine = machine = StateMachine()
+        self.monitor = BudgetMonitor(self, machine, Room(machine), lambda: memory)
+
+    def space(self):
+        return self.disk_usage().free, 0
+
+    def disk_usage(self):
+        if self.usage is None:
+            raise OSError("the file system does not say")
+        return self.usage
+
+    def budget(self, now=0.0):
+        self.monitor.measure(now)
+        return self.monitor.budget
+
+
+@pytest.mark.parametrize("usage", [None, DiskUsage(0)])
+def test_an_unknown_size_is_no_limit(usage):
+    assert Measured(usage).budget().state_limit() > 1024 * GIB
+
+
+def test_the_nodes_own_files_do_not_lower_its_budget():
+    assert Measured(DiskUsage(GIB)).budget().disk == Measured(DiskUsage(GIB // 2, used=GIB // 2)).budget().disk
+
+
+def test_leases_and_queues_lower_the_budget_by_the_memory_that_no_limit_counts():
+    measured = Measured(None, 256 * MIB)
+    empty = measured.budget().memory
+    for id in range(1, 10_001):
+        measured.machine.leases.grant(id, 60, 0, b"")
+    with_leases = measured.budget().memory
+    for n in range(10_000):
+        measured.machine.put(b"queue-%d/.jobs/id" % n, b"", 0, n + 1)
+    assert empty - 4 * MIB > with_leases > measured.budget().memory + MIB
+
+
+def test_a_lack_of_space_counts_as_lasting_after_minutes():
+    measured = Measured(DiskUsage(10 * GIB))
+    before = measured.budget()
+    measured.usage = DiskUsage(GIB)
+    assert measured.budget(now=0.5) == before
+    assert measured.budget(now=60).disk < measured.budget(now=60).recent_disk == before.disk
+    assert measured.budget(now=700).recent_disk < before.disk
+
+
+def test_the_storage_tells_its_unfinished_files_from_the_others():
+    with Storage("/data", member_id=1, members={1: "one:1"}, disk=MemoryDisk()) as storage:
+        before = storage.disk_usage()
+        writer = storage.begin_snapshot()
+        writer.write(bytes(1000))
+        assert storage.disk_usage() == replace(before, used=before.used + 1000, unfinished=1000)
+        writer.discard()

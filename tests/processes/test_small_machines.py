@@ -1,0 +1,315 @@
+"""With default settings, a cluster's own data exhausts neither 256 MiB of memory nor 1 GiB of disk."""
+
+import itertools
+import os
+import shutil
+import sys
+from collections import deque
+
+import pytest
+
+from raftkv import NotApplied
+from raftkv.doctor.diagnosis import diagnose
+from tests.support.long_tests import long_test, slow_test
+from tests.support.processes import ROOT, run, wait_until
+from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.small_machines import MIB, SmallMachines, enlarge_disk, in_container, memory_of
+
+pytestmark = slow_test
+
+GIB = 1 << 30
+PAGE = os.urandom(100_000)
+ALL = (1, 2, 3)
+SMALL_MEMORY = dict.fromkeys(ALL, 256)
+SMALL_DISK = dict.fromkeys(ALL, 1024)
+
+
+def pipelined(futures, window):
+    """Wait for the futures, with so many in flight. Returns the number that succeed, and the first refusal, after
+    which no more are taken."""
+    pending, done, refusal = deque(), 0, None
+    futures = iter(futures)
+    while True:
+        if refusal is None:
+            pending.extend(itertools.islice(futures, window - len(pending)))
+        if not pending:
+            return done, refusal
+        if isinstance(error := pending.popleft().exception(), NotApplied):
+            refusal = refusal or error
+        else:
+            assert error is None
+            done += 1
+
+
+def write_pages(client, count, keys, prefix="pages/"):
+    return pipelined((client.set_async(f"{prefix}{n % keys}", PAGE + b"%d" % n) for n in range(count)), 100)
+
+
+def limit_of(cluster):
+    return cluster.leader().status(30).quota_bytes
+
+
+def findings(client, name, production=False):
+    return [each for each in diagnose(client, production).findings if each.name == name]
+
+
+class LargeValues:
+    rewrites = 4000
+
+    def write(self, client, numbers, version):
+        return pipelined((client.set_async(f"data/{n}", PAGE + version) for n in numbers), 100)
+
+    def has(self, client, count, version):
+        return client.get(f"data/{count - 1}") == PAGE + version
+
+
+class SmallKeys:
+    rewrites = 500_000
+    ttl = None
+
+    def write(self, client, numbers, version):
+        return pipelined((client.set_async(f"data/{n}", b"value %b" % version, self.ttl) for n in numbers), 1000)
+
+    def has(self, client, count, version):
+        return client.get(f"data/{count - 1}") == b"value %b" % version
+
+
+class KeysWithTtl(SmallKeys):
+    ttl = 3600
+
+
+@pytest.mark.parametrize(
+    ("load", "memory"),
+    [
+        pytest.param(LargeValues(), SMALL_MEMORY, id="large values"),
+        pytest.param(LargeValues(), {}, id="large values, limited by the disk"),
+        pytest.param(SmallKeys(), SMALL_MEMORY, id="small keys", marks=long_test),
+        pytest.param(KeysWithTtl(), SMALL_MEMORY, id="ttls", marks=long_test),
+    ],
+)
+@pytest.mark.timeout(900)
+def test_a_full_cluster_goes_through_all_its_procedures(make_cluster, tmp_path, load, memory):
+    cluster = make_cluster(size=3)
+    with SmallMachines(cluster, memory, SMALL_DISK) as machines:
+        cluster.start()
+        client = cluster.client(timeout=60)
+        assert write_pages(client, 3000, keys=10)[1] is None  # fills the history
+        stored, refusal = load.write(client, itertools.count(), b"0")
+        assert ("memory" if memory else "disk space") in str(refusal)
+        assert "MAX_STATE_BYTES" not in str(refusal)
+        assert limit_of(cluster) > (70 if memory else 200) * MIB
+        print(f"holds {stored} keys, limit {limit_of(cluster) / MIB:.0f} MiB")
+        stored -= 1000 if stored > 10_000 else 100  # the last ones may have been refused
+
+        def rewrite(version):
+            numbers = itertools.islice(itertools.cycle(range(stored)), max(load.rewrites, stored))
+            assert load.write(client, numbers, version)[1] is None
+
+        rewrite(b"1")
+        with client.lock("lock"):
+            client.transfer_leadership()
+        leader, behind, _ = cluster.leader_first()
+        behind.pause()
+        last = leader.status(60).last_log_index
+        rewrite(b"2")
+        while leader.status(60).first_log_index <= last + 100:
+            rewrite(b"2")
+        behind.resume()
+        cluster.wait_caught_up(120)
+        assert ("lacks the memory to load it" in behind.whole_log) == bool(memory)
+        assert client.backup(tmp_path / "backup.raftkv").keys >= stored
+        machines.check()
+        cluster.kill()
+        cluster.start()
+        assert load.has(client, stored, b"2")
+        client.delete_prefix("data/1")
+        assert load.write(client, range(stored + 1000, stored + 1010), b"3") == (10, None)
+        machines.check()
+
+
+@long_test
+@pytest.mark.timeout(900)
+def test_workers_empty_a_queue_that_has_filled_the_memory(make_cluster):
+    cluster = make_cluster(size=3)
+    with SmallMachines(cluster, SMALL_MEMORY, SMALL_DISK) as machines:
+        cluster.start()
+        client = cluster.client(timeout=60)
+        queue = client.queue("jobs")
+        batches = (client.transaction([], [queue.putting("x" * 100) for _ in range(100)]) for _ in itertools.count())
+        with pytest.raises(NotApplied, match="memory"):
+            deque(batches, maxlen=0)
+        jobs = queue.count()
+        print(f"holds {jobs} jobs")
+        client.transfer_leadership()
+        for _ in range(3000):
+            queue.take(timeout=30).ack()
+        cluster.kill()
+        cluster.start()
+        assert queue.count() == jobs - 3000
+        queue.put("fits again")
+        machines.check()
+
+
+def test_a_neighbour_fills_the_disks_and_frees_them(make_cluster):
+    cluster = make_cluster(size=3)
+    with SmallMachines(cluster, disk=SMALL_DISK) as machines:
+        cluster.start()
+        client = cluster.client(timeout=60)
+        write_pages(client, 600, keys=500)
+        old = client.entry("pages/200")
+        client.set("pages/200", "new")
+        for node in cluster.nodes:
+            with open(node.data_dir / "neighbour", "wb") as file:
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(node.data_dir).free - 40 * MIB)
+                os.unlink(file.name)  # so it is none of the node's files
+                machines._stack.callback(os.close, descriptor := os.dup(file.fileno()))
+                node.neighbour = descriptor
+        wait_until(lambda: limit_of(cluster) < 60 * MIB, "the limit falls")
+        _, refusal = write_pages(client, 100, keys=100, prefix="more/")
+        assert "disk space" in str(refusal)
+        assert "disk space" in findings(client, "state_full")[0].problem
+        with client.lock("lock"):
+            assert client.delete("pages/499")
+        # No snapshot would fit even without the history, so the history stays.
+        assert client.range(prefix="pages/200", revision=old.revision)[0].value == old.value
+        for node in cluster.nodes:
+            os.ftruncate(node.neighbour, 0)
+        wait_until(lambda: write_pages(client, 100, keys=100, prefix="more/")[1] is None, "writes resume")
+        machines.check()
+
+
+def test_the_limits_follow_a_majority_and_doctor_names_the_smaller_member(make_cluster):
+    cluster = make_cluster(size=3)
+    with SmallMachines(cluster, {1: 512, 2: 512, 3: 256}):
+        cluster.start()
+        client = cluster.client(timeout=60)
+        wait_until(lambda: 150 * MIB < limit_of(cluster) < 256 * MIB, "the limit is that of 512 MiB")
+        assert findings(client, "member_too_small") == []
+        assert write_pages(client, 1400, keys=1400)[1] is None
+        [finding] = wait_until(lambda: findings(client, "member_too_small"), "DOCTOR reports the member")
+        assert "the memory of member 3 is too small" in finding.problem
+        before = limit_of(cluster)
+        cluster.kill([cluster.leader()])
+        client.set("after", "the election")
+        assert limit_of(cluster) == before
+        assert [node.whole_log.count("uses MAX_STATE_BYTES = ") for node in cluster.nodes] == [1, 1, 1]
+
+
+def test_limits_are_lowered_only_when_all_members_are_upgraded(make_cluster, tmp_path):
+    cluster = make_cluster(size=3, is_forked=False)
+    new, old = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+    with SmallMachines(cluster, SMALL_MEMORY):
+        cluster.program = old
+        cluster.start()
+        client = cluster.client(timeout=60)
+        cluster.program = new
+        for node in cluster.nodes[:2]:
+            node.stop()
+            node.start()
+        wait_until(lambda: cluster.leader().id == 1 or not client.transfer_leadership(1), "node 1 leads")
+        assert findings(client, "lowered_limit", production=True) == []
+        assert limit_of(cluster) == 2 * GIB
+        cluster[3].stop()
+        cluster[3].start()
+        wait_until(lambda: limit_of(cluster) < 100 * MIB, "the limit falls")
+        assert "256 MiB of memory" in findings(client, "lowered_limit", production=True)[0].problem
+        # A member of the last release applies the lowered limits too.
+        cluster.program = old
+        follower = cluster.followers()[0]
+        follower.stop()
+        follower.start()
+        write_pages(client, 1000, keys=10)
+        cluster.wait_caught_up(60)
+        assert follower.status(30).quota_bytes == limit_of(cluster) < 100 * MIB
+
+
+def test_a_limit_that_is_set_applies_and_doctor_warns_of_it(make_cluster):
+    cluster = make_cluster(size=1, settings={"MAX_STATE_BYTES": 2 * GIB})
+    with SmallMachines(cluster, {1: 256}):
+        cluster.start()
+        [finding] = findings(cluster.client(), "small_memory")
+        assert "256 MiB of memory, which is too little for its settings MAX_STATE_BYTES = 2 GiB" in finding.problem
+        assert limit_of(cluster) == 2 * GIB
+
+
+def test_the_file_of_settings_leaves_the_limits_to_the_machine(make_cluster):
+    cluster = make_cluster(size=1)
+    shutil.copy(ROOT / "config.ini", cluster.config)
+    with SmallMachines(cluster, {1: 256}, {1: 1024}):
+        cluster.start()
+        wait_until(lambda: limit_of(cluster) < 100 * MIB, "the limit falls")
+        names = {finding.name for finding in diagnose(cluster.client()).findings}
+        assert names & {"small_memory", "disk_full", "member_too_small"} == set()
+
+
+def test_a_directory_of_the_last_release_that_has_filled_its_disk_recovers(make_cluster, tmp_path):
+    cluster = make_cluster(size=1, is_forked=False)
+    node, new = cluster[1], cluster.program
+    with SmallMachines(cluster, disk={1: 512}) as machines:
+        cluster.program = [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+        cluster.start()
+        client = cluster.client(timeout=3)
+        written = 0
+        while node.is_running and client.set_async(f"pages/{written % 10}", PAGE + b"%d" % written).exception() is None:
+            written += 1
+        assert "No space left" in node.wait().stderr
+        enlarge_disk(node.data_dir, 512 + 65)
+        cluster.program = new
+        node.start()
+        wait_until(lambda: shutil.disk_usage(node.data_dir).free > 300 * MIB, "a snapshot frees the disk")
+        client = cluster.client(timeout=60)
+        assert client.get(f"pages/{(written - 1) % 10}") == PAGE + b"%d" % (written - 1)
+        assert write_pages(client, 8000, keys=10)[1] is None
+        machines.check()
+
+
+def test_a_directory_that_has_outgrown_its_memory_recovers_by_the_steps_in_the_warning(make_cluster):
+    cluster = make_cluster(size=1)
+    node = cluster[1]
+    cluster.start()
+    write_pages(cluster.client(timeout=60), 3000, keys=10)
+    node.stop()
+    with SmallMachines(cluster, {1: 256}):
+        node.start()
+        assert "start the members once with more memory and RAFTKV_MAX_HISTORY_BYTES=16MiB" in node.log
+    cluster.launcher = lambda _: ["env", "RAFTKV_MAX_HISTORY_BYTES=16MiB"]
+    node.start()
+    wait_until(lambda: "has shrunk its files" in node.log, "the node saves the shorter history")
+    node.stop()
+    with SmallMachines(cluster, {1: 256}) as machines:
+        node.start()
+        assert cluster.client(timeout=60).get("pages/9") == PAGE + b"2999"
+        machines.check()
+
+
+@pytest.mark.parametrize(("count", "size"), [(2000, 100_000), (500_000, 100)], ids=["large values", "small keys"])
+def test_a_node_returns_the_memory_of_deleted_keys(make_cluster, count, size):
+    cluster = make_cluster(size=1, settings={"MAX_HISTORY_BYTES": "1 MiB"})
+    cluster.start()
+    client = cluster.client(timeout=60)
+    empty = memory_of(cluster[1])
+    pipelined((client.set_async(f"data/{n}", bytes(size)) for n in range(count)), 100 if size > 1000 else 1000)
+    client.set("last", bytes(100_000))  # it keeps the end of the heap in use
+    full = memory_of(cluster[1])
+    client.delete_prefix("data/")
+    try:
+        wait_until(lambda: memory_of(cluster[1]) < empty + (full - empty) / 3, "the memory falls", 45)
+    finally:
+        print(empty, full, memory_of(cluster[1]))
+
+
+def test_restore_warns_of_a_backup_that_exceeds_the_memory(make_cluster, tmp_path):
+    cluster = make_cluster(size=1)
+    cluster.start()
+    client = cluster.client(timeout=60)
+    write_pages(client, 1600, keys=1600)
+    client.backup(backup := tmp_path / "backup.raftkv")
+
+    def restore(megabytes):
+        arguments = ["restore", str(backup), "1", "127.0.0.1:1", "--data-dir", str(tmp_path / str(megabytes))]
+        done = run([*in_container(megabytes), sys.executable, str(ROOT / "client.py"), *arguments], tmp_path)
+        assert done.status == 0, done.stderr
+        return done.stderr
+
+    assert "of keys and history, but 256 MiB of memory hold only" in restore(256)
+    assert "of memory" not in restore(512)

@@ -1,0 +1,131 @@
+"""How a replica saves, and how its writes are delayed, when memory or disk space is short."""
+
+from dataclasses import replace
+
+from raftkv.raft.messages import AppendEntries
+from raftkv.raft.types import Entry, EntryKind, LogPosition, Proposal
+from raftkv.replica.inputs import FollowerWaits, Housekeeping, Query, Write
+from raftkv.replica.saving import SnapshotFailed
+from raftkv.replica.snapshots import SnapshotPolicy
+from raftkv.replica.throttle import Throttle
+from tests.support.lone_replica import Response, SavingReplica
+
+MIB = 1 << 20
+VALUE = "v" * MIB
+SELDOM = SnapshotPolicy(log_bytes=1 << 40, kept_log_bytes=0)
+
+
+def filled(megabytes):
+    lone = SavingReplica(policy=SELDOM)
+    for n in range(megabytes):
+        lone.set(f"key-{n}", VALUE)
+    return lone, lone.replica.snapshots
+
+
+def write(size=MIB):
+    return Write(Proposal(EntryKind.TEXT, bytes(size)), Response())
+
+
+def test_a_save_begins_while_its_snapshot_still_fits_on_the_disk():
+    lone, snapshots = filled(10)
+    snapshots.room.measured_disk(60 * MIB)
+    while not lone.saver.saves:
+        lone.set("key-0", VALUE)
+    assert 20 * MIB < snapshots.room.free_disk < 50 * MIB
+
+
+def test_a_save_that_lacked_space_is_repeated_as_soon_as_it_fits():
+    lone, snapshots = filled(10)
+    snapshots.room.measured_disk(30 * MIB)
+    lone.run_round(Housekeeping())
+    snapshots.room.measured_disk(5 * MIB)
+    lone.run_round(SnapshotFailed(lone.saver.saves[0], "no space"))
+    assert not snapshots.needs_housekeeping
+    snapshots.room.measured_disk(30 * MIB)
+    assert snapshots.needs_housekeeping
+    lone.run_round(Housekeeping())
+    assert len(lone.saver.saves) == 2
+
+
+def test_a_state_that_has_shrunk_is_saved_once():
+    lone, snapshots = filled(40)
+    assert not snapshots.needs_housekeeping
+    for n in range(40):
+        lone.set(f"key-{n}", "v")
+    assert snapshots.needs_housekeeping
+    lone.run_round(Housekeeping())
+    lone.run_round(lone.saver.write())
+    assert lone.notes[-1] == "has shrunk its files, so a restart needs less memory"
+    assert not snapshots.needs_housekeeping
+
+
+def test_the_leaders_snapshot_waits_for_a_save_only_if_both_do_not_fit():
+    lone, snapshots = filled(10)
+    snapshots.room.measured_disk(30 * MIB)
+    lone.run_round(Housekeeping())
+    snapshots.room.incoming_bytes = 10 * MIB
+    assert snapshots.is_making_space
+    snapshots.room.measured_disk(100 * MIB)
+    assert not snapshots.is_making_space
+
+
+class Frozen:
+    """A state of 20 MiB that is frozen for a reader."""
+
+    def __init__(self, memory=1 << 40, disk=1 << 40):
+        _, self.snapshots = filled(20)
+        self.room = self.snapshots.room
+        self.room.memory = memory
+        self.room.measured_disk(disk)
+        self.progress = 0.0
+        self.snapshots.lend(lambda: self.progress)
+        self.throttle = Throttle(self.room)
+
+    def admitted(self, inputs, now=0.0):
+        return self.throttle.admit(inputs, now)
+
+
+def test_a_large_machine_delays_nothing():
+    frozen, writes = Frozen(), [write()] * 1000
+    assert frozen.admitted(writes) == writes
+    assert not frozen.room.must_hurry
+
+
+def test_the_reader_hurries_before_writes_are_delayed():
+    frozen = Frozen(memory=38 * MIB)
+    assert len(frozen.admitted([write()] * 3)) == 3
+    assert frozen.room.must_hurry
+    assert not frozen.throttle.delayed
+
+
+def test_writes_pass_in_order_as_the_reader_advances_and_never_use_up_the_room():
+    for frozen in Frozen(memory=38 * MIB), Frozen(disk=(20 + 18 + 16) * MIB):
+        writes = [write() for _ in range(30)]
+        admitted = frozen.admitted(writes)
+        for frozen.progress in 0.25, 0.5, 0.75, 1.0:
+            more = frozen.admitted([])
+            assert more
+            admitted += more
+        assert len(admitted) < 18
+        frozen.snapshots.take_back()
+        while frozen.throttle.delayed:
+            assert frozen.throttle.deadline < 1
+            admitted += frozen.admitted([])
+        assert [*map(id, admitted)] == [*map(id, writes)]
+
+
+def test_writes_go_on_slowly_if_the_reader_hangs():
+    frozen = Frozen(memory=0)
+    frozen.admitted([write() for _ in range(30)])
+    assert 8 <= sum(len(frozen.admitted([], now=step / 100)) for step in range(1000)) <= 12
+
+
+def test_heartbeats_and_reads_overtake_delayed_entries():
+    frozen = Frozen(memory=0)
+    entry = Entry(6, 1, EntryKind.TEXT, bytes(4 * MIB))
+    first = AppendEntries(2, 1, 1, LogPosition(1, 5), (entry,), 5, 0, 1)
+    second = replace(first, prev=LogPosition(1, 6), entries=(replace(entry, index=7),))
+    heartbeat, check_of_arrival = replace(first, entries=()), replace(first, prev=LogPosition(1, 7), entries=())
+    read, waits = Query(len, Response()), FollowerWaits(3)
+    assert frozen.admitted([first, second, heartbeat, check_of_arrival, read, waits]) == [first, heartbeat, read]
+    assert [*frozen.throttle.delayed] == [second, check_of_arrival, waits]
