@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.protocol.operations import Operation, decode_batch
+from raftkv.protocol.operations import Code, Operation, decode_batch
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -38,6 +38,7 @@ from tests.simulation.observed_members import UnfinishedAdoption, UnfinishedPers
 from tests.simulation.world import Violation
 from tests.support.machines import digest_of, record_of
 
+_TAKES_AND_ACKS: Final = (Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.ACK_JOB)
 _DEADLINE_BYTES = 40
 _LEASE_BYTES: Final = 8
 """What the name of its lease adds to a key."""
@@ -302,6 +303,8 @@ class Checks(LeaderChecks):
             self._executed_to = index
             if entry.kind is EntryKind.GROUP:
                 self._world.count("storage", "groups of writes")
+                if any(operation.code in _TAKES_AND_ACKS for operation in _operations(entry)):
+                    self._world.count("storage", "groups that take or acknowledge jobs")
             if self.committed_changes is not None:
                 self.committed_changes.apply(entry)
             self._check_executed(entry, machine, revision_before)

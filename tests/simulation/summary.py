@@ -52,6 +52,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
         "truncations",
         "torn tails cut",
         "groups of writes",
+        "groups that take or acknowledge jobs",
         "deferred syncs",
         "snapshots adopted",
         "snapshots adopted, of a log that begins later than with entry 1",

@@ -198,6 +198,11 @@ def test_leaders_commit_groups_of_writes() -> None:
 
 
 @slow_test
+def test_workers_take_and_acknowledge_jobs_in_groups() -> None:
+    assert simulated(12).counts["storage", "groups that take or acknowledge jobs"] > 0
+
+
+@slow_test
 def test_an_undecided_history_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.simulation.simulation.check", partial(check, max_configurations=1))
     assert simulate(5).violation.startswith("UNDECIDED: ")

@@ -23,6 +23,7 @@ from raftkv.api.native.context import ClientContext
 from raftkv.api.native.stream_requests import StreamRequests
 from raftkv.protocol.operations import ASK_AGAIN, FOUND, Code, Operation, decode_batch
 from raftkv.raft.types import Entry, EntryKind
+from raftkv.replica.groups import grouped
 from raftkv.replica.inputs import Applied, NotLeader, Query, Served, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call
@@ -783,6 +784,16 @@ def test_take_of_a_large_job_is_proposed_only_within_the_budget(host: FakeHost) 
         write.caller.respond(NotLeader(2))
     stream.stream.disconnect()
     assert is_released(stream.budget)
+
+
+@pytest.mark.parametrize(("size", "entries"), [(100, 1), (MIB, 2)])
+def test_takes_of_large_jobs_join_no_group(host: FakeHost, size: int, entries: int) -> None:
+    host.machine, host.submit_instead = Workplace(9), lambda _: None
+    host.machine.run(*[operation(Code.PUT_JOB, bytes(size), id) for id in (b"a", b"b")])
+    stream = Wire(host)
+    for lease in 1, 2:
+        stream.receive(id=lease, batch=batch(operation(Code.TAKE_JOB, lease=lease, ttl=5)))
+    assert len([*grouped(host.writes)]) == entries
 
 
 def test_takes_of_large_jobs_are_proposed_in_waves_and_keep_their_order(host: FakeHost) -> None:

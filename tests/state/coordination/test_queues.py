@@ -5,6 +5,7 @@ import pytest
 from raftkv.protocol.operations import Code, Operation, Status, encode_operations
 from raftkv.protocol.queue_keys import PRIORITY, decode_job, join_names
 from raftkv.raft.types import EntryKind
+from raftkv.state.entries import UNCHECKED, group_of, proposal_of
 from raftkv.state.record import create_revision_of
 from raftkv.state.revision_times import age_ms, with_time
 from tests.support.machines import record_of
@@ -190,6 +191,54 @@ def test_expired_jobs_are_skipped_in_bounded_steps_and_a_taken_job_no_longer_exp
     assert [decode_job(each.response).id for each in results if each.response] == [b"last"]
     machine.revoke(1)
     assert machine.take(2)[0].id == b"a"
+
+
+def run_group(machine, *operations, session=0):
+    """Apply an entry in which each operation is a client's own write."""
+    group = group_of([proposal_of(encode_operations([each], session, 0), UNCHECKED) for each in operations])
+    return machine.enter(group.kind, group.payload)
+
+
+@pytest.mark.parametrize("version", [9, 10])
+def test_takes_and_acknowledgements_of_a_group_act_as_in_separate_entries(version):
+    grouped, separate = Workplace(version), Workplace(version)
+    for machine in grouped, separate:
+        machine.put_jobs(b"a", b"b", b"c")
+        _, revision = machine.take(1)
+    operations = [
+        operation(Code.TAKE_JOB, lease=2, ttl=5),
+        operation(Code.ACK_JOB, tail=b"a", lease=2, revision=revision),  # another worker's job
+        operation(Code.ACK_JOB, tail=b"a", lease=1, revision=revision),
+        operation(Code.TAKE_JOB, lease=9),  # no such lease
+        operation(Code.TAKE_ANY_JOB, name=join_names([b"empty", NAME]), lease=3, ttl=5),
+        operation(Code.TAKE_JOB, lease=4, ttl=5),  # no job is left
+        operation(Code.PUT_JOB, b"", b"d"),
+        operation(Code.TAKE_JOB, lease=4, ttl=5),
+    ]
+    results = run_group(grouped, *operations)
+    assert results == [separate.run(each)[0] for each in operations]
+    assert [at for at, each in enumerate(results) if each.status is Status.DONE] == [0, 2, 4, 6, 7]
+    assert dict(grouped.copy_records().items()) == dict(separate.copy_records().items())
+
+
+def test_repeated_take_in_a_group_gets_the_same_job():
+    machine = Workplace(10, max_sessions=1, max_unanswered=4)
+    machine.put_jobs(b"a", b"b")
+    session = machine.run(Operation(Code.OPEN_SESSION))[0].value
+    take = operation(Code.TAKE_JOB, lease=1, ttl=5)._replace(sequence=1)
+    results = run_group(machine, take, take, session=session)
+    assert [decode_job(each.response).id for each in results] == [b"a", b"a"]
+    assert counts(machine) == (1, 1, 0, 0)
+
+
+def test_takes_of_a_group_share_the_bound_of_their_entry():
+    """The leader groups them if the large jobs were put after it had received the takes."""
+    machine = Workplace(10)
+    machine.run(*[operation(Code.PUT_JOB, bytes(1 << 20), b"%d" % id) for id in range(6)])
+    *_, last = run_group(machine, *[operation(Code.TAKE_JOB, lease=lease, ttl=5) for lease in range(1, 6)])
+    assert last.status is Status.NOT_DONE
+    assert last.revision, "the worker sends it again"
+    assert machine.take(5)[0].id == b"4"
 
 
 @pytest.mark.parametrize(("version", "taken"), [(8, 6), (9, 4)])
