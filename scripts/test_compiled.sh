@@ -27,7 +27,8 @@ mv built/raftkv raftkv
 ln -s "$root"/{.venv,.venv-clients,.git} . # the tests with etcd and with earlier releases need the last two
 export PYTHONPATH=$copy # otherwise forked nodes would import the plain package of .venv
 [ $# -gt 0 ] || set -- -n 2 --dist worksteal tests/raft tests/peers tests/replica tests/state tests/storage tests/rpc \
-    tests/node tests/api tests/server tests/etcd tests/client tests/cli/test_node_program.py tests/processes
+    tests/protocol tests/node tests/api tests/server tests/etcd tests/client tests/cli/test_node_program.py \
+    tests/processes
 .venv/bin/python -m pytest -p no:cacheprovider -rsfE "$@"
 # The simulator replaces the clocks and threads of the node and the client, so it needs their plain form.
 grep -rlE '_(client|node)__mypyc' --include='*.so' raftkv | xargs rm

@@ -142,7 +142,7 @@ STATE = [
     one_change(
         "a batch with an unknown operation is accepted",
         *("protocol/operations.py", "_decode_headers", "if unknown:", "if len(unknown) > 1:"),
-        "tests/state/test_operations.py",
+        "tests/protocol/test_operations.py",
     ),
     # Keys, and the limit on the state
     one_change(

@@ -184,7 +184,7 @@ def test_slow_grant_is_followed_by_a_renewal(clock, store):
 
 @pytest.mark.skipif(not hasattr(time, "clock_gettime"), reason="on Windows, time.monotonic runs during suspend")
 def test_time_goes_on_during_suspend(monkeypatch):
-    """tests/node/test_clock.py shows that for the clock of each system."""
+    """tests/protocol/test_clock.py shows that for the clock of each system."""
     monkeypatch.setattr("raftkv.protocol.clock.now", lambda: 1234.5)
     assert runpy.run_path(clock_module.__file__)["now"]() == 1234.5
     assert leases.now is clock_module.now

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.protocol.capacity import SHORTAGES
 from raftkv.rpc.server import TOO_MANY_CLIENTS
-from tests.cli.doctor.test_findings import cluster, findings, silent
+from tests.doctor.test_findings import cluster, findings, silent
 from tests.support.long_tests import quick_test
 
 pytestmark = quick_test

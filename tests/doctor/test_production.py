@@ -18,7 +18,7 @@ from raftkv.doctor.production_checks import check_backups
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.node.memory import memory_limit
 from raftkv.wire.raft_pb2 import Deployment
-from tests.cli.doctor.test_findings import NOW, cluster
+from tests.doctor.test_findings import NOW, cluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
 from tests.support.secured_cluster import SecuredCluster

@@ -9,7 +9,7 @@ from raftkv.config.shared import describe_shared
 from raftkv.doctor.cluster_checks import check_settings
 from raftkv.doctor.view import ExaminedCluster, look
 from raftkv.testing import RaftCluster
-from tests.cli.doctor.test_findings import cluster
+from tests.doctor.test_findings import cluster
 
 
 def differences(*settings):

@@ -1,0 +1,1 @@
+"""Tests of the checks of DOCTOR. tests/cli/test_doctor.py runs the command."""
