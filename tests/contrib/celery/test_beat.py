@@ -181,6 +181,25 @@ def test_process_that_ends_around_the_due_time(beat, client, prefix, name, point
 
 
 @slow_test
+def test_run_that_is_due_during_an_outage_is_sent_once_afterwards(beat, lone, prefix):
+    due = time.time() + 6
+    with lone.client(60) as client:
+        client.set(f"{prefix}beat/runs/report/tick", f"{int((due - 3600) * 1e6):x}")
+        processes = [beat(due, RAFTKV_URL=lone.url) for _ in range(2)]
+        wait_until(lambda: any(LEADS in each.output() for each in processes), "one leads", 60)
+        wait_until(lambda: all("beat: Starting" in each.output() for each in processes), "both have started", 60)
+        lone.nodes[0].kill()
+        wait_until(lambda: time.time() > due + 1, "the run is overdue", 60)
+        lone.nodes[0].start()
+        wait_until(lambda: int(client.get(f"{prefix}beat/runs/report/tick"), 16) >= due * 1e6, "it is recorded", 90)
+        assert [each.process.poll() for each in processes] == [None, None]
+        for each in processes:
+            each.process.terminate()
+            assert each.process.wait(60) == 0
+        assert jobs(client, prefix).count() == 1
+
+
+@slow_test
 def test_command_of_the_manual_sends_tasks_in_one_process(start, client, tmp_path):
     page = ROOT / "docs/programming/schedules.md"
     write_programs(page, tmp_path)
