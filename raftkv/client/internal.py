@@ -11,6 +11,8 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
+from raftkv.client.access.fixtures import FIXTURES as FIXTURES
+from raftkv.client.arguments import checked_addresses as checked_addresses
 from raftkv.client.coordination.activity import Activity as Activity
 from raftkv.client.coordination.activity import Reporter as Reporter
 from raftkv.client.coordination.cancellation import cancel_all as cancel_all

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from raftkv import Client, Error, NotApplied
 from raftkv.client import internal
+from raftkv.contrib.redirection import fixture_url, redirected
 from raftkv.contrib.settings import LOG as LOG
 from raftkv.contrib.settings import Location, client_settings
 
@@ -26,8 +27,10 @@ _LONGEST_KEY: Final = 900
 """In bytes. This leaves room for a suffix below the default of MAX_KEY_BYTES."""
 _LASTING: Final = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "RESOURCE_EXHAUSTED", "UNIMPLEMENTED")
 """A full store counts as lasting: it does not drain while its workers wait."""
-_clients: Final[dict[object, Client]] = {}
-_task_clients: Final[set[object]] = set()
+_Key = tuple[str, str | None]
+"""A hash of a client's settings, which may have a password, and the URL of a test's cluster if that replaces them."""
+_clients: Final[dict[_Key, Client]] = {}
+_task_clients: Final[set[_Key]] = set()
 """The keys in `_clients` of those that reach tasks or their results."""
 _is_worker = False
 _next_refusal_note = 0.0
@@ -47,25 +50,28 @@ class SharedClient:
 
     def __init__(self, location: Location, options: Mapping[str, Any], **defaults: Any) -> None:
         self._location, self._options, self._defaults = location, options, defaults
-        self._key = repr((location, options, defaults))
+        self._settings = hashlib.sha256(ascii((location, options, defaults)).encode()).hexdigest()
 
     def get(self) -> Client:
         """Don't keep the result: a function that runs at exit may need a new client."""
-        if self._key not in _clients:
-            new = self._create(self._options)
+        return self._get((self._settings, fixture_url(self._location)))
+
+    def _get(self, key: _Key) -> Client:
+        if key not in _clients:
+            new = self._create(self._options, key[1])
             if isinstance(new, Error):
                 raise new
-            if _clients.setdefault(self._key, new) is not new:
+            if _clients.setdefault(key, new) is not new:
                 new.close()
-        client = _clients[self._key]
+        client = _clients[key]
         if _is_worker:
             with suppress(NotApplied):  # the call shows whether the unrelated cluster is still there
                 internal.follow_restore(client)
         return client
 
-    def _create(self, options: Mapping[str, Any]) -> Client | Error:
+    def _create(self, options: Mapping[str, Any], test_url: str | None) -> Client | Error:
         try:
-            addresses, arguments = client_settings(self._location, options)
+            addresses, arguments = redirected(test_url, *client_settings(self._location, options))
             return Client(addresses, **self._defaults | arguments)
         except Error as error:
             return type(error)(str(error), error.code)
@@ -74,9 +80,9 @@ class SharedClient:
 class TaskClient(SharedClient):
     """A client without which a worker can't go on."""
 
-    def get(self) -> Client:
-        _task_clients.add(self._key)
-        return super().get()
+    def _get(self, key: _Key) -> Client:
+        _task_clients.add(key)
+        return super()._get(key)
 
 
 def shared_client(location: Location, **options: Any) -> Client:
@@ -114,12 +120,14 @@ def close_clients() -> None:
         _clients.popitem()[1].close()
 
 
-def follow_default_addresses(addresses: list[str]) -> None:
-    """For the fixtures of pytest, which change them: a test can't create an adapter's client again by itself."""
-    for key, client in [*_clients.items()]:
-        settings = internal.settings_of(client)
-        if settings.has_default_addresses and settings.addresses != addresses:
+def _close_clients_of_test(url: str) -> None:
+    for key in [*_clients]:
+        if key[1] == url:
+            _task_clients.discard(key)
             _clients.pop(key).close()
+
+
+internal.FIXTURES.at_end.append(_close_clients_of_test)
 
 
 def fitting(key: str) -> bytes:

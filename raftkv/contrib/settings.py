@@ -39,7 +39,7 @@ _URL: Final = re.compile(r"(?:raftkv://)?(.*@)?([^?]*?)(?:/(\d+))?/*(\?.*)?", re
 
 def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
     """Return the addresses or the URL, and the other arguments of a client. Raises WrongValue."""
-    addresses, in_url = _read_location(location)
+    addresses, in_url = read_location(location)
     arguments: dict[str, Any] = {}
     for given in sorted(options, key=lambda name: not name.islower()):
         name, value = _NAMES_IN_REDIS.get(given.lower(), given.lower()), options[given]
@@ -59,7 +59,7 @@ def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str
     return addresses, arguments
 
 
-def _read_location(location: Location) -> tuple[str | None, set[str]]:
+def read_location(location: Location) -> tuple[str | None, set[str]]:
     """Return a single URL or plain addresses, and the names of the arguments that the URL sets."""
     parts = _BETWEEN_URLS.split(location) if isinstance(location, str) else [*(location or ())]
     if any(re.match(r"\s*(rediss?|valkeys?|unix|sentinel)://", part) for part in parts):

@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 
 from raftkv.client.access.access import Access, make_access
 from raftkv.client.async_client import AsyncClient
@@ -314,6 +315,17 @@ class RaftCluster:
         """The last lines of each node's log."""
         logs = [(node.id, text_from(node.log_file).splitlines()[-lines:]) for node in self.nodes]
         return "\n".join(f"--- log of node {id}\n" + "\n".join(log) for id, log in logs)
+
+
+def url_of(cluster: RaftCluster) -> str:
+    """Return a URL for `Client` and the adapters. It has the cluster's CA and the login of root, if there are any."""
+    first, *others = cluster.addresses
+    options = [f"members={','.join(others)}"] if others else []
+    if cluster.ca is not None:
+        options.append(f"ca={quote(os.fsencode(cluster.ca))}")
+    password = cluster._login(_ROOT).get("password")
+    login = "" if password is None else f"{_ROOT}:{quote(password, safe='')}@"
+    return f"raftkv://{login}{first}?{'&'.join(options)}".removesuffix("?")
 
 
 def is_settled(reply: StatusReply | None) -> bool:

@@ -6,7 +6,9 @@ fast, the module imports the rest of the package only when a test uses a fixture
 
 from __future__ import annotations
 
+import os
 import sys
+import threading
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -74,20 +76,40 @@ def shared_raft_cluster(
 
 @contextmanager
 def _as_default(cluster: RaftCluster) -> Iterator[None]:
-    """Let new clients without addresses use this cluster, also in processes that the test starts. Earlier ones, such as
-    those that modules have created at their import, refuse all calls meanwhile: their cluster may be a real one."""
+    """Let the adapters and new clients without addresses use this cluster, also in processes that the test starts.
+    Earlier clients without addresses, such as those that modules have created at their import, refuse all calls
+    meanwhile: their cluster may be a real one."""
     from raftkv.client.inheritance import TEST_ADDRESSES
+    from raftkv.testing.cluster import url_of
 
-    with pytest.MonkeyPatch.context() as patch:
+    url = url_of(cluster)
+    with pytest.MonkeyPatch.context() as patch, _redirect_adapters(url):
+        patch.setenv("RAFTKV_URL", url)
         patch.setenv("RAFTKV_ADDRESSES", ",".join(cluster.addresses))
         patch.delenv("RAFTKV_PROFILE", raising=False)
-        if adapters := sys.modules.get("raftkv.contrib.common"):
-            adapters.follow_default_addresses(cluster.addresses)
         TEST_ADDRESSES.update(cluster.addresses)
         try:
             yield
         finally:
             TEST_ADDRESSES.difference_update(cluster.addresses)
+
+
+@contextmanager
+def _redirect_adapters(url: str) -> Iterator[None]:
+    from raftkv.client.access.fixtures import FIXTURES, Fixture
+    from raftkv.testing.cluster import running
+
+    earlier_threads = threading.enumerate()
+    fixture = Fixture(url, lambda address: any(address in cluster.addresses for cluster in running))
+    FIXTURES.former_urls.update([url, os.environ.get("RAFTKV_URL") or url])
+    FIXTURES.active.append(fixture)
+    try:
+        yield
+    finally:
+        FIXTURES.leftover_threads.update({*threading.enumerate()}.difference(earlier_threads))
+        FIXTURES.active.remove(fixture)
+        for function in FIXTURES.at_end:
+            function(url)
 
 
 def _options(request: pytest.FixtureRequest, common: dict[str, Any]) -> dict[str, Any]:

@@ -232,7 +232,7 @@ def test_examples_of_the_manual_pass(project):
     assert [
         key for key, value in SETTINGS.items() if not re.search(f"`{key}` of {value} s", " ".join(page.split()))
     ] == []
-    examples = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    examples = re.findall(r"^```python\n(?!# )(.*?)^```$", page, re.MULTILINE | re.DOTALL)  # tests/contrib has the rest
     for number, example in enumerate(examples):
         (project.directory / f"test_example_{number}.py").write_text(example)
     out = project.run("", ".")

@@ -48,6 +48,7 @@ from raftkv.contrib.common import (
     note_refusal,
     warn_once,
 )
+from raftkv.contrib.redirection import fixture_url, redirected
 from raftkv.contrib.settings import client_settings
 
 T = TypeVar("T")
@@ -115,6 +116,8 @@ class Receiver:
 
     def __init__(self, broker: Broker, ttl: float, max_attempts: int | None = None) -> None:
         self._broker, self._ttl, self._max_attempts = broker, ttl, max_attempts
+        self.test_url = fixture_url(broker.url)
+        """The URL of the test's cluster, if the receiver uses that instead of the broker's."""
         self._queue_prefix = broker.queue_key("")
         self._held: dict[str, Delivery] = {}
         """The jobs that are taken and not yet settled, by their delivery tags."""
@@ -144,7 +147,9 @@ class Receiver:
         self._client = self.run(self._connect())
 
     async def _connect(self) -> AsyncClient:
-        url, options = client_settings(self._broker.url, {"password": self._broker.password})
+        url, options = redirected(
+            self.test_url, *client_settings(self._broker.url, {"password": self._broker.password})
+        )
         return AsyncClient(url, **options)
 
     @property

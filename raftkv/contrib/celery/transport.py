@@ -23,6 +23,7 @@ from raftkv.contrib.celery.declarations import DEAD_LETTERS, effective_arguments
 from raftkv.contrib.celery.receiver import Delivery, Receiver
 from raftkv.contrib.celery.redis_settings import claim_queue, warn_of_redis_settings
 from raftkv.contrib.common import LOG, become_worker
+from raftkv.contrib.redirection import fixture_url
 
 _MAX_INBOX: Final = 64
 _INBOX_TIMEOUT_S: Final = 1.0
@@ -141,6 +142,7 @@ class Channel(virtual.Channel):
         self._queues_changed()
 
     def _use(self, queue: str) -> None:
+        self._transport.follow_test()
         self._bindings.renew(queue)
         if DEAD_LETTERS in self._bindings.arguments(queue):
             self._dead_lettered.add(queue)
@@ -170,8 +172,8 @@ class Channel(virtual.Channel):
             self._requeue([delivery for delivery in self._inbox.copy() if delivery.queue == queue])
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
-        receiver = self._transport.receiver
         self._use(queue)
+        receiver = self._transport.receiver
         if (delivery := receiver.run(receiver.get(queue))) is None:
             return None
         self._mark_delivered(delivery, no_ack)
@@ -304,6 +306,12 @@ class Transport(virtual.Transport):
             self._receiver = Receiver(self.broker, self._ttl, self._max_attempts)
         return self._receiver
 
+    def follow_test(self) -> None:
+        """Replace an idle receiver of another cluster, since a connection of Celery's pool outlives a test."""
+        is_stale = self.is_receiving and self.receiver.test_url != fixture_url(self.broker.url)
+        if is_stale and not self._callbacks:
+            self._close_receiver()
+
     def driver_version(self) -> str:
         return __version__
 
@@ -320,9 +328,12 @@ class Transport(virtual.Transport):
     def close_connection(self, connection: Any) -> None:
         super().close_connection(connection)
         if self.is_receiving:
-            self._unregister_from_loop()
-            self.receiver.close()
-            self._receiver = None
+            self._close_receiver()
+
+    def _close_receiver(self) -> None:
+        self._unregister_from_loop()
+        self.receiver.close()
+        self._receiver = None
 
     def _deliver_one(self) -> bool:
         receiver = self.receiver

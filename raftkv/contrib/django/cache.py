@@ -64,13 +64,13 @@ def _in_outage(fallback: Callable[..., Any] = lambda *_, **__: None) -> Callable
 
 
 class _CacheClient(SharedClient):
-    def _create(self, options: Mapping[str, Any]) -> Client | Error:
+    def _create(self, options: Mapping[str, Any], test_url: str | None) -> Client | Error:
         """raftkv 1.1.0 ignored the options in upper case, so a wrong one must not stop a site that ran with it. But the
         client never does without TLS that an option asks for."""
-        if not isinstance(first := super()._create(options), Error):
+        if not isinstance(first := super()._create(options, test_url), Error):
             return first
         kept = {name: value for name, value in options.items() if name.islower() or _OF_TLS.fullmatch(name)}
-        second = super()._create(kept)
+        second = super()._create(kept, test_url)
         if isinstance(second, Error):
             return first
         ignored = ", ".join(name for name in options if name not in kept)

@@ -121,9 +121,10 @@ class TaskBackend(BaseTaskBackend):
         }
         job = self._queue(task.queue_name).putting(task.module_path, _delay(record), id=id, priority=record["priority"])
         put, result = Put(self._key(id), json.dumps(record) + _PADDING), self._result(record, task)
+        client = self._client  # now: if the transaction outlives a test's cluster, a later client is the real one's
 
         def store() -> None:
-            self._client.transaction(then=[put, job])
+            client.transaction(then=[put, job])
             self._warn_of_eviction()
             signals.task_enqueued.send(type(self), task_result=result)
 
