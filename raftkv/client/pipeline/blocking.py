@@ -236,6 +236,10 @@ class BlockingDriver(Driver):
             raise
         return future
 
+    @property
+    def has_futures(self) -> bool:
+        return bool(self._futures.pending)
+
     def _new_reader_thread(self) -> Worker:
         thread = Worker(self.worker)
         thread.steps.append(partial(self._read_in_background, thread))

@@ -156,6 +156,11 @@ class Driver(ABC):
         """The time until a tick at which there is probably nothing to do."""
         return tick_s
 
+    @property
+    def has_futures(self) -> bool:
+        """Whether there are unfinished calls for which no caller waits."""
+        return False
+
     def for_caller(self) -> Driver:
         """The driver for which the calling thread can wait."""
         return self
@@ -171,6 +176,10 @@ class Driver(ABC):
     def is_connecting(self) -> bool:
         """Whether calls wait for a search or a race."""
         return self._search.leader is None or (self._supervisor.race is not None and not self.io.is_suspended)
+
+    @property
+    def is_leader_reachable(self) -> bool:
+        return self._supervisor.is_leader_reachable(monotonic())
 
     def _quiet_s(self) -> float:
         """For how much longer only a response or a new call needs a step."""
@@ -350,6 +359,8 @@ class Driver(ABC):
     def _complete_step(self, now: float, work: Work | None = None) -> None:
         self._responses_due = ()  # first: a call that is not in the inbox yet needs another step
         self._quiet_until = 0.0
+        if self._breaker.why_open:
+            self._breaker.on_step(now, self._spaced(LONG_TICK_S))
         if self._inbox or self._abandoned:
             self._read_inbox()
         if work is not None:
@@ -440,7 +451,7 @@ class Driver(ABC):
         inbox = self._inbox
         session = self._session
         while inbox:
-            if self._breaker.why_open:
+            if self._breaker.why_open and self._breaker.is_current:
                 session.fail(inbox[0], "UNAVAILABLE", self._breaker.why_open)
             else:
                 session.submit(inbox[0])

@@ -92,6 +92,14 @@ class Supervisor:
         self.needs_search |= self._session.awaits_etcd_api() or now > self.status_due_at
         return late_at if late_at > now else NEVER
 
+    def is_leader_reachable(self, now: float) -> bool:
+        """Whether the leader has responded recently. Safe from any thread. The client asks for a status later after a
+        slow response, and not at all while the leader serves other clients of the process."""
+        if (leader := self._search.leader) is None:
+            return False
+        has_served = now - self.served_at.get((leader.address, leader.id), -NEVER) < 2 * _SERVING_S
+        return has_served or self._search.trusted(now - self._session.response_s) is not None
+
     def why_late(self, call: PendingCall) -> tuple[CodeName, str]:
         """Return the error for a call that has reached its deadline."""
         failure = self._session.failure

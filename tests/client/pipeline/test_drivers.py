@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import AsyncClient, Client, Error, NotApplied
-from raftkv.client.pipeline import session
+from raftkv.client.pipeline import circuit_breaker, session
 from tests.client.pipeline.together import LONG, script
 from tests.client.timeouts import timeout_of
 from tests.support.client_programs import run
@@ -188,6 +188,30 @@ def test_calls_fail_at_once_after_a_timeout_until_the_cluster_is_back(cluster):
                 assert caught.value.code == "UNAVAILABLE"
             cluster.elect(2)
             wait_until(works, "the client has noticed the leader")
+
+
+def test_call_of_a_process_that_was_frozen_is_let_through(cluster, monkeypatch):
+    with Client(cluster.addresses, timeout=0.3, fail_fast=True) as client:
+        cluster.elect(0)
+        for text in "gave up after", "fail_fast":
+            with pytest.raises(NotApplied, match=text):
+                client.get("key")
+        monkeypatch.setattr(circuit_breaker, "_TRIAL_S", LONG)
+        with client._cluster.worker.lock:
+            client._driver._breaker._probed_at -= 60
+        with pytest.raises(NotApplied, match="gave up after") as caught:
+            client.get("key")
+        assert "fail_fast" not in str(caught.value)
+
+
+def test_breaker_refuses_calls_again_once_the_process_has_run_for_a_while():
+    breaker = circuit_breaker.CircuitBreaker(True, 10.0)
+    breaker.on_timeout("no leader", 100.0)
+    seen = []
+    for now in 100.5, 101.0, 160.0, 160.5, 161.1:
+        breaker.on_step(now, 0.15)
+        seen.append(breaker.is_current)
+    assert seen == [True, True, False, False, True]
 
 
 def test_change_of_leader_fails_no_call_with_fail_fast(cluster):
