@@ -35,7 +35,7 @@ from raftkv.client.arguments import (
 from raftkv.client.base import BaseClient
 from raftkv.client.coordination.cron import CronSchedule
 from raftkv.client.coordination.elections import AsyncElection
-from raftkv.client.coordination.leases import TTL_S, AsyncLease, OnLost
+from raftkv.client.coordination.leases import TTL_S, AsyncLease, LeaseRenewer, OnLost
 from raftkv.client.coordination.locks import AsyncLock, plain_lock
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.queue_groups import AsyncQueueGroup, checked_names
@@ -65,9 +65,9 @@ from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import AsyncView
 from raftkv.client.pipeline.awaiting import LoopDriver
 from raftkv.client.pipeline.calls import EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
-from raftkv.client.runtime.ending import await_task
-from raftkv.client.runtime.tasks import asyncio_loop
-from raftkv.client.runtime.threads import in_thread
+from raftkv.client.runtime.ending import await_task, outlast_cancellation
+from raftkv.client.runtime.tasks import Signal, asyncio_loop, run_blocking
+from raftkv.client.runtime.threads import in_thread, start
 from raftkv.client.store import StoreCall
 from raftkv.client.users import AsyncUsers
 from raftkv.client.watches.feed import feed_opener
@@ -643,30 +643,57 @@ class AsyncClient(BaseClient):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Close the client. If the block ended without an exception, wait for the calls of other tasks first."""
+        """Close the client. If the block ended without an exception, wait for the calls of other tasks first, and for
+        the acknowledgements of finished jobs."""
         try:
             if kind is None:
                 await asyncio.sleep(0)  # lets tasks that were just created begin their calls
-                await self._wait_for_calls()
+                until = monotonic() + self._timeout
+                await self._wait_for_calls(until)
+                if renewer := self._own_renewer():
+                    await renewer.await_acknowledgements(until - monotonic())
         finally:
             await self.close()
 
     async def close(self) -> None:
-        """Close the connections. Unfinished calls fail."""
-        if self._cluster.worker.loss() is None and self._used_renewer:
-            await self._used_renewer.close()
-        await in_thread(self._close_parts)
-        if self._cluster.worker.loss() is None and self._used_store:
-            await self._used_store.end_tasks()
+        """Close the connections. Unfinished calls fail. A cancellation takes effect when the client is closed."""
+        asyncio_loop()
+        if renewer := self._own_renewer():
+            renewer.begin_closing()
+        closing = start(self._finish_closing, renewer)
+        closing.add_done_callback((ended := Signal()).set)
+        try:
+            await outlast_cancellation(ended.wait)
+        except asyncio.CancelledError:
+            self._end_tasks()
+            raise
+        self._end_tasks()
+        closing.result()
+        await asyncio.sleep(0)  # lets these tasks end, since the loop may stop next
 
-    async def _wait_for_calls(self) -> None:
+    def _finish_closing(self, renewer: LeaseRenewer | None) -> None:
+        """This has a thread of its own, which no cancellation reaches."""
+        if renewer is not None:
+            run_blocking(renewer.finish_closing())
+        self._close_parts()
+
+    def _end_tasks(self) -> None:
+        if self._cluster.worker.loss() is None and self._used_store:
+            self._used_store.end_tasks()
+
+    async def _wait_for_calls(self, until: float) -> None:
         self._renew()
-        until, calls = monotonic() + self._timeout, self._driver.unfinished_calls()
+        calls = self._calls_of_program()
         while (calls or self._store.turns) and monotonic() < until:
             for call in calls:
                 await call.ended(until - monotonic())
             await asyncio.sleep(0.001)  # lets a task with several steps, such as `update`, make its next call
-            calls = [call for call in self._driver.unfinished_calls() if isinstance(call, StoreCall)]
+            calls = [call for call in self._calls_of_program() if isinstance(call, StoreCall)]
+
+    def _calls_of_program(self) -> list[PendingCall]:
+        """Return the unfinished calls, except those that the client makes for its leases and watches."""
+        calls = [call for call in self._driver.unfinished_calls() if not call.needs_worker]
+        return [call for call in calls if not (isinstance(call, StoreCall) and call.is_for_watch)]
 
     # ---- primitives --------------------------------------------------------------------------------------------------
 

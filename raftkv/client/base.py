@@ -18,6 +18,7 @@ from raftkv.client.inheritance import TEST_ADDRESSES, keep, renewal_lock
 from raftkv.client.old_nodes import StoreOfAnyRelease
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.driver import Driver
+from raftkv.client.portal import Portal
 from raftkv.client.runtime.interrupts import call_locked
 from raftkv.client.store import RemoteStore
 
@@ -41,6 +42,8 @@ class BaseClient:
     _profile: Path | None = None
     _used_store: RemoteStore | None = None
     _used_renewer: LeaseRenewer | None = None
+    _used_portal: Portal | None = None
+    """Only a `Client` has one."""
 
     def __init__(
         self,
@@ -125,6 +128,10 @@ class BaseClient:
         self._queues[type(name), name] = _KeptQueue(codec, ttl, max_attempts, queue)
         return queue
 
+    def _own_renewer(self) -> LeaseRenewer | None:
+        """Return the renewer if the client has one, and its leases are not those of a parent process."""
+        return self._used_renewer if self._cluster.worker.loss() is None else None
+
     def _close_parts(self) -> None:
         self._driver.close()
         if self._used_store and not self._driver.is_nested():
@@ -157,6 +164,8 @@ class BaseClient:
         return f"<{type(self).__name__} {', '.join(details)}>"
 
     def __del__(self) -> None:
+        if self._used_store is not None and self._used_store.client is not self:
+            return  # a copy, whose parts have another owner (copies.py)
         driver = getattr(self, "_driver", None)
         if driver is not None and driver.close_when_idle():
             warnings.warn(f"unclosed {self!r}: call close(), or use `with`", ResourceWarning, 1, source=self)

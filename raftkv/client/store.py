@@ -13,7 +13,7 @@ import os
 import random
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, Final, NoReturn
 from weakref import WeakMethod
@@ -39,10 +39,11 @@ from raftkv.client.keys.transactions import Exists, Put, puts_in, transaction_re
 from raftkv.client.pipeline.calls import CALL, ManyKeysCall, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.runtime.background import Background
-from raftkv.client.runtime.tasks import Scheduler, Signal, Task, current_scheduler
+from raftkv.client.runtime.tasks import Scheduler, Signal, Task, current_scheduler, sleep
 from raftkv.client.runtime.waiting import NEVER
 from raftkv.protocol import errors
 from raftkv.protocol.client_identity import process_name
+from raftkv.protocol.member_call import MemberCall
 from raftkv.protocol.operations import MAX_TTL_S, Operation
 from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_RENEWALS, RequestKind, put_operation, request_operation
 from raftkv.protocol.versions import QUEUES_VERSION
@@ -52,6 +53,8 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _ATTEMPT_S: Final = 1.0
 """How long to wait for the response to a lease's renewal, besides the time of the network, before another attempt."""
+_RENEWAL_S: Final = 10.0
+"""How long a renewal may take even if the client's timeout is shorter. That is chosen for the program's calls."""
 
 
 class StoreCall(PendingCall):
@@ -59,6 +62,8 @@ class StoreCall(PendingCall):
 
     meaning = NOT_DONE
     """The end of the error text if the call certainly had no effect."""
+    is_for_watch = False
+    """The client makes the call by itself, so the end of its block does not wait for it."""
     await_step: Callable[[StoreCall], Awaitable[None]] | None = None
     """Waits for each call that serves this one on old nodes (old_nodes.py), and raises if the caller gives up."""
 
@@ -112,6 +117,10 @@ class RemoteStore:
         """The version of the cluster's state machine; 0: not known yet."""
         return self._driver.state_version
 
+    @property
+    def is_leader_reachable(self) -> bool:
+        return self._driver.is_leader_reachable
+
     def reset(self, cluster: Cluster, driver: Driver) -> None:
         """Begin with these parts of the client, and without calls. After a fork, the client has new ones."""
         self._driver = driver
@@ -153,6 +162,11 @@ class RemoteStore:
             if isinstance(outcome, Error):
                 raise outcome
         return [*map(rpc.RangeResponse.FromString, outcomes)]
+
+    async def range_for_watch(self, request: rpc.RangeRequest) -> rpc.RangeResponse:
+        call = self._method_call("Range", request, NOT_READ, None)
+        call.is_for_watch = True
+        return rpc.RangeResponse.FromString(await self.finish(call))
 
     async def put(self, request: rpc.PutRequest) -> int:
         """Write a key, and return the revision."""
@@ -281,7 +295,7 @@ class RemoteStore:
 
     async def keep_alive(self, lease: int) -> int:
         """Renew a lease. Returns its TTL in seconds, or 0 if there is no such lease."""
-        return (await self.renew_leases([lease]))[0]
+        return (await self.renew_leases([lease], deadline=monotonic() + self.timeout))[0]
 
     @property
     def max_renewals(self) -> int:
@@ -289,48 +303,76 @@ class RemoteStore:
         return MAX_RENEWALS if self.state_version > QUEUES_VERSION else 1
 
     async def renew_leases(
-        self, ids: list[int], elections: Sequence[int] = (), reports: Sequence[wire.HoldReport] = ()
+        self,
+        ids: list[int],
+        elections: Sequence[int] = (),
+        reports: Sequence[wire.HoldReport] = (),
+        deadline: float | None = None,
     ) -> Sequence[int]:
-        """Send a `RenewLeasesRequest` with these fields, and return the `ttls` of its response."""
-        deadline = monotonic() + self.timeout
+        """Send a `RenewLeasesRequest` with these fields, and return the `ttls` of the first response.
+
+        A renewal is a read and a commit, so slow disks delay it. The first attempt therefore goes on beside the later
+        ones. None is sent before this call, so the caller may count the leases' time from then."""
+        deadline = deadline or monotonic() + max(self.timeout, _RENEWAL_S)
         is_single = len(ids) == 1 and not ((elections or reports) and self.max_renewals > 1)
         method = "LeaseKeepAlive" if is_single else "RenewLeases"
         of_all = wire.RenewLeasesRequest(ids=ids, elections=elections, reports=reports)
         request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else of_all
-        while True:
-            was_connecting = self._driver.is_connecting
-            seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
-            try:
-                return _renewal_of(await self._call(method, request, NOT_DONE, monotonic() + seconds), is_single).ttls
-            except Error as error:
-                if error.code != "DEADLINE_EXCEEDED" or monotonic() >= deadline:
-                    raise
-            if was_connecting:  # that has used the time, and a new leader has enough handshakes to do
-                continue
-            # Large messages may block the shared connection for longer than the lease lasts. A restored copy of the
-            # cluster may respond on a new one: it may have the lease, but not its keys.
-            data = await self._call_on_new_connection(method, request, deadline)
-            if data and self.cluster.search.is_own_cluster((renewal := _renewal_of(data, is_single)).cluster_id):
-                return renewal.ttls
+        response = Signal()
+        first = partial(self._call, method, request, NOT_DONE, deadline)
+        later = partial(self._renew_again, method, request, deadline, response)
+        return _renewal_of(await self._first_response(response, first, later), request).ttls
 
-    async def _call_on_new_connection(self, method: str, request: Message, deadline: float) -> bytes | None:
-        """Return the response, or None if the call fails, or the leader is silent."""
+    async def _first_response(self, response: Signal, *attempts: Callable[[], Coroutine[Any, Any, bytes]]) -> bytes:
+        """Run the attempts at once, until one of them ends or gives `response` a value. Then cancel the others."""
+        tasks = [Task(is_awaited=True) for _ in attempts]
+        try:
+            for attempt, task in zip(attempts, tasks, strict=True):
+                task.ended.wakers[response.set] = None
+                self.spawn(attempt(), task)
+            await response.wait()
+            data: bytes = response.value or await next(task for task in tasks if task.ended.is_set()).result()
+            return data
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def _renew_again(self, method: str, request: Message, deadline: float, response: Signal) -> bytes:
+        """Repeat a renewal that gets no response, on a new connection and on the shared one in turn. Large messages may
+        block the shared one for longer than the lease lasts."""
+        seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
+        was_connecting = self._driver.is_connecting
+        await sleep(seconds)
+        with ExitStack() as connections:
+            while True:
+                # Connecting has used the attempt's time, and a new leader has enough handshakes to do.
+                if not was_connecting and (leader := self.cluster.search.leader) is not None:
+                    ended = Signal()
+                    connections.callback(self._renew_at(leader.address, method, request, response, ended).cancel)
+                    await ended.wait(min(deadline - monotonic(), 2 * leader.status_timeout_s))
+                    if response.value:
+                        return bytes(response.value)
+                was_connecting = self._driver.is_connecting
+                try:  # if a signal handler has suspended the driver, this timeout lets later calls use the spare one
+                    return await self._call(method, request, NOT_DONE, monotonic() + seconds)
+                except Error as error:
+                    if error.code != "DEADLINE_EXCEEDED" or monotonic() >= deadline:
+                        raise
+
+    def _renew_at(self, address: str, method: str, request: Message, response: Signal, ended: Signal) -> MemberCall:
+        """Send a renewal on a new connection. `response` gets the result, and `ended` is set after a failure too."""
 
         def receive(data: bytes) -> None:
             with suppress(DecodeError):
                 if (reply := wire.ClientReply.FromString(data)).id:
-                    response.set(next((result.response for result in reply.results), None))
+                    result = next((each.response for each in reply.results), None)
+                    # A restored copy of the cluster may have the lease, but not its keys.
+                    if result and self.cluster.search.is_own_cluster(_renewal_of(result, request).cluster_id):
+                        response.set(result)
+                    ended.set()
 
-        if (leader := self.cluster.search.leader) is None:
-            return None
-        response = Signal()
         data = wire.ClientRequest(id=1, call=method, message=request.SerializeToString()).SerializeToString()
-        call = self.cluster.access.call(leader.address, "ServeClientStream", data, lambda *_: response.set(), receive)
-        try:
-            await response.wait(min(deadline - monotonic(), 2 * leader.status_timeout_s))
-        finally:
-            call.cancel()
-        return response.value or None
+        return self.cluster.access.call(address, "ServeClientStream", data, lambda *_: ended.set(), receive)
 
     async def time_to_live(self, lease: int, deadline: float | None = None) -> int | None:
         """Return the remaining seconds of a lease, or None if there is no such lease."""
@@ -496,7 +538,7 @@ class RemoteStore:
         self.background.spawn(coroutine, task := task or Task())
         return task
 
-    async def end_tasks(self) -> None:
+    def end_tasks(self) -> None:
         """Cancel the tasks of a closed `AsyncClient`, whose loop may stop next. One of them may be the caller."""
         own = getattr(asyncio.current_task(), "cancel", None)
         for task, scheduler in self._tasks.copy().items():
@@ -504,7 +546,6 @@ class RemoteStore:
                 scheduler.call_soon(task.cancel)
             elif task.cancel != own:
                 task.cancel()
-        await asyncio.sleep(0)
 
     async def gather(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> list[Any]:
         """Run the coroutines at once, so that their calls share requests, and return their results."""
@@ -516,8 +557,8 @@ class RemoteStore:
                 task.cancel()
 
 
-def _renewal_of(data: bytes, is_single: bool) -> wire.RenewLeasesResponse:
-    if not is_single:
+def _renewal_of(data: bytes, request: Message) -> wire.RenewLeasesResponse:
+    if isinstance(request, wire.RenewLeasesRequest):
         return wire.RenewLeasesResponse.FromString(data)
     response = rpc.LeaseKeepAliveResponse.FromString(data)
     return wire.RenewLeasesResponse(ttls=[response.TTL], cluster_id=response.header.cluster_id)

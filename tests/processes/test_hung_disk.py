@@ -174,3 +174,20 @@ def test_doctor_logs_in_at_a_member_whose_disk_hangs(make_cluster, stack, size):
         )
         assert "for its disk to finish a sync" in doctor.stdout
     write.result()
+
+
+@slow_test
+def test_locks_are_kept_and_taken_while_all_disks_are_slow(make_cluster, stack):
+    cluster, client = start(make_cluster, FAST_SYNC_S, settings={"ELECTION_TIMEOUT": 5, "LEASE_DURATION": 0.2})
+    earlier = stack.enter_context(cluster.client(timeout=2)).lock("earlier")
+    later = stack.enter_context(cluster.client(timeout=60)).lock("later")
+    assert earlier.acquire()
+    with ExitStack() as disks:
+        for node in cluster.nodes:
+            disks.enter_context(slow_disk(node, 0.6))
+        for number in range(14):  # these take longer than the locks' ttl
+            client.set("key", "slow")
+            if number == 2:  # the leader has noticed its slow disk, and no longer syncs on the clients' thread
+                assert later.acquire(timeout=0.1)
+        assert earlier.locked()
+        assert later.locked()

@@ -104,7 +104,6 @@ class _JobTicket(Ticket):
     job = _NO_JOB
     is_set_aside = False
     """The cluster has confirmed that `release` has moved the job to the failed jobs."""
-    _is_finished = False
 
     def __init__(self, jobs: Jobs[Any], through_outages: bool) -> None:
         super().__init__(jobs.renewer, jobs.name, jobs.ttl, JOBS)
@@ -193,7 +192,7 @@ class _JobTicket(Ticket):
     def mark_finished(self) -> None:
         """From now on, `close` acknowledges the job, unless `ack` has succeeded or the job is lost."""
         self._undo = partial(self._ack_after_close, self._store.cluster.search.identity)
-        self._is_finished = True
+        self.lease.has_finished_job = True
 
     async def _ack_after_close(self, identity: object) -> None:
         """A restored cluster may have the same hold, but lack what the job has written. It has another `identity`."""
@@ -210,7 +209,7 @@ class _JobTicket(Ticket):
     async def ack(self, follow_up: Callable[[], Awaitable[None]] | None = None) -> None:
         """The first write of `follow_up` shares the request of the acknowledgement."""
         self.depth = 0
-        if not self._is_finished:
+        if not self.lease.has_finished_job:
             self._undo = None
         backoff, doubt = Backoff(), None
         while self._has_key:
@@ -260,7 +259,7 @@ class _JobTicket(Ticket):
         previous, store.last_return = store.last_return, done
         try:
             if previous is not None and not previous.is_set():
-                await previous.wait(min(store.timeout, self.lease.remaining / 2))
+                await previous.wait(self._renewer.release_timeout(min(store.timeout, self.lease.remaining / 2)))
             return await self._leave(operation)
         finally:
             done.set()

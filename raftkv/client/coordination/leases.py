@@ -39,6 +39,7 @@ from raftkv.client.failures import REFUSALS
 from raftkv.client.portal import Blocking, Portal
 from raftkv.client.runtime.background import poll
 from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.ending import is_ending
 from raftkv.client.runtime.tasks import Signal, running_loop, sleep
 from raftkv.client.runtime.waiting import call_soon
 from raftkv.client.store import RemoteStore, new_lease_id
@@ -66,7 +67,7 @@ _SPARE_S: Final = 5.0
 _AGAIN_S: Final = 0.2
 """The pause after a renewal or a revocation that has failed."""
 _CLOSE_S: Final = 1.0
-"""How long a client that is closed waits for its leases to be revoked."""
+"""How long `close`, or a holder that is interrupted or cancelled, waits for the cluster, besides the network's time."""
 _LOG: Final = logging.getLogger(__name__)
 _LOST: Final = "raftkv: a lock, job or lease with a ttl of %d s is lost after %.1f s; %s. Choose a longer ttl"
 
@@ -79,6 +80,15 @@ OnLost = Callable[[], object]
 """A function that is called when a lease is lost. With AsyncClient, it may be a coroutine function."""
 Undo = Callable[[], Awaitable[object]]
 """A write that precedes the revocation of a lease."""
+
+
+class _Revocation(Signal):
+    """Is set when the revocation of a lease has ended."""
+
+    def __init__(self, acknowledges_job: bool) -> None:
+        super().__init__()
+        self.began = now()
+        self.acknowledges_job = acknowledges_job
 
 
 class KeptLease:
@@ -96,7 +106,11 @@ class KeptLease:
     """Renewals tell the leader, which otherwise would report a lock that is held for too long."""
     _reporter: tuple[int, Reporter] | None = None
     """The token of the hold, and the source of the reports that its renewals carry."""
+    has_finished_job = False
+    """The undo acknowledges a job, so the end of the client's block waits for it."""
     _is_lost = False
+    _is_in_doubt = False
+    """The lease is renewed, but may have ended before its grant was known. The program does not have it yet."""
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
         self._renewer, self._ttl, self._epoch = renewer, ttl, renewer.epoch
@@ -117,11 +131,15 @@ class KeptLease:
     @property
     def remaining(self) -> float:
         """For how many seconds the lease is certain to last, even without another renewal."""
-        return max(0.0, self._until() - now()) if self in self._renewer.kept and not self._is_lost else 0.0
+        is_certain = self in self._renewer.kept and not (self._is_lost or self._is_in_doubt)
+        return max(0.0, self._until() - now()) if is_certain else 0.0
 
     @property
     def is_alive(self) -> bool:
         """Whether the lease is certain to exist in the cluster."""
+        return not (self.has_run_out() or self._is_in_doubt) and self in self._renewer.kept
+
+    def _needs_renewals(self) -> bool:
         return not self.has_run_out() and self in self._renewer.kept
 
     def has_run_out(self) -> bool:
@@ -150,11 +168,16 @@ class KeptLease:
         self._renewer.keep(self)
 
     async def begin_granted(self, ttl: int, sent: float) -> None:
-        if now() - sent > ttl / _RENEWALS:  # the response was so late that little time may be left
-            sent = now()
-            if not await self._renewer.store.keep_alive(self._id):
+        """If the response was so late that little time may be left, renew the lease first. The regular renewals do not
+        wait for that: on a slow cluster, two in a row take longer than the lease lasts."""
+        self._is_in_doubt = now() - sent > ttl / _RENEWALS
+        self.begin(self._id, ttl, now() if self._is_in_doubt else sent)
+        if self._is_in_doubt:
+            is_renewed = await self._renewer.store.keep_alive(self._id)
+            self._renewer.check_open()
+            if not (is_renewed and self._needs_renewals()):
                 raise NotApplied("the lease had ended before its grant was known", "UNAVAILABLE")
-        self.begin(self._id, ttl, sent)
+            self._is_in_doubt = False
 
     def _report_with(self, token: int, reporter: Reporter) -> None:
         """Let each renewal tell the leader what the holder is doing."""
@@ -174,7 +197,7 @@ class KeptLease:
         was_kept = self.end()
         has_keys, undo = self._retirements[0]
         if has_keys:
-            self._renewer.revoke(self._id, undo)
+            self._renewer.revoke(self._id, undo, self.has_finished_job)
         elif was_kept:
             self._renewer.keep_spare(self._id, self._ttl, self._sent)
         self._renewer.reserved.pop(self, None)  # only now, so that `close` finds the lease or its revocation
@@ -185,7 +208,7 @@ class KeptLease:
         """Process a renewal that was sent at `sent`. The `ttl` is as in `RenewLeasesResponse`."""
         if not ttl:
             self.lose()
-        elif ttl > 0 and self.is_alive:
+        elif ttl > 0 and self._needs_renewals():
             self._sent = max(self._sent, sent)
 
     def _next_renewal(self, at: float) -> float:
@@ -218,7 +241,7 @@ class KeptLease:
         """Report that the cluster has ended the lease, or may end it from now on, unless it has ended here before."""
         if self in self._renewer.kept:
             self._is_lost, report = True, self.report_loss
-            if self.end() and report is not None:
+            if self.end() and report is not None and not self._is_in_doubt:
                 self._renewer.warn_if_stalled(self._ttl)
                 report()
 
@@ -263,7 +286,7 @@ class LeaseRenewer:
         self._spares: defaultdict[int, dict[int, float]] = defaultdict(dict)
         """Leases without keys: time to live -> id -> when its last renewal was sent. They are not renewed, so it
         does no harm if the client forgets one."""
-        self._revocations: dict[int, Signal] = {}
+        self._revocations: dict[int, _Revocation] = {}
         self._ran_at = self._warned_of = 0.0
         """The time of the last tick, and of that before the last stall. They only serve a warning."""
         # Only the background changes these.
@@ -308,10 +331,11 @@ class LeaseRenewer:
         else:
             self.revoke(id)
 
-    def revoke(self, id: int, undo: Undo | None = None) -> None:
+    def revoke(self, id: int, undo: Undo | None = None, acknowledges_job: bool = False) -> None:
         if self.store.cluster.worker.refusal() is None:
             try:
-                self.store.spawn_in_background(self._revoke(id, undo, self._revocations.setdefault(id, Signal())))
+                done = self._revocations.setdefault(id, _Revocation(acknowledges_job))
+                self.store.spawn_in_background(self._revoke(id, undo, done))
             except BaseException as error:
                 self._revocations.pop(id, None)
                 if not isinstance(error, NotApplied):  # else there is no thread, and the lease expires
@@ -323,15 +347,42 @@ class LeaseRenewer:
             if not await done.wait(max(until - now(), 0.0)):
                 return
 
+    async def await_acknowledgements(self, seconds: float) -> None:
+        """Wait for the finished jobs that the background acknowledges, since their `work` has ended."""
+        until = now() + seconds
+        for done in self._revocations.copy().values():
+            if done.acknowledges_job:
+                await done.wait(max(until - now(), 0.0))
+
+    def release_timeout(self, seconds: float) -> float:
+        """Return how long a holder waits for its release, which usually is `seconds`. After an interrupt or a
+        cancellation, it soon leaves the rest to the background; almost at once if an earlier release is still stuck
+        there, so that the waits of nested blocks do not add up."""
+        if not is_ending():
+            return seconds
+        oldest = next(iter(self._revocations.copy().values()), None)
+        is_stuck = oldest is not None and now() >= oldest.began + self._cleanup_s
+        return min(seconds, _TICK_S if is_stuck else self._cleanup_s)
+
+    @property
+    def _cleanup_s(self) -> float:
+        return _CLOSE_S + self.store.cluster.search.distance_s
+
     async def close(self) -> None:
-        """Revoke all leases when the client is closed. They do not count as lost."""
+        """Revoke all leases when the client is closed, and wait a moment for that. They do not count as lost."""
+        self.begin_closing()
+        await self.finish_closing()
+
+    def begin_closing(self) -> None:
         self._is_closed = True
         for lease in self.reserved.copy() | self.kept.copy():
             lease.retire(undo=self.reserved.pop(lease, None))
         self._revoke_spares(float("inf"))
         for signal in self.sleepers.copy():
             signal.set()
-        await self.await_revocations(_CLOSE_S + self.store.cluster.search.distance_s)
+
+    async def finish_closing(self) -> None:
+        await self.await_revocations(self._cleanup_s)
 
     def call_back(self, on_lost: OnLost | None, loop: asyncio.AbstractEventLoop | None) -> None:
         """Call the function in the holder's event loop, or else in a thread of its own, since it may block."""
@@ -451,7 +502,7 @@ class LeaseRenewer:
             while some := [*itertools.islice(self._due, self.store.max_renewals)]:
                 for lease in some:
                     del self._due[lease]
-                if ids := {lease: lease.id for lease in some if lease.is_alive}:
+                if ids := {lease: lease.id for lease in some if lease._needs_renewals()}:
                     await self._renew(ids)
         finally:
             self._senders -= 1
@@ -557,9 +608,9 @@ class AsyncLease(KeptLease):
         """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
         if self._is_inherited:
             raise NotHeld(INHERITED)
-        remaining = self.remaining
+        seconds = self._renewer.release_timeout(min(self.remaining, self._renewer.store.timeout))
         self.retire()
-        await self._renewer.await_revocations(min(remaining, self._renewer.store.timeout))
+        await self._renewer.await_revocations(seconds)
 
     @property
     def _is_inherited(self) -> bool:

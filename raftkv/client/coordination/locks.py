@@ -83,8 +83,9 @@ class AsyncLock(AsyncHolding):
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`, and return whether it is held. With the timeout None or -1,
         this waits for ever, also through outages of the cluster. Even with a shorter timeout, it waits up to a second
-        for the cluster's first response, and raises an Error if none arrives. Without `blocking`, or with the timeout
-        0, this asks the cluster once, and may take as long as any call of the client."""
+        for the cluster's first response, or up to nine if the leader is reachable but slow, and raises an Error if none
+        arrives. Without `blocking`, or with the timeout 0, this asks the cluster once, and may take as long as any call
+        of the client."""
         return await self.take(self._caller(), blocking, timeout)
 
     def locked(self) -> bool:
@@ -150,8 +151,9 @@ class Lock(Holding[AsyncLock]):
     def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`, and return whether it is held. With the timeout None or -1,
         this waits for ever, also through outages of the cluster. Even with a shorter timeout, it waits up to a second
-        for the cluster's first response, and raises an Error if none arrives. Without `blocking`, or with the timeout
-        0, this asks the cluster once, and may take as long as any call of the client."""
+        for the cluster's first response, or up to nine if the leader is reachable but slow, and raises an Error if none
+        arrives. Without `blocking`, or with the timeout 0, this asks the cluster once, and may take as long as any call
+        of the client."""
         return self._acquiring(self._twin.acquire(blocking, timeout))
 
     def release(self) -> None:

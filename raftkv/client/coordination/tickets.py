@@ -34,7 +34,10 @@ from raftkv.wire.raft_pb2 import WaitRequest, WaitResponse
 MAX_WAITERS: Final = 500
 """How many tickets of one client may wait at the leader for the same name. Further ones queue inside the client."""
 _RESPONSE_S: Final = 1.0
-"""The minimum wait for the cluster's response, even with a shorter timeout, so that a slow cluster causes no error."""
+"""The minimum wait for the cluster's response, even with a shorter timeout."""
+_SLOW_RESPONSE_S: Final = 9.0
+"""The same while the leader responds to other requests, so that slow disks cause no error. A client's first attempt
+takes three requests, each of which may take 3 s."""
 _IN_FLIGHT_GRACE_S: Final = 5.0
 """How long an attempt may exceed its timeout while its request is in flight (`Ticket.is_sent`)."""
 _WITHDRAWAL_S: Final = 0.05
@@ -315,11 +318,17 @@ class Ticket:
         if waited < self._timeout:
             return min(self._timeout - waited, math.inf if self._stop is None else POLL_S)
         waited -= self._store.cluster.search.distance_s
-        if (waited < _RESPONSE_S and not self._is_known_blocked()) or (
-            waited < self._timeout + _IN_FLIGHT_GRACE_S and self.is_sent()
-        ):
+        if self._may_respond_yet(waited) or (waited < self._timeout + _IN_FLIGHT_GRACE_S and self.is_sent()):
             return _WITHDRAWAL_S
         raise _AttemptAborted
+
+    def _may_respond_yet(self, waited: float) -> bool:
+        """Whether an attempt whose timeout is over should still wait for the cluster's first response."""
+        if self._is_known_blocked():
+            return False
+        if waited < _RESPONSE_S:
+            return True
+        return waited < min(_SLOW_RESPONSE_S, self._store.timeout - POLL_S) and self._store.is_leader_reachable
 
     def _is_known_blocked(self) -> bool:
         """Whether the cluster has confirmed that the lock or job is not free, to this ticket or to one ahead of it."""
@@ -330,7 +339,8 @@ class Ticket:
         return self not in front and any(each._is_known_blocked() for each in front)
 
     def _timeout_error(self) -> Error:
-        search, waited = self._store.cluster.search, max(self._timeout, _RESPONSE_S)
+        search = self._store.cluster.search
+        waited = max(self._timeout, _RESPONSE_S, math.floor(monotonic() - self._began))
         code, text = "UNAVAILABLE", gave_up("the cluster does not respond", waited)
         if search.leader is None:
             code, text = search.why_no_leader(waited)
@@ -406,7 +416,7 @@ class Ticket:
 
     async def _leave(self, operation: tuple[Any, ...]) -> bool:
         """Apply the operation that releases the key. Raises NotHeld. Returns False if the cluster has not confirmed it
-        while the lease lasted: then `close` repeats it in the background."""
+        in time: then `close` repeats it in the background."""
         lease, timeout = self.lease, self._store.timeout
         self.depth, self._undo = 0, None
         while True:
@@ -415,7 +425,7 @@ class Ticket:
                     self._lose()
                 leave = partial(self._store.apply, *encode_arguments(operation))
                 self.report_loss, self._undo = None, leave
-                if not await leave(monotonic() + min(seconds, timeout)):
+                if not await leave(monotonic() + self._renewer.release_timeout(min(seconds, timeout))):
                     self._lose()
             except NotHeld:
                 raise NotHeld("lost: the lease had ended before the release, or the key was deleted") from None

@@ -8,9 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
+
+
+def is_ending() -> bool:
+    """Whether the caller runs because of an interrupt or a cancellation, as `__exit__` or a `finally` block does."""
+    error = sys.exc_info()[1]
+    return error is not None and any(not isinstance(each, Exception) for each in _with_contexts(error, None))
 
 
 def hidden_interrupt(
@@ -20,15 +26,20 @@ def hidden_interrupt(
 
     The chain of contexts continues with the error that the client's caller is handling, which does not count. Nor does
     a SystemExit that the program has converted with `raise ... from`, such as that of argparse."""
-    seen = {id(callers_error)}
     is_converted = False
-    while error is not None and id(error) not in seen:
-        if isinstance(error, KeyboardInterrupt) or (isinstance(error, SystemExit) and not is_converted):
-            return error
-        seen.add(id(error))
-        is_converted = error.__suppress_context__
-        error = error.__context__
+    for each in _with_contexts(error, callers_error):
+        if isinstance(each, KeyboardInterrupt) or (isinstance(each, SystemExit) and not is_converted):
+            return each
+        is_converted = each.__suppress_context__
     return None
+
+
+def _with_contexts(error: BaseException | None, end: BaseException | None) -> Iterator[BaseException]:
+    seen = {id(end)}
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__context__
 
 
 async def outlast_cancellation(wait: Callable[[], Awaitable[object]]) -> None:

@@ -162,7 +162,7 @@ class RemoteWatchHub:
         if retry_until_leader:
             return await outage.outlast(lambda: self.read(request))
         try:
-            response = await self._store.range(request)
+            response = await self._store.range_for_watch(request)
         except NotApplied as error:
             if replaced := self._replaced():
                 self._end_all(replaced)

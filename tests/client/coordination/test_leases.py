@@ -182,6 +182,23 @@ def test_slow_grant_is_followed_by_a_renewal(clock, store):
     assert len(store.renewed) == 1
 
 
+async def test_regular_renewals_do_not_wait_for_the_one_after_a_slow_grant(clock, store):
+    async def keep_alive(id):
+        store.renewed.append(id)
+        if len(store.renewed) == 1:
+            for _ in range(2):
+                assert not lease.is_alive
+                clock.now += 4
+                before = len(store.renewed)
+                while len(store.renewed) == before:
+                    await asyncio.sleep(0)
+        return 10
+
+    store.keep_alive, store.delay = keep_alive, 4.0
+    await asyncio.wait_for((lease := AsyncLease(LeaseRenewer(store), 10)).grant(), 30)
+    assert lease.remaining > 9
+
+
 @pytest.mark.skipif(not hasattr(time, "clock_gettime"), reason="on Windows, time.monotonic runs during suspend")
 def test_time_goes_on_during_suspend(monkeypatch):
     """tests/protocol/test_clock.py shows that for the clock of each system."""

@@ -5,6 +5,7 @@ import ctypes
 import shutil
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from types import SimpleNamespace
@@ -20,6 +21,7 @@ from raftkv.client.discovery.outage import Outage
 from raftkv.client.failures import CONNECTION_REFUSED, NO_FAILURE, OTHER_CLUSTER
 from raftkv.client.pipeline import driver
 from raftkv.client.pipeline.supervisor import Supervisor
+from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.timeouts import timeout_of
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
@@ -347,7 +349,9 @@ async def test_lease_that_is_lost_in_a_stall_is_logged_with_the_cause(addresses,
 
 @pytest.mark.parametrize("ids", [[1], [1, 2]])
 async def test_renewal_on_a_new_connection_counts_only_in_the_own_cluster(lone, tmp_path, monkeypatch, ids):
-    async def time_out(*_):
+    async def time_out(method, request, meaning, deadline):
+        if deadline > time.monotonic() + 20:  # the first attempt
+            await asyncio.Future()
         raise NotApplied("no response in time", "DEADLINE_EXCEEDED")
 
     with Cluster(tmp_path / "other", 1, is_forked=True) as other:
@@ -365,9 +369,34 @@ async def test_renewal_on_a_new_connection_counts_only_in_the_own_cluster(lone, 
                     addresses.pop() if method == "ServeClientStream" else address, method, *arguments, **options
                 )
 
+            monkeypatch.setattr("raftkv.client.store._ATTEMPT_S", 0.01)
             monkeypatch.setattr(client._store, "_call", time_out)
             monkeypatch.setattr(access, "call", call_other_first)
             assert (await client._store.renew_leases(ids), addresses) == ([600, 0][: len(ids)], [])
+
+
+async def test_late_response_to_the_first_attempt_of_a_renewal_counts(lone, monkeypatch):
+    async def respond_after_two_more_attempts(*_):
+        if not attempts:
+            attempts.append("first")
+            await has_retried.wait()
+            return rpc.LeaseKeepAliveResponse(TTL=10).SerializeToString()
+        has_retried.set()
+        raise NotApplied("no response in time", "DEADLINE_EXCEEDED")
+
+    def fail_at_once(*arguments):
+        attempts.append("new connection")
+        asyncio.get_running_loop().call_soon(arguments[-1].set)
+        return SimpleNamespace(cancel=lambda: None)
+
+    attempts, has_retried = [], asyncio.Event()
+    async with AsyncClient(lone.addresses, 30) as client:
+        await client.get("k")
+        monkeypatch.setattr("raftkv.client.store._ATTEMPT_S", 0.01)
+        monkeypatch.setattr(client._store, "_call", respond_after_two_more_attempts)
+        monkeypatch.setattr(client._store, "_renew_at", fail_at_once)
+        assert await client._store.renew_leases([1]) == [10]
+    assert attempts[:2] == ["first", "new connection"]
 
 
 @slow_test

@@ -206,6 +206,14 @@ def test_short_timeout_waits_for_the_first_response(addresses, name, monkeypatch
         assert client.queue(name).take(1e-6).attempts == 1
 
 
+def test_short_timeout_waits_longer_for_a_leader_that_is_reachable(addresses, name, monkeypatch):
+    monkeypatch.setattr(tickets, "_RESPONSE_S", -1.0)
+    monkeypatch.setattr("raftkv.client.discovery.search._TRUST_S", 3600.0)
+    with Client(addresses, timeout=30) as client:
+        client.get(name)
+        assert client.lock(name).acquire(timeout=1e-6)
+
+
 def delay_response_to_take(client, monkeypatch, meanwhile):
     async def time_out_once(call, seconds):
         if call.code != Code.TAKE_JOB:
@@ -221,6 +229,7 @@ def delay_response_to_take(client, monkeypatch, meanwhile):
 
 def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch):
     client.queue(name).put("job")
+    monkeypatch.setattr(tickets, "_SLOW_RESPONSE_S", -1.0)
     delay_response_to_take(client, monkeypatch, lambda: monkeypatch.setattr(tickets, "_RESPONSE_S", -1.0))
     monkeypatch.setattr(tickets, "_RESPONSE_S", 3600.0)
     assert client.queue(name).take(1e-6).attempts == 1

@@ -35,7 +35,7 @@ class Store:
         )
         self.outage = Outage(self.cluster, lambda: None)
 
-    async def range(self, request):
+    async def range_for_watch(self, request):
         if request.key == self.forbidden:
             raise NotApplied("permission denied", "PERMISSION_DENIED")
         return rpc.RangeResponse(header=header(self.revision))
