@@ -39,6 +39,7 @@ from raftkv.client.coordination.queues import AsyncQueue, Jobs, Queue, QueueStat
 from raftkv.client.coordination.schedule import IntervalSchedule, Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
+from raftkv.client.copies import State, restore_copy
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.inheritance import TEST_ADDRESSES
@@ -748,6 +749,9 @@ class Client(BaseClient):
                     self._portal.run(renewer.close())
         finally:
             self._close_parts()
+
+    def __setstate__(self, state: State) -> None:
+        restore_copy(self, state)
 
     # ---- primitives, which async_client.py explains ------------------------------------------------------------------
 
