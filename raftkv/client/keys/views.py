@@ -308,7 +308,7 @@ class View(_Decoded[V], MutableMapping[str, V]):
 
 
 class AsyncView(Generic[V]):
-    """`View` for asyncio. It has methods in place of a mapping's operators, which can't be awaited."""
+    """`View` for asyncio. It has the same methods, and others in place of the operators, which can't be awaited."""
 
     def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _filter: Filter | None = None) -> None:
         self._client = client
