@@ -236,7 +236,9 @@ WAIT_FOR_THE_CLOCK = re.compile(rf"wait_until\(lambda ?: {_NOW}")  # Python 3.10
 STOPWATCH = re.compile(rf"{_NOW} - \w+ <|>=? {_NOW} - \w+$|\bseconds_\w+\(.*\) <")
 NEED_REAL_TIME = {
     "tests/cli/etcd/test_security.py": ["a token expires in another process"],
+    "tests/client/programs/test_workers.py": ["a run falls due in another process"],
     "tests/client/watches/test_hub.py": ["a member sends slowly"],
+    "tests/contrib/celery/test_beat.py": ["a run falls due in another process", "a run falls due during an outage"],
     "tests/contrib/celery/test_expiry.py": ["an outage outlasts the timeouts of another process"],
     "tests/contrib/celery/test_workers.py": ["a call times out in another process"],
     "tests/nemesis/proxy.py": ["a link delays its data"],
