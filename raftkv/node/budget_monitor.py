@@ -30,7 +30,8 @@ _RECENT_S: Final = 600.0
 _AMPLE_BYTES: Final = 16 * GIB
 """With so much free space, and four times the state's size, the node's own files are not added up."""
 _LEASE_BYTES: Final = 700
-_QUEUE_BYTES: Final = 150
+_QUEUE_BYTES: Final = 170
+_EVICTABLE_KEY_BYTES: Final = 40
 
 
 class BudgetMonitor:
@@ -43,7 +44,8 @@ class BudgetMonitor:
         self._machine = machine
         self._room = room
         self._read_memory = memory
-        self._memory = 0
+        self.memory = 0
+        """The memory that the process may use; 0: not known."""
         self._memory_read_at = -math.inf
         self._disk = _RecentMaximum(_STEADY_S)
         self._recent_disk = _RecentMaximum(_RECENT_S)
@@ -58,9 +60,9 @@ class BudgetMonitor:
         room = self._room
         if now >= self._memory_read_at + _MEMORY_INTERVAL_S:
             self._memory_read_at = now
-            self._memory = self._read_memory()
+            self.memory = self._read_memory()
         uncounted = _uncounted_bytes(self._machine)
-        room.memory = budget.memory_capacity(self._memory, uncounted)
+        room.memory = budget.memory_capacity(self.memory, uncounted)
         room.long_key_bytes = self._machine.history.long_key_bytes()
         disk = snapshot = UNLIMITED
         if (usage := self._disk_usage()) is not None:
@@ -72,7 +74,7 @@ class BudgetMonitor:
         else:
             room.measured_disk(math.inf)
         self.budget = Budget(
-            budget.memory_budget(self._memory, uncounted),
+            budget.memory_budget(self.memory, uncounted),
             self._disk.add(disk, now),
             self._recent_disk.add(disk, now),
             self._snapshot.add(snapshot, now),
@@ -90,8 +92,10 @@ class BudgetMonitor:
 
 
 def _uncounted_bytes(machine: StateMachine) -> int:
-    """Estimate the memory of the leases and of the queues' index, which no limit counts."""
-    return _LEASE_BYTES * len(machine.leases) + _QUEUE_BYTES * len(machine.jobs.queues) + machine.jobs.heap_bytes
+    """Estimate the memory of the leases, of the queues' index and of the order of eviction, which no limit counts."""
+    of_queues = _QUEUE_BYTES * len(machine.jobs.queues) + machine.jobs.heap_bytes
+    evictable_keys = sum(quota.keys for quota in machine.quotas.all if quota.evicts)
+    return _LEASE_BYTES * len(machine.leases) + of_queues + _EVICTABLE_KEY_BYTES * evictable_keys
 
 
 class _RecentMaximum:

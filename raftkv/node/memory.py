@@ -1,4 +1,4 @@
-"""Finds out how much memory this process may use."""
+"""Finds out how much memory this process may use, and how much it uses."""
 
 from __future__ import annotations
 
@@ -17,6 +17,14 @@ def memory_limit(root: Path = Path("/")) -> int:
 def is_in_container() -> bool:
     """Whether a control group limits this process to less than the machine's memory."""
     return memory_limit() < _physical_memory()
+
+
+def resident_memory() -> int:
+    """The memory that this process takes now; 0 except on Linux."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return 0
 
 
 def _physical_memory() -> int:

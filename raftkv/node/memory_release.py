@@ -1,4 +1,8 @@
-"""Returns memory to the system after the state has shrunk, as after a large deletion."""
+"""Returns freed memory to the system: after the state has shrunk, and while the process nears its limit.
+
+Python keeps small objects apart from glibc's heap, so the memory of large values that were freed does not serve for
+small keys. A store whose contents change would take the memory of both.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +11,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from raftkv.node.memory import resident_memory
 from raftkv.state.machine import StateMachine
 
 _LEAST_BYTES: Final = 16 << 20
 _DELAYS_S: Final = (1.0, 5.0, 30.0)
 """Memory is released so long after the state has shrunk. Other threads free the dropped history and the index of the
 deleted keys meanwhile, which takes longer on a busy node."""
+_NEAR_LIMIT: Final = 0.6
+_GROWTH: Final = 0.03
+"""Beyond the first fraction of its limit, a process releases memory whenever it has grown by the second."""
 
 
 class MemoryRelease:
@@ -25,8 +33,19 @@ class MemoryRelease:
         self._largest_size = 0
         """The largest size of the keys and the history since they last shrank."""
         self._due_times: list[float] = []
+        self._least_resident = 0
+        """The least memory that the process has taken since it last released some near its limit."""
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, limit: int) -> None:
+        """`limit` is the memory that the process may use; 0: not known."""
+        self._release_after_shrinking(now)
+        resident = resident_memory()
+        self._least_resident = min(self._least_resident, resident)
+        if limit and resident > max(_NEAR_LIMIT * limit, self._least_resident + _GROWTH * limit):
+            _trim_heap()
+            self._least_resident = resident_memory()
+
+    def _release_after_shrinking(self, now: float) -> None:
         machine = self._machine
         if not machine.can_freeze:
             return  # a frozen state still has the deleted values

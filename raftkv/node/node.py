@@ -332,7 +332,7 @@ class NodeRuntime:
             is_measured.set()
             if self._stopping.wait(TICK_S):
                 return
-            release.tick(self.now())
+            release.tick(self.now(), self._budget.memory)
             if self._replica.snapshots.needs_housekeeping:
                 self.delegate(Housekeeping())
 
