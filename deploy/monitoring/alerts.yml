@@ -189,7 +189,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the {{ $labels.resource }} of member {{ $labels.member }} is too small for the data"
           description: >-
-            Give the member as much as the others have, or delete keys. Otherwise it may stop.
+            Give the member more of that resource, or delete keys. Otherwise it may stop.
 
       # An evicting prefix is meant to be full, so only the keys that it can't evict count.
       - alert: RaftkvQuotaNearlyFull

@@ -18,8 +18,9 @@ Resource = Literal["memory", "disk"]
 UNLIMITED: Final = 4 * TIB
 """Stands for a size that is not known. It is above the range of every setting."""
 _SYSTEM_SHARE: Final = 0.1
-_EMPTY_NODE_BYTES: Final = 80 * MIB
-"""The memory of the interpreter, the cache of log entries, and the requests and responses in flight."""
+_BASE_BYTES: Final = 100 * MIB
+"""The memory of the interpreter, the cache of log entries, and the requests and responses in flight. A read
+of 8 MiB of values briefly takes several times as much."""
 _RESIDENT_RATIO: Final = 1.1
 """Bytes of memory for each counted byte."""
 _FROZEN_RATIO: Final = 1.25
@@ -49,24 +50,26 @@ class Budget(NamedTuple):
         """The resource that holds fewer bytes."""
         return "memory" if self.memory <= min(self.disk, self.snapshot) else "disk"
 
-    def state_limit(self) -> int:
-        """The largest MAX_STATE_BYTES that fits. It leaves space for the shortest history, and for the reserve that
-        workers may use above the limit (state/quotas/admission.py)."""
+    def state_limit(self, kept_history: int = 0) -> int:
+        """The largest MAX_STATE_BYTES that fits. It leaves space for a short history, and for the reserve that workers
+        may use above the limit (state/quotas/admission.py). `kept_history` is the part of the history that a setting
+        protects. That may take up to half of the budget from the keys."""
         budget = max(min(self.memory, self.disk, self.snapshot), _LEAST_BYTES)
-        return budget - _shortest_history(budget) - min(budget // 8, 64 * MIB)
+        history = max(_shortest_history(budget), min(kept_history, budget // 2))
+        return budget - history - min(budget // 8, 64 * MIB)
 
-    def history_limit(self, state_bytes: int) -> tuple[int, Resource]:
+    def history_limit(self, state_bytes: int, in_force: int) -> tuple[int, Resource]:
         """The largest MAX_HISTORY_BYTES that fits beside keys of this size, and the resource that bounds it.
 
         The history is the user's undo. So a lack of disk space shortens it only if the lack has lasted for minutes, or
         as far as the next snapshot needs; and not at all if that snapshot would not fit even without the history.
+        Then the limit `in_force` stays.
         """
         of_memory = _share_of_history(self.memory, state_bytes)
         beside_keys = int((self.snapshot - state_bytes) / _HISTORY_SLACK)
-        of_disk = min(_share_of_history(self.recent_disk, state_bytes), beside_keys)
-        if beside_keys < _LEAST_USEFUL_HISTORY or of_memory <= of_disk:
-            return of_memory, "memory"
-        return of_disk, "disk"
+        is_useful = beside_keys >= _LEAST_USEFUL_HISTORY
+        of_disk = min(_share_of_history(self.recent_disk, state_bytes), beside_keys) if is_useful else in_force
+        return (of_memory, "memory") if of_memory <= of_disk else (of_disk, "disk")
 
 
 def _shortest_history(budget: int) -> int:
@@ -84,7 +87,7 @@ def memory_capacity(memory: int, uncounted: int = 0) -> int:
     `uncounted` is the memory that the state takes beyond what it counts, as for leases and the indexes of queues."""
     if not memory:
         return UNLIMITED
-    usable = (1 - _SYSTEM_SHARE) * memory - _EMPTY_NODE_BYTES - uncounted
+    usable = (1 - _SYSTEM_SHARE) * memory - _BASE_BYTES - uncounted
     return int(min(max(usable / _RESIDENT_RATIO, _LEAST_BYTES), UNLIMITED))
 
 

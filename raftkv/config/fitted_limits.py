@@ -55,8 +55,10 @@ def fit_limits(
     reported = {id: budget or Budget() for id, budget in budgets.items()}
     known = {id: budget for id, budget in reported.items() if id in voters}
     majority = _Majority(len(voters), may_lower=None not in budgets.values())
-    of_state = {id: (budget.state_limit(), budget.scarcer) for id, budget in known.items()}
-    of_history = {id: budget.history_limit(usage.state_bytes) for id, budget in known.items()}
+    kept_history = min(usage.history_bytes, _protected_history(config))
+    history_in_force = usage.history_limit or config.max_history_bytes
+    of_state = {id: (budget.state_limit(kept_history), budget.scarcer) for id, budget in known.items()}
+    of_history = {id: budget.history_limit(usage.state_bytes, history_in_force) for id, budget in known.items()}
 
     state, history, state_of_memory = config.max_state_bytes, config.max_history_bytes, 0
     if is_derived(config.max_state_bytes):
@@ -68,9 +70,8 @@ def fit_limits(
             of_memory = [Budget(budget.memory).state_limit() for budget in known.values()]
             state_of_memory = min(majority.at_least(of_memory), config.max_state_bytes)
     if is_derived(config.max_history_bytes):
-        in_force = min(usage.history_limit or history, history)
-        lowest = 0 if is_derived(config.min_history_bytes) else min(config.min_history_bytes, history)
-        history = majority.choose(of_history, in_force, lowest, highest=history)
+        lowest = _protected_history(config)
+        history = majority.choose(of_history, min(history_in_force, history), lowest, highest=history)
 
     size = usage.state_bytes + usage.history_bytes
     too_small: dict[int, Resource] = {}
@@ -79,6 +80,13 @@ def fit_limits(
             too_small[id] = "memory" if budget.memory <= budget.disk else "disk"
     shortages = majority.shortage(of_state, state), majority.shortage(of_history, history)
     return FittedLimits(state, history, *shortages, too_small, state_of_memory)
+
+
+def _protected_history(config: NodeConfig) -> int:
+    """How much history the user has asked for by a setting, so that it must not give way to the keys."""
+    if not is_derived(config.max_history_bytes):
+        return config.max_history_bytes
+    return 0 if is_derived(config.min_history_bytes) else min(config.min_history_bytes, config.max_history_bytes)
 
 
 _Limits = Mapping[int, tuple[int, Resource]]

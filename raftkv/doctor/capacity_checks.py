@@ -8,7 +8,7 @@ from typing import Final
 from raftkv.client.failures import AT_LIMIT
 from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
-from raftkv.protocol.capacity import SHORTAGES
+from raftkv.protocol.capacity import LEASES_FIX_WITHOUT_MEMORY, SHORTAGES
 
 _FULL: Final = 0.8
 
@@ -23,7 +23,9 @@ def check_admission(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_capacity(view: ExaminedCluster) -> Iterator[Finding]:
-    for name, (what, fix) in SHORTAGES.items():
+    lacks_memory = "memory" in view.newest.shortage("raftkv_state_limited_by").values()
+    for name, (what, usual_fix) in SHORTAGES.items():
+        fix = LEASES_FIX_WITHOUT_MEMORY if name == "leases" and lacks_memory else usual_fix
         for member in [view.newest] if name == "leases" else view.responding:  # all members have the same leases
             used, limit = _usage(member, name)
             figures = f"it has {used:.0f} of {limit:.0f}"

@@ -25,7 +25,7 @@ def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
             "member_too_small",
             f"{describe_shortage({id: resource})} is too small for the {show_bytes(size)} of keys and history, so "
             "that member may stop",
-            "Give it as much as the other members have, or delete keys. The limits follow only a majority.",
+            "Give it more, or delete keys. The default limits protect only a majority, and do not delete data.",
             [id],
         )
 
@@ -38,14 +38,17 @@ def check_containers(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _check_set_limits(member: ExaminedMember) -> Iterator[Finding]:
-    """Report if the limits that are set exceed the member's memory by themselves. The others adapt."""
-    from raftkv.config.budget import memory_capacity  # here, so that other commands of the client start without it
+    """Report if the limits that are set exceed the member's memory, even if the keys fill the store first."""
+    from raftkv.config import budget  # here, so that other commands of the client start without it
 
     memory = member.reply.examination.deployment.memory_bytes
     limits = {key: member.setting(key) for key in _IN_MEMORY if not member.derives(key)}
     if member.derives("MAX_HISTORY_BYTES") and not member.derives("MIN_HISTORY_BYTES"):
         limits["MIN_HISTORY_BYTES"] = min(member.setting("MIN_HISTORY_BYTES"), member.setting("MAX_HISTORY_BYTES"))
-    if memory and (sum(limits.values()) > memory_capacity(memory) or limits.get("MAX_STATE_BYTES") == 0):
+    needed = sum(limits.values())
+    if member.derives("MAX_STATE_BYTES") and limits.keys() & {"MAX_HISTORY_BYTES", "MIN_HISTORY_BYTES"}:
+        needed += min(budget.Budget(budget.memory_budget(memory)).state_limit(), member.setting("MAX_STATE_BYTES"))
+    if memory and (needed > budget.memory_capacity(memory) or limits.get("MAX_STATE_BYTES") == 0):
         values = ", ".join(f"{key} = {show_bytes(size) if size else 0}" for key, size in limits.items())
         yield Finding.of(
             "small_memory",

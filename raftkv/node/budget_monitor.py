@@ -47,6 +47,7 @@ class BudgetMonitor:
         self.memory = 0
         """The memory that the process may use; 0: not known."""
         self._memory_read_at = -math.inf
+        self._usage: DiskUsage | None = None
         self._disk = _RecentMaximum(_STEADY_S)
         self._recent_disk = _RecentMaximum(_RECENT_S)
         self._snapshot = _RecentMaximum(_STEADY_S)
@@ -71,8 +72,6 @@ class BudgetMonitor:
             self.must_clean = 4 * usage.obsolete > usage.free
             disk = budget.disk_budget(usage.free + usage.used, KEY_SAVING * len(self._machine))
             snapshot = budget.snapshot_budget(for_snapshot, room.state_size - room.snapshot_size)
-        else:
-            room.measured_disk(math.inf)
         self.budget = Budget(
             budget.memory_budget(self.memory, uncounted),
             self._disk.add(disk, now),
@@ -81,14 +80,14 @@ class BudgetMonitor:
         )
 
     def _disk_usage(self) -> DiskUsage | None:
-        """None if it is not known. Some file systems always report that 0 bytes are free."""
+        """The last successful measurement; None if there is none. Some file systems always report 0 free bytes."""
         with suppress(OSError):
             free, _ = self._storage.space()
             if free > max(_AMPLE_BYTES, 4 * self._room.state_size):
-                return DiskUsage(free)
-            if free:
-                return self._storage.disk_usage()
-        return None
+                self._usage = DiskUsage(free)
+            elif free or self._usage is not None:
+                self._usage = self._storage.disk_usage()
+        return self._usage
 
 
 def _uncounted_bytes(machine: StateMachine) -> int:

@@ -42,7 +42,9 @@ class Capacity:
                 self._refused[name], self._refused_at[name] = count, now
                 if now >= self._logged_at[name] + _RECENT_S:
                     self._logged_at[name] = now
-                    log.warning("has reached its limit of %s, and refuses further ones: %s", *SHORTAGES[name])
+                    what, fix = SHORTAGES[name]
+                    fix = self._server.leases.limit.fix if name == "leases" else fix
+                    log.warning("has reached its limit of %s, and refuses further ones: %s", what, fix)
 
     def collect(self) -> Iterator[Metric]:
         usage = {labels(limit=name): each for name, each in self._usage().items()}

@@ -211,6 +211,8 @@ class NodeRuntime:
             profile,
             listener.pending_handshakes,
             lambda: self._fitter.fitted,
+            # Limits that are set may rely on swap space.
+            lambda: self._room.spare_memory if limits.default_state_bytes else math.inf,
         )
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
         self.apis = Apis(
@@ -608,7 +610,7 @@ class NodeRuntime:
     # ---- the interface for sending snapshots (snapshot_sender.SenderHost) --------------------------------------------
 
     def open_snapshot(self, meta: SnapshotMeta) -> SnapshotReader | None:
-        return self._replica.snapshots.open() if self._storage.snapshot == meta else None
+        return self._replica.snapshots.open_for_follower() if self._storage.snapshot == meta else None
 
 
 class _StoppedReplica:

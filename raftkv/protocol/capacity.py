@@ -23,5 +23,7 @@ SHORTAGES: Final = {
     "open_files": Shortage("open files", f"{_MORE_FILES}, or that of its system (fs.file-max)"),
 }
 """By the label `limit` of the metrics `raftkv_limit_*`."""
+LEASES_FIX_WITHOUT_MEMORY: Final = "revoke unused leases, let keys share a lease, or give the members more memory"
+"""Replaces the fix for leases if a higher MAX_STATE_BYTES would not fit into the memory."""
 TOO_MANY_WATCHES: Final = "too many watches"
 """The beginning of the reason for which a watch is refused. That response has no status."""

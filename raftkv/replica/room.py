@@ -62,6 +62,11 @@ class Room:
         return self._machine.state_bytes + self._machine.history.size + self.long_key_bytes
 
     @property
+    def spare_memory(self) -> float:
+        """Safe from any thread."""
+        return self.memory - self.state_size
+
+    @property
     def snapshot_size(self) -> int:
         """An estimate of the next snapshot's size."""
         machine = self._machine
@@ -72,6 +77,13 @@ class Room:
     @property
     def fits_snapshot(self) -> bool:
         return self.free_disk >= self.snapshot_size + LEAST_ROOM
+
+    @property
+    def lacks_snapshot_space(self) -> bool:
+        """Whether the next snapshot certainly does not fit, although its estimate may be a third too high. A small one
+        is always worth an attempt, since the log that it replaces can free more than it takes."""
+        size = self.snapshot_size
+        return size > LEAST_ROOM and self.free_disk < 0.75 * size + LEAST_ROOM
 
     def fits_incoming(self, beside: int) -> bool:
         """Whether the leader's snapshot, if one is being sent, fits on the disk beside so many more bytes."""

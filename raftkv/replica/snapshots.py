@@ -54,7 +54,10 @@ time. A read of a large range copies all keys, which takes several times as long
 _LEAST_ALLOWANCE: Final = 128 << 20
 """A save should end before the log has grown by a quarter of the state, or by this many bytes if that is more."""
 _LEAST_SHRINKAGE: Final = 32 << 20
-"""A save is due if the state has been larger since the last one by half of its size, plus this many bytes."""
+"""A save is due if the state has been larger since the last one by half of its size, plus this many bytes. So it is
+if the history's limit has been more than halved, which is how an operator makes a directory fit a smaller memory."""
+_RESTART_S: Final = 120.0
+"""For so long after a transfer has begun, the leader expects that a silent follower is loading the snapshot."""
 _SPACE_CHECK_BYTES: Final = 1 << 20
 """The rounds check for a lack of space whenever the log has grown by this much."""
 _APPLY_TIMEOUT: Final = 5.0
@@ -129,6 +132,11 @@ class Snapshots:
         """The value of `Room.logged_bytes` at which a round next checks whether a save is due for space."""
         self._largest_size = max(self._size, storage.snapshot_bytes)
         """The largest size of the keys and the history that a restart would reach."""
+        self._largest_history = max(machine.history.size, storage.snapshot_bytes - machine.state_bytes)
+        """The same for the history alone."""
+        self._sent_index = 0
+        """The last entry of the snapshot that a follower was last sent."""
+        self._sent_kept_until = 0.0
         self._lacked_space = False
         """Whether the last save has failed, and was not expected to fit on the disk."""
 
@@ -154,6 +162,7 @@ class Snapshots:
         self._growth += growth
         self.room.logged_bytes += growth
         self._largest_size = max(self._largest_size, self._size)
+        self._largest_history = max(self._largest_history, self._machine.history.size)
         self._merge_or_save(growth, now)
         if self._save is not None and self._save.state.state_bytes > _LEAST_ALLOWANCE and not self.requests:
             self._save.is_urgent = self._is_behind(self._save)
@@ -210,6 +219,11 @@ class Snapshots:
             is_urgent = is_urgent or self.room.is_memory_short or self.room.is_disk_short
             self._machine.merge(_MERGED_AT_ONCE if is_urgent else max(count, min(due, _MERGED_AT_ONCE)))
         elif self.requests or (now >= self._not_before and self._is_due(_MOST_HELD_BACK if is_held else 1)):
+            if not self.requests and self.room.lacks_snapshot_space:
+                # The attempt would take the space that the log needs meanwhile.
+                self._note_failure(f"No space left on device for about {self.room.snapshot_size} bytes", now)
+                self._lacked_space = True
+                return False
             state = self._machine.freeze()
             configuration = self._raft.log.configurations.at(self._machine.applied_index)
             self._save = Save(state, meta_of(state, encode_configuration(configuration)))
@@ -281,6 +295,13 @@ class Snapshots:
                 return None
             raise
 
+    def open_for_follower(self) -> SnapshotReader | None:
+        """Like `open`, and keep the entries after this snapshot for a while. A follower that restarts to load it would
+        otherwise need another one, and restart again."""
+        self._sent_index = self._saved_index
+        self._sent_kept_until = self._raft.now + _RESTART_S
+        return self.open()
+
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     def request(self, request: SnapshotRequest) -> None:
@@ -344,7 +365,11 @@ class Snapshots:
 
     def _has_shrunk(self) -> bool:
         """Whether a restart would need much more memory than the state takes now."""
-        return self._largest_size > 1.5 * self._size + _LEAST_SHRINKAGE
+        size, (_, history_limit) = self._size, self._machine.history_limits
+        is_history_cut = (
+            self._largest_history > 2 * history_limit + LEAST_ROOM and self._largest_size > size + LEAST_ROOM
+        )
+        return is_history_cut or self._largest_size > 1.5 * size + _LEAST_SHRINKAGE
 
     def _grows_with_others(self) -> bool:
         """Whether a save of this member may be due at the same time as those of others, because their logs grow from
@@ -382,6 +407,7 @@ class Snapshots:
         self._note(f"has saved {saved}; its log begins with entry {self._storage.first_index()}")
         had_shrunk, frozen = self._has_shrunk(), result.save.state
         self._largest_size = max(frozen.state_bytes + frozen.history.size, self._size)
+        self._largest_history = max(frozen.history.size, self._machine.history.size)
         if had_shrunk and not self._has_shrunk():
             self._note("has shrunk its files, so a restart needs less memory")
         self._serve_requests()
@@ -390,14 +416,18 @@ class Snapshots:
         if result.save is not self._save:
             return
         self._end_save()
-        self.failed_count += 1
         self._lacked_space = result.save.expected_bytes + LEAST_ROOM > self.room.free_disk
+        self._note_failure(result.reason, now)
+        self.refuse_requests(f"the state could not be saved: {result.reason}")
+
+    def _note_failure(self, reason: str, now: float) -> None:
+        self.failed_count += 1
+        self._check_space_at = 0
         self._not_before = now + self._retry_after
         # If the save was only for `requests`, it is not tried again.
         retry = f"; tries again in {self._retry_after:g} s" if self._is_due() else ""
-        self._note(f"could not save its state ({result.reason}){retry}")
+        self._note(f"could not save its state ({reason}){retry}")
         self._retry_after = min(2 * self._retry_after, self._policy.longest_retry)
-        self.refuse_requests(f"the state could not be saved: {result.reason}")
 
     def installed(self) -> None:
         """Cancel a save in progress, because a leader's snapshot has replaced the log and the machine's state."""
@@ -406,6 +436,7 @@ class Snapshots:
             self._save = None
         self._growth, self._is_lent = 0, False
         self._largest_size = self._size
+        self._largest_history = self._machine.history.size
         self.room.thaw()
         self._saver.clean()
         self._serve_requests()
@@ -428,10 +459,14 @@ class Snapshots:
         return min(self._storage.tail(kept_bytes), max(self._needed_from(), most_kept), meta.last.index + 1)
 
     def _needed_from(self) -> int:
-        """The first entry that is still needed by a follower to which this leader is sending entries or a snapshot. The
-        other followers may never come back."""
+        """The first entry that is still needed by a follower to which this leader is sending entries or a snapshot, or
+        has just sent a snapshot. The other followers may never come back."""
         role, next_index = self._raft.role, self._raft.log.last_index + 1
         if not isinstance(role, Leader):
             return next_index
         sending = [progress for progress in role.progress.values() if progress.state is not ProgressState.PROBE]
-        return min((progress.needs_from for progress in sending), default=next_index)
+        needed = [progress.needs_from for progress in sending]
+        is_awaited = any(progress.match_index < self._sent_index for progress in role.progress.values())
+        if is_awaited and self._raft.now < self._sent_kept_until:
+            needed.append(self._sent_index + 1)
+        return min(needed, default=next_index)

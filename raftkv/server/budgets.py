@@ -6,7 +6,7 @@ counts a response from before its values are copied until the socket has accepte
 Clients that do not read their responses must not affect the others:
 
 * Half of the budget for responses is reserved for small ones. A single large response may exceed the other half,
-  because otherwise the largest responses could never be sent.
+  because otherwise the largest responses could never be sent. It may not exceed the memory that the data leaves.
 * When half of the budget is used, it is *short*. Then a stream with SMALL_RESPONSE_BYTES or more of unsent responses
   processes no further request.
 * Responses of etcd's API that are sent in pieces may use a further eighth. Otherwise a single large response that is
@@ -21,14 +21,16 @@ Clients that do not read their responses must not affect the others:
 
 from __future__ import annotations
 
+import math
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
+from raftkv.protocol.units import show_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import at_end
-from raftkv.rpc.errors import no_effect
+from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 
 _LEAST_BYTES: Final = 512
@@ -88,8 +90,10 @@ class ResponseHolder(Protocol):
 class ResponseBudget:
     """Limits the bytes of unsent responses. Safe from any thread."""
 
-    def __init__(self, limit: int, share: float = 1.0) -> None:
-        """`share` is the part of the budget for large responses that one address may use."""
+    def __init__(self, limit: int, share: float = 1.0, spare_memory: Callable[[], float] = lambda: math.inf) -> None:
+        """`share` is the part of the budget for large responses that one address may use. `spare_memory` returns how
+        many bytes of memory the data leaves."""
+        self._spare_memory = spare_memory
         self._limit = limit
         self._half = limit // 2
         self._share = int(self._half * share)
@@ -121,8 +125,22 @@ class ResponseBudget:
         have used their share."""
         return self.is_short or (account.is_limited and account.unsent >= self._share)
 
+    @property
+    def largest_response(self) -> float:
+        """The size of the largest response that this member can hold in memory as a whole."""
+        return max(self._limit, self._spare_memory())
+
+    def refusal_of(self, size: int) -> RpcError | None:
+        """The error for a response that would exhaust the memory by itself; None if it fits."""
+        if size <= self.largest_response:
+            return None
+        problem = f"a response of {show_bytes(size)} does not fit into the member's memory"
+        return no_effect(StatusCode.RESOURCE_EXHAUSTED, problem, "read fewer keys at a time, or add memory")
+
     def reserve(self, size: int, account: Account = MEMBERS) -> None:
         """Reserve memory for a response before it is created. Raises RpcError if the budget is exhausted."""
+        if size > self._limit and (refusal := self.refusal_of(size)):
+            raise refusal
         with self._lock:
             has_capacity = self._has_budget_for(size)
             if has_capacity and (size <= SMALL_RESPONSE_BYTES or not self.is_short_for(account)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -68,9 +69,10 @@ class Server:
         profile: Profile = DEFAULT_PROFILE,
         pending_handshakes: Callable[[], int] = lambda: 0,
         fitted: Callable[[], FittedLimits] = FittedLimits,
+        spare_memory: Callable[[], float] = lambda: math.inf,
     ) -> None:
         """For `needs_proof` see `Callers`. `profile` is that of this member. `fitted` returns what this member knows
-        of the limits that fit the machines."""
+        of the limits that fit the machines. For `spare_memory` see `ResponseBudget`."""
         self.host = host
         self.limits = limits
         self.timeout = timeout = 5.0 + 2 * election_timeout
@@ -95,7 +97,7 @@ class Server:
         self.backend: Backend = Backend(host, self.link, timeout, limits.max_batch_bytes)
         self.sorter = Sorter(machine, self.read_locally)
         largest = min(limits.max_request_bytes, limits.max_batch_bytes - ENCODING_BYTES)
-        self.response_budget = budget = ResponseBudget(limits.max_unsent_bytes, limits.share_per_address)
+        self.response_budget = budget = ResponseBudget(limits.max_unsent_bytes, limits.share_per_address, spare_memory)
         alarm = self._raise_nospace_alarm if limits.nospace_alarm else None
         self.kv = KV(
             self.backend, self.sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm

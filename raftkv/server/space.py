@@ -182,15 +182,21 @@ class Space:
 
     def why_full(self) -> str:
         """The error for a write that does not fit into the store. It advises a higher limit only if that would fit."""
-        if not (shortage := self._shortage()):
+        shortage, limit = self._shortage(), show_bytes(self._machine.max_state_bytes)
+        if shortage:
+            limit += f", all that fits {describe_shortage(shortage)}"
+        elif not self._is_lowered:
             return NO_SPACE_TEXT
-        size = show_bytes(self._machine.max_state_bytes)
-        problem = f"the store is full ({size}, all that fits {describe_shortage(shortage)})"
-        return f"{problem}: delete some keys, or {self._store_fix()}"
+        return f"the store is full ({limit}): delete some keys, or {self._store_fix()}"
+
+    @property
+    def _is_lowered(self) -> bool:
+        return 0 < self._machine.max_state_bytes < self._default_limit
 
     def explain(self, results: Sequence[Result]) -> Sequence[Result]:
         """Add the text of `why_full` to the results of writes that did not fit, unless clients know it already."""
-        if not self._fitted().state_shortage or max(map(_status_of, results), default=0) < Status.NO_SPACE:
+        has_reason = self._fitted().state_shortage or self._is_lowered
+        if not has_reason or max(map(_status_of, results), default=0) < Status.NO_SPACE:
             return results
         if self._machine.alarms:  # they cause the same result
             return results
@@ -204,10 +210,9 @@ class Space:
         return shortage if shortage and self._backend.host.is_leader else {}
 
     def _store_fix(self) -> str:
-        is_lowered = self._machine.max_state_bytes < self._default_limit
         if shortage := self._shortage():
-            return shortage_fix(shortage, "MAX_STATE_BYTES", is_lowered)
-        return "ask DOCTOR what limits the store" if is_lowered else "raise MAX_STATE_BYTES"
+            return shortage_fix(shortage, "MAX_STATE_BYTES", self._is_lowered)
+        return "ask DOCTOR what limits the store" if self._is_lowered else "raise MAX_STATE_BYTES"
 
     def tick(self) -> None:
         """Log each limit that has begun to refuse writes."""

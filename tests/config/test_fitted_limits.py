@@ -51,9 +51,9 @@ def test_a_machine_of_2_gib_keeps_accepting_writes_beside_1_gb():
 
 
 def test_the_history_gives_way_to_the_keys():
-    histories = [fit(SMALL, SMALL, SMALL, keys=keys * MIB).history for keys in (1, 60, 80)]
+    histories = [fit(SMALL, SMALL, SMALL, keys=keys * MIB).history for keys in (1, 55, 70)]
     assert histories == sorted({*histories}, reverse=True)
-    assert 80 * MIB + 1.125 * histories[-1] <= SMALL.memory
+    assert 70 * MIB + 1.125 * histories[-1] <= SMALL.memory
 
 
 def test_the_limits_follow_a_majority_of_the_voters():
@@ -127,6 +127,18 @@ def test_a_short_lack_of_disk_space_cuts_the_history_only_to_make_the_snapshot_f
     assert history_with(free=800) == 512 * MIB
     assert 100 * MIB < history_with(free=300) < 200 * MIB
     assert history_with(free=50) == 512 * MIB, "the keys alone do not fit"
+
+
+def test_the_history_is_not_lengthened_while_no_snapshot_fits():
+    budget = machine(8 * GIB, free=50 * MIB)
+    assert fit(budget, budget, budget, keys=100 * MIB, in_force=(100 * MIB, 5 * MIB)).history == 5 * MIB
+
+
+@pytest.mark.parametrize("setting", ["MAX_HISTORY_BYTES", "MIN_HISTORY_BYTES"])
+def test_the_keys_leave_space_for_a_history_that_a_setting_protects(setting):
+    fitted = fit(SMALL, SMALL, SMALL, history=40 * MIB, settings={setting: "40 MiB"})
+    assert fitted.state + 40 * MIB < SMALL.memory
+    assert fit(LARGE, LARGE, LARGE, history=GIB, settings={setting: "100 GiB"}).state == 2 * GIB
 
 
 def test_leases_follow_the_memory_alone():

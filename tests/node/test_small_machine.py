@@ -8,10 +8,12 @@ from raftkv import Client, NotApplied, Put
 from raftkv.config import NodeConfig
 from raftkv.config.budget import Budget, memory_budget
 from raftkv.config.fields import GIB, MIB
+from raftkv.config.fitted_limits import FittedLimits
 from raftkv.node.budget_monitor import BudgetMonitor
 from raftkv.node.limit_fitter import LimitFitter
 from raftkv.node.settings import service_limits
 from raftkv.replica.room import Room
+from raftkv.server.leases.limit import LeaseLimit
 from raftkv.state.machine import StateMachine
 from raftkv.state.term_settings import decode_settings
 from raftkv.storage import Storage
@@ -66,6 +68,12 @@ def test_a_lack_of_disk_space_does_not_lower_the_limit_of_leases(short_of_disk):
     assert node.server.leases.limit.max_leases > 10_000
 
 
+def test_the_limit_of_leases_advises_more_memory_if_a_higher_limit_would_not_fit():
+    limit = LeaseLimit(None, lambda: FittedLimits(state_shortage={1: "memory"}))
+    assert limit.fix.endswith("give the members more memory")
+    assert LeaseLimit(None).fix.endswith("raise MAX_STATE_BYTES")
+
+
 def test_the_first_entry_of_a_term_repeats_the_lowered_limit(short_of_disk):
     node, client = short_of_disk
     client.set("another", "round")
@@ -110,6 +118,15 @@ class Measured:
 @pytest.mark.parametrize("usage", [None, DiskUsage(0)])
 def test_an_unknown_size_is_no_limit(usage):
     assert Measured(usage).budget().state_limit() > 1024 * GIB
+
+
+def test_a_disk_that_is_full_or_fails_to_respond_does_not_become_unlimited():
+    measured = Measured(DiskUsage(GIB))
+    before = measured.budget()
+    measured.usage = None
+    assert measured.budget(now=10) == before
+    measured.usage = DiskUsage(0)
+    assert measured.budget(now=20).state_limit() < 10 * MIB
 
 
 def test_the_nodes_own_files_do_not_lower_its_budget():

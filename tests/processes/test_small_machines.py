@@ -97,7 +97,7 @@ def test_a_full_cluster_goes_through_all_its_procedures(make_cluster, tmp_path, 
         stored, refusal = load.write(client, itertools.count(), b"0")
         assert ("memory" if memory else "disk space") in str(refusal)
         assert "MAX_STATE_BYTES" not in str(refusal)
-        assert limit_of(cluster) > (70 if memory else 200) * MIB
+        assert limit_of(cluster) > (65 if memory else 200) * MIB
         print(f"holds {stored} keys, limit {limit_of(cluster) / MIB:.0f} MiB")
         stored -= 1000 if stored > 10_000 else 100  # the last ones may have been refused
 
@@ -129,17 +129,24 @@ def test_a_full_cluster_goes_through_all_its_procedures(make_cluster, tmp_path, 
 
 @long_test
 @pytest.mark.timeout(900)
-def test_workers_empty_a_queue_that_has_filled_the_memory(make_cluster):
+def test_workers_empty_a_queue_that_has_filled_the_memory(make_cluster, tmp_path):
     cluster = make_cluster(size=3)
     with SmallMachines(cluster, SMALL_MEMORY, SMALL_DISK) as machines:
         cluster.start()
         client = cluster.client(timeout=60)
         queue = client.queue("jobs")
+        write_pages(client, 1000, keys=10)
+        cluster.wait_caught_up()
+        behind = cluster.followers()[0]
+        behind.pause()
         batches = (client.transaction([], [queue.putting("x" * 100) for _ in range(100)]) for _ in itertools.count())
         with pytest.raises(NotApplied, match="memory"):
             deque(batches, maxlen=0)
         jobs = queue.count()
         print(f"holds {jobs} jobs")
+        client.backup(tmp_path / "backup.raftkv")
+        behind.resume()
+        cluster.wait_caught_up(120)
         client.transfer_leadership()
         for _ in range(3000):
             queue.take(timeout=30).ack()
@@ -151,13 +158,14 @@ def test_workers_empty_a_queue_that_has_filled_the_memory(make_cluster):
 
 
 def test_a_neighbour_fills_the_disks_and_frees_them(make_cluster):
-    cluster = make_cluster(size=3)
+    cluster = make_cluster(size=3, settings={"SNAPSHOT_LOG_BYTES": GIB})  # no save changes the free space meanwhile
     with SmallMachines(cluster, disk=SMALL_DISK) as machines:
         cluster.start()
         client = cluster.client(timeout=60)
         write_pages(client, 600, keys=500)
         old = client.entry("pages/200")
         client.set("pages/200", "new")
+        cluster.wait_caught_up(60)
         for node in cluster.nodes:
             with open(node.data_dir / "neighbour", "wb") as file:
                 os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(node.data_dir).free - 40 * MIB)
@@ -221,6 +229,84 @@ def test_limits_are_lowered_only_when_all_members_are_upgraded(make_cluster, tmp
         write_pages(client, 1000, keys=10)
         cluster.wait_caught_up(60)
         assert follower.status(30).quota_bytes == limit_of(cluster) < 100 * MIB
+
+
+@long_test
+def test_a_node_that_is_upgraded_with_1_gb_on_2_gib_keeps_accepting_writes(make_cluster, tmp_path):
+    cluster = make_cluster(size=1, is_forked=False)
+    new, cluster.program = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+    cluster.start()
+    write_pages(cluster.client(timeout=60), 10_000, keys=10_000)
+    cluster.stop()
+    cluster.program = new
+    with SmallMachines(cluster, {1: 1950}) as machines:  # about what such a machine reports
+        cluster.start()
+        client = cluster.client(timeout=60)
+        wait_until(lambda: limit_of(cluster) < 2 * GIB, "the limit falls")
+        assert write_pages(client, 500, keys=500, prefix="more/") == (500, None)
+        assert write_pages(client, 12_000, keys=10_000) == (12_000, None)
+        machines.check()
+
+
+def test_a_change_of_the_leader_does_not_double_the_memory(make_cluster):
+    settings = {"MAX_HISTORY_BYTES": "1 MiB", "SNAPSHOT_LOG_BYTES": "4 GiB"}  # a save takes memory too
+    cluster = make_cluster(size=3, settings=settings, is_forked=False)
+    cluster.start()
+    client = cluster.client(timeout=60)
+
+    def memory_after_writes():
+        pipelined((client.set_async(f"pages/{n % 1000}", PAGE) for n in range(2000)), 10)
+        return max(map(memory_of, cluster.nodes))
+
+    before = memory_after_writes()
+    client.transfer_leadership()
+    assert memory_after_writes() < before + 50
+
+
+def test_doctor_warns_of_a_history_that_does_not_fit_beside_the_keys(make_cluster):
+    cluster = make_cluster(size=1, settings={"MAX_HISTORY_BYTES": "128 MiB"})
+    with SmallMachines(cluster, {1: 256}):
+        cluster.start()
+        assert "MAX_HISTORY_BYTES = 128 MiB" in findings(cluster.client(), "small_memory")[0].problem
+
+
+def test_a_read_of_a_whole_full_store_is_refused_and_works_in_parts(make_cluster):
+    cluster = make_cluster(size=1)
+    with SmallMachines(cluster, {1: 256}) as machines:
+        cluster.start()
+        client = cluster.client(timeout=60)
+        write_pages(client, 1500, keys=700)
+        with pytest.raises(NotApplied, match="does not fit into the member's memory"):
+            client.range(prefix="pages/")
+        assert len(client.range(prefix="pages/", limit=100)) == 100
+        assert all(client.get_many(client.keys("pages/")))
+        machines.check()
+
+
+def test_a_follower_that_restarts_for_a_snapshot_catches_up_while_writes_go_on(make_cluster):
+    cluster = make_cluster(size=3)
+    with SmallMachines(cluster, SMALL_MEMORY) as machines:
+        cluster.start()
+        client = cluster.client(timeout=60)
+        write_pages(client, 1200, keys=700)
+        cluster.wait_caught_up(60)
+        leader, behind, _ = cluster.leader_first()
+        behind.pause()
+        last = leader.status(60).last_log_index
+        while leader.status(60).first_log_index <= last + 100:
+            write_pages(client, 800, keys=700)
+        behind.resume()
+
+        def is_close_behind():
+            index = leader.status(60).last_log_index
+            for n in range(20):
+                client.set(f"pages/{n}", PAGE)
+            return (status := behind.status(0.05)) and status.applied_index >= index
+
+        wait_until(is_close_behind, "the follower catches up", 120)
+        print("restarts:", behind.whole_log.count("lacks the memory to load it"))
+        assert "lacks the memory to load it" in behind.whole_log
+        machines.check()
 
 
 def test_a_limit_that_is_set_applies_and_doctor_warns_of_it(make_cluster):
@@ -292,10 +378,7 @@ def test_a_node_returns_the_memory_of_deleted_keys(make_cluster, count, size):
     client.set("last", bytes(100_000))  # it keeps the end of the heap in use
     full = memory_of(cluster[1])
     client.delete_prefix("data/")
-    try:
-        wait_until(lambda: memory_of(cluster[1]) < empty + (full - empty) / 3, "the memory falls", 45)
-    finally:
-        print(empty, full, memory_of(cluster[1]))
+    wait_until(lambda: memory_of(cluster[1]) < empty + (full - empty) / 3, "the memory falls")
 
 
 def test_restore_warns_of_a_backup_that_exceeds_the_memory(make_cluster, tmp_path):

@@ -8,7 +8,8 @@ from raftkv.replica.inputs import FollowerWaits, Housekeeping, Query, Write
 from raftkv.replica.saving import SnapshotFailed
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.replica.throttle import Throttle
-from tests.support.lone_replica import Response, SavingReplica
+from raftkv.state.term_settings import TermSettings, encode_settings
+from tests.support.lone_replica import OF_THREE, Response, SavingReplica
 
 MIB = 1 << 20
 VALUE = "v" * MIB
@@ -57,6 +58,51 @@ def test_a_state_that_has_shrunk_is_saved_once():
     lone.run_round(lone.saver.write())
     assert lone.notes[-1] == "has shrunk its files, so a restart needs less memory"
     assert not snapshots.needs_housekeeping
+
+
+def test_a_history_that_was_cut_is_saved_even_beside_many_keys():
+    lone, snapshots = filled(40)
+
+    def limit_history(size):
+        settings = encode_settings(TermSettings(bytes(16), 10, 1000, 10, 0, 10**9, size))
+        lone.run_round(Write(Proposal(EntryKind.SETTINGS, settings), Response()))
+
+    limit_history(512 * MIB)
+    for _ in range(20):
+        lone.set("key-0", VALUE)
+    assert not snapshots.needs_housekeeping
+    limit_history(2 * MIB)
+    lone.run_round(Housekeeping())
+    lone.run_round(lone.saver.write())
+    assert lone.notes[-1] == "has shrunk its files, so a restart needs less memory"
+
+
+def test_a_save_that_cannot_fit_is_reported_but_not_begun():
+    lone = SavingReplica(policy=SnapshotPolicy(log_bytes=20 * MIB))
+    for n in range(21):
+        lone.set(f"key-{n}", VALUE)
+        if n == 18:
+            lone.replica.snapshots.room.measured_disk(20 * MIB)
+    assert lone.saver.saves == []
+    assert lone.notes[-1].startswith("could not save its state (No space left on device")
+    lone.replica.snapshots.room.measured_disk(100 * MIB)
+    lone.run_round(Housekeeping())
+    assert len(lone.saver.saves) == 1
+
+
+def test_the_leader_keeps_the_log_for_a_follower_that_restarts_to_load_its_snapshot():
+    lone = SavingReplica(3, replace(OF_THREE, log_bytes=1))
+    lone.set("large", VALUE)
+    while lone.storage.snapshot_bytes < MIB:
+        lone.run_round(lone.saver.write())
+        lone.set("small")
+    sent = lone.storage.snapshot.last.index
+    lone.replica.snapshots.open_for_follower().close()
+    lone.set("large", VALUE)
+    lone.set("large", "v" * 500_000)
+    lone.run_round(lone.saver.write())
+    assert lone.storage.snapshot.last.index > sent
+    assert lone.storage.first_index() == sent + 1
 
 
 def test_the_leaders_snapshot_waits_for_a_save_only_if_both_do_not_fit():

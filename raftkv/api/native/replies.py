@@ -20,10 +20,10 @@ _MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
 """The rest is for the other results of a batch."""
 
 
-def take_large(results: list[Result]) -> tuple[list[LargeResponse], int]:
+def take_large(results: list[Result], max_bytes: float = _MAX_RESPONSES_BYTES) -> tuple[list[LargeResponse], int]:
     """Replace the large responses among the results by LARGE, and return them with their size. A response is left out
-    only if it can't be sent at all. The client then tries to read its keys again, but the history lacks what a
-    transaction has read between its writes."""
+    only if it can't be sent at all, or exceeds the `max_bytes` that fit into memory. The client then tries to read its
+    keys again, but the history lacks what a transaction has read between its writes."""
     large: list[LargeResponse] = []
     size = 0
     for position, result in enumerate(results):
@@ -31,7 +31,7 @@ def take_large(results: list[Result]) -> tuple[list[LargeResponse], int]:
         if isinstance(response, LargeResponse):
             if response.has_copies:
                 response.read_copies()
-            if response.has_too_many_keys or size + measure(response) > _MAX_RESPONSES_BYTES:
+            if response.has_too_many_keys or size + measure(response) > min(max_bytes, _MAX_RESPONSES_BYTES):
                 results[position] = result.without_response()
             else:
                 results[position] = Result(result.status, result.value, LARGE)

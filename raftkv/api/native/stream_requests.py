@@ -220,7 +220,7 @@ class StreamRequests(NativeRequests):
     def _respond_to_large_writes(
         self, results: list[Result], reply_of: Callable[[list[Result]], wire.ClientReply]
     ) -> None:
-        large, size = take_large(results)
+        large, size = take_large(results, self.context.response_budget.largest_response)
 
         def respond() -> None:
             self._respond(reply_of(results), 0, partial(with_responses, large))
@@ -310,6 +310,8 @@ class StreamRequests(NativeRequests):
 
     def _respond_to_call(self, request: wire.ClientRequest, outcome: Any) -> None:
         status, text = 0, ""
+        if isinstance(outcome, LargeResponse):
+            outcome = self.context.response_budget.refusal_of(outcome.size) or outcome  # a retry would not help
         if isinstance(outcome, RpcError):
             if outcome.denial or outcome.code is StatusCode.UNAVAILABLE:  # the client may repeat these
                 self.fail(request.id, outcome)

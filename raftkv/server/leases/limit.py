@@ -20,7 +20,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from raftkv.config.fitted_limits import FittedLimits
-from raftkv.protocol.capacity import SHORTAGES
+from raftkv.protocol.capacity import LEASES_FIX_WITHOUT_MEMORY, SHORTAGES
 from raftkv.protocol.operations import Code, Malformed, Operation, arguments_of, codes_where, decode_batch
 from raftkv.protocol.requests import ENDS_WITH_KEYS, OF_USERS_RESERVE, SIGN_OF_LIFE, RequestKind, decode_request
 from raftkv.replica.inputs import Outcome, ReplicaCaller
@@ -87,6 +87,12 @@ class LeaseLimit:
         max_bytes = self._host.state.max_state_bytes
         return max_bytes and max(max(max_bytes, self._fitted().state_of_memory) // STATE_BYTES_PER_LEASE, MIN_LEASES)
 
+    @property
+    def fix(self) -> str:
+        """What to do at the limit."""
+        lacks_memory = "memory" in self._fitted().state_shortage.values()
+        return LEASES_FIX_WITHOUT_MEMORY if lacks_memory else SHORTAGES["leases"].fix
+
     def check_batch(
         self, batch: bytes, count: int, skipped: Container[int], user: str = "", is_forwarded: bool = False
     ) -> dict[int, RpcError]:
@@ -142,7 +148,7 @@ class LeaseLimit:
             self.refused += 1
         rest = f"the reserve for {reserve.value} is used up" if reserve else f"the ttl is above {SHORT_TTL_S} s"
         text = f"too many leases: the cluster has {leases}, MAX_STATE_BYTES allows {limit}, and {rest}"
-        return RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text}: {SHORTAGES['leases'].fix}", had_no_effect=True)
+        return RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text}: {self.fix}", had_no_effect=True)
 
     def _has(self, id: int) -> bool:
         return id in self._pending or id in self._host.state.leases
