@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import ssl
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,7 @@ from raftkv.node.settings import member_rules
 from raftkv.protocol.endpoints import parse_endpoints, split_list
 from raftkv.rpc.sockets.ports import SHARED, Port
 from raftkv.rpc.tls.contexts import Policy, offered_suites
-from raftkv.rpc.tls.der import parse_pem
+from raftkv.rpc.tls.der import Fields, parse_pem
 from raftkv.rpc.tls.files import Pair, PemFile, TlsError, read, wrong
 from raftkv.rpc.tls.members import MemberTls
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
@@ -22,12 +22,16 @@ from raftkv.rpc.transports import BUILTIN
 
 log = logging.getLogger("raftkv")
 
-_KEYS_THAT_GRPCIO_REFUSES: Final = {
-    "Ed25519": "300506032b6570",
-    "Ed448": "300506032b6571",
+_KEY_TYPES: Final = {
+    "RSA": "300d06092a864886f70d010101",
+    "P-256": "301306072a8648ce3d020106082a8648ce3d030107",
+    "P-384": "301006072a8648ce3d020106052b81040022",
     "P-521": "301006072a8648ce3d020106052b81040023",
+    "Ed25519": "300506032b6570",
 }
-"""The type of a key -> its AlgorithmIdentifier in DER."""
+"""The types of keys with which grpcio can verify a certificate -> how their AlgorithmIdentifier begins in DER."""
+_HANDSHAKE_KEY_TYPES: Final = "RSA", "P-256", "P-384"
+"""Those with which it can also finish a handshake."""
 
 
 def server_tls(config: NodeConfig) -> ServerTls | None:
@@ -155,17 +159,26 @@ def _members(config: NodeConfig, by_host: bool = False) -> MemberTls:
         *_member_files(config), name, config.plain, log.log, by_host, is_standard, _policy(config), own, crl, has_plain
     )
     if config.transport != BUILTIN:
-        _check_key_for_grpcio(members.pair.certificate)
-        members.reloading.check = lambda new: _check_key_for_grpcio(members.pair.certificate)
+        _check_keys_for_grpcio(members)
+        members.reloading.check = lambda new: _check_keys_for_grpcio(members)
     return members
 
 
-def _check_key_for_grpcio(file: PemFile) -> None:
-    """Raises TlsError if other members could not finish a handshake with this certificate."""
-    for certificate in parse_pem(read(file))[:1]:
-        for kind, beginning in _KEYS_THAT_GRPCIO_REFUSES.items():
-            if certificate.public_key.startswith(bytes.fromhex(beginning)):
-                raise wrong(file, f"members on grpcio can't use a key of the type {kind}; use P-256, P-384 or RSA")
+def _check_keys_for_grpcio(members: MemberTls) -> None:
+    """Raises TlsError if other members could not finish a handshake with these files. `ssl` has accepted them, but
+    grpcio has a TLS library of its own, which knows fewer types of keys."""
+    own, ca_certs = members.pair.certificate, members.trust.ca_certs
+    chain = parse_pem(read(own))
+    _require_key_types(own, chain[:1], "the certificate", _HANDSHAKE_KEY_TYPES)
+    _require_key_types(own, chain[1:], "each CA", _KEY_TYPES)
+    if ca_certs is not None:
+        _require_key_types(ca_certs, parse_pem(read(ca_certs)), "each CA", _KEY_TYPES)
+
+
+def _require_key_types(file: PemFile, certificates: Iterable[Fields], owner: str, types: Collection[str]) -> None:
+    beginnings = tuple(bytes.fromhex(_KEY_TYPES[name]) for name in types)
+    if not all(each.public_key.startswith(beginnings) for each in certificates):
+        raise wrong(file, f"for members on grpcio, {owner} needs a key of one of these types: {', '.join(types)}")
 
 
 def _member_files(config: NodeConfig) -> tuple[Pair, PemFile | None]:

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from raftkv.__main__ import main as raftkv
 from raftkv.config import ConfigError, load_config
-from raftkv.node.certificates import new_certificate
+from raftkv.node.certificates import new_ca, new_certificate
 from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
 from raftkv.rpc.tls.contexts import certificates_of
 from raftkv.rpc.tls.files import PemFile, Reloading, TlsError
@@ -222,21 +222,54 @@ def test_members_on_grpcio_are_refused_unless_all_show_certificates(tmp_path, au
         check_members_can_connect(load_config(tmp_path / "config.ini"), tls)
 
 
-@pytest.mark.parametrize(
-    ("kind", "make_key"),
-    [("P-521", lambda: ec.generate_private_key(ec.SECP521R1())), ("Ed25519", ed25519.Ed25519PrivateKey.generate)],
-)
-def test_key_that_grpcio_cannot_use_is_refused_at_a_renewal_and_at_the_start(tmp_path, authority, kind, make_key):
-    files = authority.issue("node")
-    settings = {"TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": authority.ca, **SECURED_GRPCIO}
+def assert_refused_on_grpcio(tmp_path, files, ca, replacements, message):
+    """A node that runs keeps its old files, and one that starts is refused."""
+    settings = {"TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": ca, **SECURED_GRPCIO}
     running = tls_of(tmp_path, **settings)
-    new = new_certificate("node", ["localhost"], 1, authority.own, make_key())
-    files.cert.write_bytes(new.certificate_pem())
-    files.key.write_bytes(new.key_pem())
-    assert kind in wait_until(lambda: running.refresh() or running.members.reloading.refusal, "it keeps the old files")
+    for path, contents in replacements.items():
+        path.write_bytes(contents)
+    refusal = wait_until(lambda: running.refresh() or running.members.reloading.refusal, "it keeps the old files")
+    assert message in refusal
     tls = tls_of(tmp_path, **settings)
-    with pytest.raises(ConfigError, match=f"can't use a key of the type {kind}"):
+    with pytest.raises(ConfigError, match=message):
         check_members_can_connect(load_config(tmp_path / "config.ini"), tls)
+
+
+@pytest.mark.parametrize("curve", [ec.SECP521R1(), None], ids=["P-521", "Ed25519"])
+def test_key_that_grpcio_cannot_use_is_refused_at_a_renewal_and_at_the_start(tmp_path, authority, curve):
+    files = authority.issue("node")
+    key = ec.generate_private_key(curve) if curve else ed25519.Ed25519PrivateKey.generate()
+    new = new_certificate("node", ["localhost"], 1, authority.own, key)
+    replacements = {files.cert: new.certificate_pem(), files.key: new.key_pem()}
+    assert_refused_on_grpcio(tmp_path, files, authority.ca, replacements, "the certificate needs a key of one of")
+
+
+@pytest.mark.parametrize("is_intermediate", [False, True])
+def test_ca_that_grpcio_cannot_use_is_refused_at_a_renewal_and_at_the_start(tmp_path, is_intermediate):
+    authority = Authority(tmp_path)
+    files = authority.issue("node")
+    ca = new_ca("new CA", 5, authority.own if is_intermediate else None, ec.generate_private_key(ec.BrainpoolP256R1()))
+    new = new_certificate("node", ["localhost"], 1, ca)
+    replacements = {
+        authority.ca: authority.ca.read_bytes(),
+        files.cert: new.certificate_pem(),
+        files.key: new.key_pem(),
+    }
+    replacements[files.cert if is_intermediate else authority.ca] += ca.certificate_pem()
+    assert_refused_on_grpcio(tmp_path, files, authority.ca, replacements, "each CA needs a key of one of")
+
+
+@pytest.mark.parametrize("curve", [ec.SECP384R1(), None], ids=["P-384", "RSA"])
+def test_members_on_grpcio_may_have_other_keys_than_the_default(tmp_path, curve):
+    def make_key():
+        return ec.generate_private_key(curve) if curve else rsa.generate_private_key(65537, 2048)
+
+    ca = new_ca("CA", 5, key=make_key())
+    own = new_certificate("node", ["localhost"], 1, ca, make_key())
+    (tmp_path / "ca.pem").write_bytes(ca.certificate_pem())
+    (tmp_path / "node.pem").write_bytes(own.certificate_pem() + own.key_pem())
+    tls = tls_of(tmp_path, TLS_CERT=tmp_path / "node.pem", TLS_CA=tmp_path / "ca.pem", **SECURED_GRPCIO)
+    assert tls.needs_proof
 
 
 def test_files_that_are_good_only_for_clients_do_for_a_single_member(tmp_path: Path, own: Files) -> None:
