@@ -187,8 +187,8 @@ class NodeConfig:
         if not re.fullmatch(r"3\.[0-9]+\.[0-9]+", self.etcd_version):
             raise ConfigError(f"ETCD_VERSION must be a version such as {ETCD_VERSION}, not {self.etcd_version!r}")
         self._check_contradictions()
+        self._check_transport()  # first, since the others may advise settings that grpcio refuses
         self._check_ports()
-        self._check_transport()
         self._check_tls()
 
     def _check_ports(self) -> None:
@@ -248,6 +248,8 @@ class NodeConfig:
                 "with TRANSPORT = grpcio, members share the clients' port and files, so PEER_TLS_* can't be set: use "
                 "TLS_CERT, TLS_KEY, TLS_CA and CLIENT_CERTS = required, or the transport builtin"
             )
+        if self.founding == "init" or not self.peer_tls:
+            raise ConfigError("FOUNDING = init and PEER_TLS = off need TRANSPORT = builtin")
         if self.tls_ciphers or self.tls_min_version != "1.2":
             raise ConfigError("with TRANSPORT = grpcio, TLS_MIN_VERSION and TLS_CIPHERS can't be set: use builtin")
         if self.tls_crl or self.tls_client_names or self.tls_max_version != "1.3":

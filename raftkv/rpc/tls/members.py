@@ -162,7 +162,8 @@ class MemberTls:
             raise wrong(
                 file,
                 f"other members would refuse the certificate: it is not for this member's host {host}; add the host "
-                "to its subjectAltName, or set PEER_TLS_NAME to a name that only the members' certificates have",
+                "to its subjectAltName, or set PEER_TLS_NAME (not on grpcio) to a name that only the members' "
+                "certificates have",
             )
 
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
