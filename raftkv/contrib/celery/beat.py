@@ -57,6 +57,7 @@ class Scheduler(beat.Scheduler):
             self._is_ticking = True
             self._record_runs()  # also without the leadership: the next leader must learn of them
             if not self._lead():
+                self._has_warned = False
                 return 0
             delay: float = super().tick(*arguments, **options)
             for entry in [*self._unsent.values()]:
@@ -130,6 +131,9 @@ class Scheduler(beat.Scheduler):
 
     def _send(self, entry: Any) -> None:
         producer = self.producer  # this may wait for the broker
+        # A leader that is cut off from the cluster learns that only when its lease ends. Until then, another broker
+        # would accept runs that this process can't record, and the next leader would repeat them.
+        self._client.exists(self._key(entry.name))
         with _deferred_stop_signals():
             if self._election is None or not self._election.is_leader:
                 return

@@ -12,7 +12,7 @@ from celery import Celery
 from celery.schedules import crontab
 from kombu.exceptions import OperationalError
 
-from raftkv import NotApplied
+from raftkv import Election, NotApplied
 from raftkv.contrib.celery import Scheduler
 from tests.contrib.celery.conftest import jobs
 from tests.support.long_tests import slow_test
@@ -124,6 +124,39 @@ def test_run_is_recorded_once_the_cluster_accepts_it(scheduler, client, prefix, 
     beat.close()
     lead(scheduler(DUE + 2 * SECOND))
     assert jobs(client, prefix).count() == 1
+
+
+def test_leader_that_is_cut_off_sends_no_run_that_it_cannot_record(scheduler, client, monkeypatch):
+    def refuse(*_, **__):
+        raise NotApplied("no leader", "UNAVAILABLE")
+
+    sent = []
+    monkeypatch.setattr(Celery, "send_task", lambda *_, **__: sent.append(1))  # a broker that is still reachable
+    beat = scheduler(DUE - SECOND)
+    lead(beat)
+    assert beat.producer  # connects to the broker
+    with monkeypatch.context() as patch:
+        for call in "exists", "entry", "transaction":
+            patch.setattr(type(client), call, refuse)
+        lead(beat, DUE, DUE + SECOND)
+    assert sent == []
+    lead(beat, DUE + 2 * SECOND, DUE + 3 * SECOND)
+    assert sent == [1]
+
+
+def test_scheduler_that_stands_by_warns_once_of_each_outage(scheduler, monkeypatch, caplog):
+    def refuse(*_, **__):
+        raise NotApplied("no leader", "UNAVAILABLE")
+
+    lead(scheduler(DUE))
+    standby = scheduler(DUE)
+    for _ in range(2):
+        assert standby.tick() == 0
+        with monkeypatch.context() as patch:
+            patch.setattr(Election, "campaign", refuse)
+            assert standby.tick() > 0
+            assert standby.tick() > 0
+    assert caplog.text.count("waits for the cluster") == 2
 
 
 def test_with_another_broker_the_environment_names_the_cluster(scheduler, client, url, prefix, monkeypatch):
