@@ -461,7 +461,7 @@ class RemoteStore:
         return self.finish(self.new_call(code, key, value, expected, deadline))
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
-        """Call a method of etcd's API at the leader, and repeat the call if the leader changes."""
+        """Make one of the leader's `CALLS` (api/native/stream_requests.py), and repeat it if the leader changes."""
         data: bytes = await self.finish(self._method_call(method, request, meaning, deadline))
         return data
 

@@ -1,6 +1,6 @@
 """Calls gRPC methods of the cluster's members, and finds the leader, for a caller that waits for the response.
 
-The worker's thread (worker.py) does all the work. The caller waits for a mailbox, and holds no lock.
+The worker's thread (runtime/worker.py) does all the work. The caller waits for a mailbox, and holds no lock.
 """
 
 from __future__ import annotations

@@ -205,7 +205,9 @@ def test_method_that_only_streams_have_needs_rights(ask, method, message):
 # tests/server/observation).
 @pytest.mark.parametrize("method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases", "Usage", "Locks"}))
 def test_method_has_the_same_permission_check_in_a_stream(ask, method):
-    (path,) = [path for path in NEEDS if path.endswith(f"/{method}")]
+    paths = [path for path in NEEDS if path.endswith(f"/{method}")]
+    assert paths, f"add {method} to ONLY_IN_STREAMS"
+    (path,) = paths
     message = ALLOWED.get(path, rpc.StatusRequest())
     request = wire.ClientRequest(id=1, call=method, message=message.SerializeToString())
     is_denied = "permission denied" in ask("/RaftNode/ServeClientStream", request, "bob")

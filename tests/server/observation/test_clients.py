@@ -8,9 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.api.native.stream_requests import CALLS
 from raftkv.protocol.client_identity import own_header, parse_identity
 from raftkv.server.observation.clients import MAX_KEYS, MAX_UNCONNECTED, WINDOW_S, ClientRecord, ClientTable
 from raftkv.server.observation.request_log import PERIOD_S, REFUSED, RequestLog
+from raftkv.server.observation.subjects import READS, kind_of_method
 from raftkv.state.auth.rights import Rights
 from tests.support.long_tests import merge_test
 
@@ -42,6 +44,12 @@ def test_client_names_its_program_but_no_argument(monkeypatch, argv, program):
 
 def test_any_description_becomes_bounded_text():
     assert parse_identity(b"a%0A%1B[2J -1 " + b"x" * 300, b"curl/8 (x)") == ("a??[2J", 0, "x" * 64, "curl/8")
+
+
+def test_only_calls_that_change_something_count_as_writes():
+    writes = {kind_of_method(name) for name in CALLS} - READS
+    expected = {"lease_grant", "lease_revoke", "lease_keep_alive", "renew_leases"}
+    assert writes == expected, "add a new read to READS in raftkv/server/observation/subjects.py"
 
 
 def test_rates_follow_the_last_two_windows(table, clock):
