@@ -33,6 +33,7 @@ from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_package, require_packages_of_node
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
+from raftkv.node.deployment import container_warnings
 from raftkv.node.discovery import find_address
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, check_fallbacks, locate
@@ -189,6 +190,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     _tune_garbage_collection()
     node_log.start(arguments.log_level, program.log_outputs)
     warnings = [*_address_warnings(place.address, server.hosts, members or {}), *(tls.warnings if tls else ())]
+    warnings += container_warnings(config)
     if warning := missing_tls(tls, server.open_ports):
         warnings.append(warning)
     for note in (*program.warnings, *map(program.reword, (*unusual(config), *warnings)), *notes):
@@ -240,7 +242,8 @@ def _exit_status(status: int, node_log: TextLog) -> int:
 def _check(program: NodeProgram, start: Start) -> int:
     """Handle --check. Raises ConfigError or StorageError."""
     check_start(start)
-    for warning in (*program.warnings, *unusual(start.config), *(start.tls.warnings if start.tls else ())):
+    tls_warnings = start.tls.warnings if start.tls else ()
+    for warning in (*program.warnings, *unusual(start.config), *container_warnings(start.config), *tls_warnings):
         print(f"{program.name}: warning: {warning}", file=sys.stderr)
     print(f"node {start.id} can start with these settings")
     return 0

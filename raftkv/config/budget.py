@@ -19,8 +19,7 @@ UNLIMITED: Final = 4 * TIB
 """Stands for a size that is not known. It is above the range of every setting."""
 _SYSTEM_SHARE: Final = 0.1
 _BASE_BYTES: Final = 100 * MIB
-"""The memory of the interpreter, the cache of log entries, and the requests and responses in flight. A read
-of 8 MiB of values briefly takes several times as much."""
+"""The memory of the interpreter, the cache of log entries, and the requests and responses in flight."""
 _RESIDENT_RATIO: Final = 1.1
 """Bytes of memory for each counted byte."""
 _FROZEN_RATIO: Final = 1.25

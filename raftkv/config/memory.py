@@ -1,14 +1,23 @@
-"""The memory that a node needs when it has reached all its limits. docs/operating/sizing.md explains the formula.
+"""The memory that a node needs when it has reached the limits that are set. docs/operating/sizing.md explains it.
 
 All sizes are in bytes. `state`, `history` and `unsent` are MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
+
+from raftkv.config.budget import Budget, memory_budget, memory_capacity
+from raftkv.protocol.units import show_bytes
 
 _COPIES: Final = 2.2
 """A follower holds a second state while it installs a snapshot."""
+_IN_MEMORY: Final = "MAX_STATE_BYTES", "MAX_HISTORY_BYTES", "MAX_UNSENT_BYTES", "MAX_WAITING_BYTES"
+EXCESS_ADVICE: Final = (
+    "remove these settings, also from a copied config.ini, so that the limits follow the machine; or lower them, or "
+    "give the node more memory"
+)
 
 
 def memory_needed(state: float, history: float, unsent: float) -> float:
@@ -18,3 +27,22 @@ def memory_needed(state: float, history: float, unsent: float) -> float:
 def largest_state(memory: float, history: float, unsent: float) -> float:
     """Return the limit of the state with which a node needs exactly this much memory."""
     return (memory - memory_needed(0, history, unsent)) / _COPIES
+
+
+def describe_excess(memory: int, value_of: Callable[[str], float], is_set: Callable[[str], bool]) -> str:
+    """Say if the limits that are set cannot fit into this memory even without a second copy of the state; otherwise
+    return an empty text. The two functions take the key of a setting."""
+    limits = {key: value_of(key) for key in _IN_MEMORY if is_set(key)}
+    needed = sum(limits.values())
+    if is_set("MIN_HISTORY_BYTES"):
+        limits["MIN_HISTORY_BYTES"] = value_of("MIN_HISTORY_BYTES")
+        needed += (
+            0 if is_set("MAX_HISTORY_BYTES") else min(value_of("MIN_HISTORY_BYTES"), value_of("MAX_HISTORY_BYTES"))
+        )
+    if not is_set("MAX_STATE_BYTES") and limits.keys() & {"MAX_HISTORY_BYTES", "MIN_HISTORY_BYTES"}:
+        # The keys may fill the store before the history grows.
+        needed += min(Budget(memory_budget(memory)).state_limit(), value_of("MAX_STATE_BYTES"))
+    if not memory or (needed <= memory_capacity(memory) and limits.get("MAX_STATE_BYTES") != 0):
+        return ""
+    values = ", ".join(f"{key} = {show_bytes(size) if size else 0}" for key, size in limits.items())
+    return f"has {show_bytes(memory)} of memory, which is too little for its settings {values}"

@@ -13,6 +13,7 @@ from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
 from raftkv.protocol.shortages import describe_shortage, shortage_fix
+from raftkv.protocol.units import show_bytes
 
 _LEADER_CHANGES: Final = 5
 """Fewer leader changes per hour, on average, are not reported: a rolling restart may cause them."""
@@ -134,7 +135,7 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
         if free < needed:
             yield Finding.of(
                 "disk_full",
-                f"{member.name} has {free / _GIB:.1f} GiB of free disk space, and should have {needed / _GIB:.1f} GiB",
+                f"{member.name} has {show_bytes(free)} of free disk space, and should have {show_bytes(needed)}",
                 "Free some space, or move the data directory to a larger disk. Without space, the node stops. "
                 "Check any backups on that file system too, since they fail first.",
                 [member.id],

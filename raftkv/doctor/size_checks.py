@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.doctor.report import Finding
+from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.shortages import describe_shortage
 from raftkv.protocol.units import show_bytes
 
 _USABLE_MEMORY: Final = 0.9
 """A machine reports less than its nominal memory."""
-_IN_MEMORY: Final = "MAX_STATE_BYTES", "MAX_HISTORY_BYTES", "MAX_UNSENT_BYTES", "MAX_WAITING_BYTES"
 
 
 def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
@@ -38,25 +37,12 @@ def check_containers(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _check_set_limits(member: ExaminedMember) -> Iterator[Finding]:
-    """Report if the limits that are set exceed the member's memory, even if the keys fill the store first."""
-    from raftkv.config import budget  # here, so that other commands of the client start without it
+    # Here, so that other commands of the client start without it.
+    from raftkv.config.memory import EXCESS_ADVICE, describe_excess
 
     memory = member.reply.examination.deployment.memory_bytes
-    limits = {key: member.setting(key) for key in _IN_MEMORY if not member.derives(key)}
-    if member.derives("MAX_HISTORY_BYTES") and not member.derives("MIN_HISTORY_BYTES"):
-        limits["MIN_HISTORY_BYTES"] = min(member.setting("MIN_HISTORY_BYTES"), member.setting("MAX_HISTORY_BYTES"))
-    needed = sum(limits.values())
-    if member.derives("MAX_STATE_BYTES") and limits.keys() & {"MAX_HISTORY_BYTES", "MIN_HISTORY_BYTES"}:
-        needed += min(budget.Budget(budget.memory_budget(memory)).state_limit(), member.setting("MAX_STATE_BYTES"))
-    if memory and (needed > budget.memory_capacity(memory) or limits.get("MAX_STATE_BYTES") == 0):
-        values = ", ".join(f"{key} = {show_bytes(size) if size else 0}" for key, size in limits.items())
-        yield Finding.of(
-            "small_memory",
-            f"{member.name} has {show_bytes(memory)} of memory, which is too little for its settings {values}",
-            "Remove these settings, also from a copied config.ini, so that the limits follow the machine. Otherwise "
-            "lower them, or give the node more memory.",
-            [member.id],
-        )
+    if excess := describe_excess(memory, member.setting, lambda key: not member.derives(key)):
+        yield Finding.of("small_memory", f"{member.name} {excess}", sentence(EXCESS_ADVICE), [member.id])
 
 
 def check_capacities(view: ExaminedCluster) -> Iterator[Finding]:

@@ -1,9 +1,10 @@
-"""Tells DOCTOR how this node is run."""
+"""Tells DOCTOR how this node is run, and warns of limits that do not fit its container."""
 
 from __future__ import annotations
 
 from raftkv.config import NodeConfig
 from raftkv.config.fields import is_derived
+from raftkv.config.memory import EXCESS_ADVICE, describe_excess
 from raftkv.config.node_config import FIELDS
 from raftkv.node.memory import is_in_container, memory_limit
 from raftkv.wire import raft_pb2 as wire
@@ -20,3 +21,10 @@ def describe_deployment(config: NodeConfig, joins: bool, address: str, backup_ti
         derived_settings=[name.upper() for name in FIELDS if is_derived(getattr(config, name))],
         backup_time=backup_time,
     )
+
+
+def container_warnings(config: NodeConfig) -> list[str]:
+    """DOCTOR reports the same, but only until the system kills the node."""
+    values = {name.upper(): getattr(config, name) for name in FIELDS}
+    excess = describe_excess(memory_limit(), values.__getitem__, lambda key: not is_derived(values[key]))
+    return [f"{excess}: {EXCESS_ADVICE}"] if excess and is_in_container() else []

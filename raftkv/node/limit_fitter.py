@@ -24,8 +24,8 @@ class LimitFitter:
         self._machine = machine
         self._last_limit = machine.max_state_bytes
         """The limit of the keys at the last update."""
-        self._logged: set[str] = set()
-        """The settings that were logged as lowered, and have not been back at their defaults since."""
+        self._logged: dict[str, int] = {}
+        """Setting -> the lowered value that was last logged."""
         self.fitted = FittedLimits()
 
     def update(self, budgets: Mapping[int, Budget | None], voters: Collection[int], is_leader: bool) -> None:
@@ -37,14 +37,20 @@ class LimitFitter:
         self._last_limit = state_limit
         usage = StoreUsage(machine.state_bytes, machine.history.size, in_force, history_limit)
         self.fitted = fitted = fit_limits(self._config, usage, budgets, voters)
-        self._log("MAX_STATE_BYTES", state_limit, fitted.state_shortage if is_leader else {})
-        self._log("MAX_HISTORY_BYTES", history_limit, fitted.history_shortage if is_leader else {})
+        # A leader waits until the limit that it wants is in force, since only that one has its reason.
+        if not is_leader or state_limit == fitted.state:
+            self._log("MAX_STATE_BYTES", state_limit, fitted.state_shortage if is_leader else {})
+        if not is_leader or history_limit == fitted.history:
+            self._log("MAX_HISTORY_BYTES", history_limit, fitted.history_shortage if is_leader else {})
 
     def _log(self, setting: str, limit: int, shortage: Mapping[int, str]) -> None:
+        """Log a limit when it is first lowered, when it has halved or doubled since, and when it is lifted."""
         default = getattr(self._config, setting.lower())
+        logged = self._logged.get(setting, 0)
         if not (is_derived(default) and 0 < limit < default):
-            self._logged.discard(setting)
-        elif setting not in self._logged:
-            self._logged.add(setting)
+            if self._logged.pop(setting, 0):
+                log.info("no longer lowers %s", setting)
+        elif not logged / 2 < limit < logged * 2:
+            self._logged[setting] = limit
             reason = f"to fit {describe_shortage(shortage)}" if shortage else "as the leader has chosen"
             log.info("uses %s = %s instead of %s, %s", setting, show_bytes(limit), show_bytes(default), reason)

@@ -23,6 +23,7 @@ from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.server.host import BlockingCaller, Host
 from raftkv.server.limits import ServiceLimits
 from raftkv.server.member_rules import MemberRules
+from raftkv.state.store import MAX_READ_BYTES
 from raftkv.state.term_settings import TermSettings, encode_settings, encode_version
 
 _ENTRY_OVERHEAD: Final = 10
@@ -182,6 +183,8 @@ def service_limits(config: NodeConfig, memory: int = 0) -> ServiceLimits:
         max_watches=config.max_watches,
         slow_request=config.slow_request,
         needs_init=config.founding == "init",
+        # Encoding a response briefly takes several times its size.
+        max_read_bytes=min(max(memory // 256, MIB), MAX_READ_BYTES) if memory else MAX_READ_BYTES,
         default_state_bytes=config.max_state_bytes if is_derived(config.max_state_bytes) else 0,
         default_history_bytes=config.max_history_bytes if is_derived(config.max_history_bytes) else 0,
     )

@@ -22,6 +22,7 @@ from raftkv.protocol.requests import decode_request
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.server.member_rules import MemberRules
+from raftkv.state.store import MAX_READ_BYTES
 
 ONLY_MEMBERS: Final = no_effect(StatusCode.PERMISSION_DENIED, NOT_A_MEMBER)
 _REQUEST: Final = int(Code.REQUEST)
@@ -61,6 +62,8 @@ class ServiceLimits(SizeLimits):
     """FOUNDING = init."""
     slow_request: float = 0.0
     """A request that takes so long is logged; 0: none."""
+    max_read_bytes: int = MAX_READ_BYTES
+    """The most bytes of values in one response to a read of several keys. The client asks again for the rest."""
     default_state_bytes: int = 0
     default_history_bytes: int = 0
     """The defaults of MAX_STATE_BYTES and MAX_HISTORY_BYTES, or 0 for one that is set. A limit in force below such a

@@ -15,7 +15,6 @@ from raftkv.state.history import History
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import let_others_run
 from raftkv.state.record import value_of
-from raftkv.state.store import MAX_READ_BYTES
 from raftkv.wire import raft_pb2 as wire
 
 
@@ -33,8 +32,9 @@ class _Copy(NamedTuple):
 class ManyKeys:
     """Serves the call "GetMany"."""
 
-    def __init__(self, backend: Backend, run_in_background: RunInBackground, max_keys: int) -> None:
-        """A response covers at most `max_keys` keys."""
+    def __init__(self, backend: Backend, run_in_background: RunInBackground, max_keys: int, max_bytes: int) -> None:
+        """A response covers at most `max_keys` keys, and `max_bytes` of values."""
+        self._max_bytes = max_bytes
         self._backend = backend
         self._run_in_background = run_in_background
         self._max_keys = max_keys
@@ -53,7 +53,7 @@ class ManyKeys:
         yield in_background(self._run_in_background)
         if history is not None and (earlier := _records_before_changes(history, revision, {*keys})):
             records = [earlier.get(key, record) for key, record in zip(keys, records, strict=True)]
-        return _response(revision, records)
+        return _response(revision, records, self._max_bytes)
 
 
 def _records_before_changes(history: History, revision: int, keys: set[bytes]) -> dict[bytes, bytes | None]:
@@ -69,15 +69,15 @@ def _records_before_changes(history: History, revision: int, keys: set[bytes]) -
     return records
 
 
-def _response(revision: int, records: list[bytes | None]) -> wire.GetManyResponse:
-    """Leave out the last records if the values would exceed MAX_READ_BYTES."""
+def _response(revision: int, records: list[bytes | None], max_bytes: int) -> wire.GetManyResponse:
+    """Leave out the last records if the values would exceed `max_bytes`."""
     found = bytearray()
     values: list[bytes] = []
     size = 0
     for record in records:
         if record is not None:
             size += len(record)
-            if size > MAX_READ_BYTES and values:
+            if size > max_bytes and values:
                 break
             values.append(value_of(record))
         found.append(MISSING if record is None else FOUND)

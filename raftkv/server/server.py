@@ -123,7 +123,7 @@ class Server:
         self.traffic = Traffic(machine, limits.slow_request)
         self.holders = Holders(self.backend, self.traffic.clients)
         self.queues = Queues(self.backend, self.traffic.clients)
-        self.many_keys = ManyKeys(self.backend, run_in_background, limits.max_batch_operations)
+        self.many_keys = ManyKeys(self.backend, run_in_background, limits.max_batch_operations, limits.max_read_bytes)
         self.space = Space(self.backend, self.sorter, self.read_locally, fitted, limits.default_state_bytes)
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)

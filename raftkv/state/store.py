@@ -86,6 +86,16 @@ class Found(NamedTuple):
     size: int
     """The size of all values in bytes."""
 
+    def first(self, max_bytes: int) -> Found:
+        """Leave out the last records if they would exceed this size, but never all that exist."""
+        size = 0
+        for position, record in enumerate(self.records):
+            length = len(record) - VALUE_AT if record else 0
+            if size and size + length > max_bytes:
+                return Found(self.records[:position], size)
+            size += length
+        return self
+
     def values(self) -> list[bytes | None]:
         """Copies of the values; None for a key that does not exist."""
         return [record and value_of(record) for record in self.records]

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv import Client, NotApplied, Put
+from raftkv import Client, NotApplied, Put, RaftNode
 from raftkv.config import NodeConfig
 from raftkv.config.budget import Budget, memory_budget
 from raftkv.config.fields import GIB, MIB
@@ -20,7 +20,7 @@ from raftkv.storage import Storage
 from raftkv.storage.interface import DiskUsage
 from tests.support.memory_disk import MemoryDisk
 from tests.support.nodes import QUICK, Members, metrics_of
-from tests.support.processes import PlainCaller, wait_until
+from tests.support.processes import PlainCaller, free_addresses, wait_until
 
 
 @pytest.fixture
@@ -88,6 +88,32 @@ def test_a_lowered_limit_is_raised_to_the_writes_that_were_in_the_log_before_it(
     machine.max_state_bytes, machine.state_bytes = fitter.fitted.state, 130 * MIB
     fitter.update(budgets, {1}, is_leader=True)
     assert fitter.fitted.state == 130 * MIB
+
+
+def test_a_lowered_limit_is_logged_once_unless_it_changes_a_lot(caplog):
+    machine = StateMachine()
+    fitter = LimitFitter(NodeConfig(), machine)
+    with caplog.at_level("INFO", "raftkv"):
+        for megabytes in 2048, 80, 80, 70, 20, 2048:
+            machine.max_state_bytes = megabytes * MIB
+            fitter.update({}, {1}, is_leader=False)
+    assert [line.partition(" instead")[0] for line in caplog.messages] == [
+        "uses MAX_STATE_BYTES = 80 MiB",
+        "uses MAX_STATE_BYTES = 20 MiB",
+        "no longer lowers MAX_STATE_BYTES",
+    ]
+
+
+def test_a_node_with_little_memory_returns_many_values_in_several_responses(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftkv.node.node.memory_limit", lambda: 256 * MIB)
+    values = {f"key-{n}": bytes([n]) * 300_000 for n in range(12)}
+    with RaftNode(1, free_addresses(1), tmp_path) as node:
+        client = node.client(30)
+        for key, value in values.items():
+            client.set(key, value)
+        assert client.get_many(["missing", *values]) == [None, *values.values()]
+        futures = [client.get_async(key) for key in values]
+        assert [future.result() for future in futures] == [*values.values()]
 
 
 def test_buffers_follow_the_memory_unless_they_are_set():

@@ -5,6 +5,7 @@ import os
 import shutil
 import sys
 from collections import deque
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -279,7 +280,10 @@ def test_a_read_of_a_whole_full_store_is_refused_and_works_in_parts(make_cluster
         with pytest.raises(NotApplied, match="does not fit into the member's memory"):
             client.range(prefix="pages/")
         assert len(client.range(prefix="pages/", limit=100)) == 100
-        assert all(client.get_many(client.keys("pages/")))
+        keys = client.keys("pages/")
+        with ThreadPoolExecutor() as pool:
+            readers = [pool.submit(cluster.client(timeout=120).get_many, keys) for _ in range(3)]
+        assert all(all(reader.result()) for reader in readers)
         machines.check()
 
 
@@ -315,6 +319,7 @@ def test_a_limit_that_is_set_applies_and_doctor_warns_of_it(make_cluster):
         cluster.start()
         [finding] = findings(cluster.client(), "small_memory")
         assert "256 MiB of memory, which is too little for its settings MAX_STATE_BYTES = 2 GiB" in finding.problem
+        assert "too little for its settings MAX_STATE_BYTES = 2 GiB" in cluster[1].log
         assert limit_of(cluster) == 2 * GIB
 
 

@@ -247,6 +247,8 @@ class StreamRequests(NativeRequests):
         return True
 
     def _respond_with_keys(self, id: int, count: int, refused: Refusals, found: Found) -> None:
+        if found.size > self.context.limits.max_read_bytes:
+            found = found.first(self.context.limits.max_read_bytes)
         needs_budget = not self._call.takes(found.size)
         if needs_budget and self.stream.is_full():  # other responses have filled the stream
             found = NOT_READ
