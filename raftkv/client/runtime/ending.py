@@ -14,9 +14,23 @@ from typing import Any
 
 
 def is_ending() -> bool:
-    """Whether the caller runs because of an interrupt or a cancellation, as `__exit__` or a `finally` block does."""
-    error = sys.exc_info()[1]
-    return error is not None and any(not isinstance(each, Exception) for each in _with_contexts(error, None))
+    """Whether the caller runs because of an interrupt or a cancellation, as `__exit__` or a `finally` block does. The
+    cancellation with which `asyncio.timeout` and the like cause their TimeoutError does not count."""
+    if (error := sys.exc_info()[1]) is None:
+        return False
+    is_timeout = False
+    for each in _with_contexts(error, None):
+        if not (isinstance(each, Exception) or (is_timeout and isinstance(each, asyncio.CancelledError))):
+            return True
+        is_timeout = isinstance(each, TimeoutError) and not _may_be_cancelled()
+    return False
+
+
+def _may_be_cancelled() -> bool:
+    """If a cancelled task's cleanup times out, the TimeoutError shows no trace of the task's own cancellation."""
+    task = asyncio.current_task() if asyncio._get_running_loop() else None
+    cancelling = getattr(task, "cancelling", None)  # Python 3.10 lacks it
+    return task is not None and (cancelling is None or cancelling() > 0)
 
 
 def hidden_interrupt(

@@ -199,6 +199,24 @@ async def test_regular_renewals_do_not_wait_for_the_one_after_a_slow_grant(clock
     assert lease.remaining > 9
 
 
+@pytest.mark.parametrize(("ttl", "seconds"), [(0, 1.0), (10, 10.0)], ids=["has ended", "renewed too late"])
+async def test_slow_grant_fails_unless_its_renewal_succeeds_in_time(clock, store, ttl, seconds):
+    async def keep_alive(_):
+        assert not lease.is_alive
+        assert lease.remaining == 0
+        clock.now += seconds
+        return ttl
+
+    store.keep_alive, store.delay, losses = keep_alive, 4.0, []
+    lease = AsyncLease(renewer := LeaseRenewer(store), 10, lambda: losses.append("reported"))
+    with pytest.raises(NotApplied, match="had ended before its grant was known"):
+        await lease.grant()
+    await renewer.await_revocations(30)
+    assert not lease.is_alive
+    assert store.revoked == [lease.id]
+    assert losses == []
+
+
 @pytest.mark.skipif(not hasattr(time, "clock_gettime"), reason="on Windows, time.monotonic runs during suspend")
 def test_time_goes_on_during_suspend(monkeypatch):
     """tests/protocol/test_clock.py shows that for the clock of each system."""
