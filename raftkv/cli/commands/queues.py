@@ -47,7 +47,9 @@ def _suggest_queues(client: Client, name: bytes) -> None:
     """A misspelt name, or a part of one such as Celery's name for its queue, looks like an idle queue."""
     given = printable(name)
     names = [printable(each) for each in client.queues()]
-    similar = [each for each in names if given in each][:_SIMILAR_SHOWN] or get_close_matches(given, names, 1, 0.85)
+    letters = sorted(given)  # in a short name, two swapped letters are too many for a close match
+    similar = [each for each in names if given in each or sorted(each) == letters][:_SIMILAR_SHOWN]
+    similar = similar or get_close_matches(given, names, 1, 0.85)
     if similar and given not in names:
         notify(f"no queue with this name has jobs, but these have: {', '.join(similar)}")
 

@@ -121,12 +121,13 @@ def test_failed_retry_and_discard_work_without_access_to_the_records(monkeypatch
         assert done.out == b"1\n1\nc c\n  the record of its failure can't be read (PERMISSION_DENIED)\n1\n"
 
 
-def test_failed_suggests_a_queue_for_a_misspelt_name(run, say, client, mail):
-    done = run("FAILED", "mai")
+@pytest.mark.parametrize("name", ["mai", "mial"])
+def test_failed_suggests_a_queue_for_a_misspelt_name(run, say, client, mail, name):
+    done = run("FAILED", name)
     assert (done.status, done.out) == (0, b"")
     assert done.errors.strip() == b"no queue with this name has jobs, but these have: mail"
-    client.queue("mai").put(1)
-    assert say("FAILED mai") == ""
+    client.queue(name).put(1)
+    assert say(f"FAILED {name}") == ""
 
 
 def test_discard_deletes_failed_jobs_and_no_others(run, say, client, mail):
