@@ -98,6 +98,8 @@ class Scheduler(beat.Scheduler):
         """Return whether this process is the leader. Otherwise campaign for a while."""
         election = self._election or self._client.election(self._prefix + "leader", self._options.get("ttl", 10))
         if not election.is_leader:
+            if self._has_loaded:
+                LOG.warning("raftkv: this beat has lost the leadership, and stands by")
             self._has_loaded = False
             self._unsent.clear()  # they are not recorded, so they are due for the next leader
             try:
@@ -106,6 +108,8 @@ class Scheduler(beat.Scheduler):
                 if is_outage(error):
                     self._election = election
                 raise
+            if self._election is None and not election.is_leader:
+                LOG.info("raftkv: this beat stands by until it is elected")
             self._election = election
         if election.is_leader and not self._has_loaded:
             self._load_runs()

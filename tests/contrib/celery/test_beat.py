@@ -159,6 +159,19 @@ def test_scheduler_that_stands_by_warns_once_of_each_outage(scheduler, monkeypat
     assert caplog.text.count("waits for the cluster") == 2
 
 
+def test_scheduler_logs_once_that_it_stands_by(scheduler, caplog):
+    caplog.set_level("INFO", "raftkv.contrib")
+    first = scheduler(DUE)
+    second = scheduler(DUE)
+    lead(first)
+    assert (second.tick(), second.tick()) == (0, 0)
+    assert caplog.text.count("stands by") == 1
+    first.close()
+    lead(second)
+    assert (first.tick(), first.tick()) == (0, 0)
+    assert caplog.text.count("has lost the leadership") == 1
+
+
 def test_with_another_broker_the_environment_names_the_cluster(scheduler, client, url, prefix, monkeypatch):
     monkeypatch.setenv("RAFTKV_URL", url)
     with Celery(broker="memory://", set_as_current=False) as other:
