@@ -6,6 +6,7 @@ create the adapter's client again by itself.
 
 from __future__ import annotations
 
+import os
 import re
 import threading
 import warnings
@@ -17,16 +18,22 @@ from raftkv.contrib.settings import Location, read_location
 
 _KEPT_OPTIONS: Final = "timeout", "fail_fast", "transport"
 """All other arguments of a client say where the real cluster is, or how to log in to it."""
+_OUTLIVED: Final = "this thread has outlived its test's raftkv cluster: stop it before the test ends"
+_NOT_ACTIVE: Final = (
+    "this would reach the real raftkv cluster, since the test's cluster is not active yet, or no longer: "
+    "move the call into a fixture that requests raft_cluster or shared_raft_cluster"
+)
 _warned: Final[set[str]] = set()
 
 
 def fixture_url(location: Location) -> str | None:
-    """Return the URL that replaces this location in a test, or None if the location applies. Raises RuntimeError in a
-    thread that a test has left behind, whose work is not meant for the real cluster."""
+    """Return the URL that replaces this location in a test, or None if the location applies. Raises RuntimeError for
+    work that is not meant for the real cluster: in a test's setup or teardown, or in a thread that it has left."""
     if not FIXTURES.former_urls:
         return None
     active = FIXTURES.active.copy()
-    if not (active or threading.current_thread() in FIXTURES.leftover_threads):
+    is_leftover = threading.current_thread() in FIXTURES.leftover_threads
+    if not (active or is_leftover or FIXTURES.is_requested):
         return None
     try:
         text, _ = read_location(location)
@@ -34,13 +41,16 @@ def fixture_url(location: Location) -> str | None:
     except Error:  # creating the client raises it again
         return None
     name = _comparable(location)
-    if own := [fixture.url for fixture in active if name == _comparable(fixture.url)]:
+    if own := [url for url in active if name == _comparable(url)]:
         return own[0]
     if not (addresses or options.get("profile")) or name in map(_comparable, FIXTURES.former_urls.copy()):
-        if not active:
-            raise RuntimeError("this thread has outlived its test's raftkv cluster: stop it before the test ends")
-        return active[-1].url
-    if active and not (addresses and all(map(active[-1].is_test_address, addresses))):
+        if active:
+            return active[-1]
+        if is_leftover:
+            raise RuntimeError(_OUTLIVED)
+        if not _is_test_cluster(addresses or os.environ.get("RAFTKV_ADDRESSES", "").split(",")):
+            raise RuntimeError(_NOT_ACTIVE)
+    elif active and not _is_test_cluster(addresses):
         _warn_once(", ".join(addresses) or options["profile"])
     return None
 
@@ -51,6 +61,10 @@ def redirected(url: str | None, location: str | None, arguments: dict[str, Any])
         return location, arguments
     given = arguments | (checked_addresses(location)[1] if location else {})
     return url, {name: given[name] for name in _KEPT_OPTIONS if name in given} | {"profile": False}
+
+
+def _is_test_cluster(addresses: list[str]) -> bool:
+    return bool(addresses) and all(map(FIXTURES.is_test_address, addresses))
 
 
 def _comparable(location: Location) -> str | None:
@@ -64,7 +78,7 @@ def _comparable(location: Location) -> str | None:
 
 def _warn_once(place: str) -> None:
     if place not in _warned:
-        _warned.add(place)
         advice = "take its location from RAFTKV_URL, or leave it empty"
         text = f"an adapter of raftkv uses {place}, not the cluster of the test's fixture: {advice}"
         warnings.warn(text, RuntimeWarning, stacklevel=1)
+        _warned.add(place)  # only now: if warnings are errors, each call has to fail

@@ -96,20 +96,43 @@ def _as_default(cluster: RaftCluster) -> Iterator[None]:
 
 @contextmanager
 def _redirect_adapters(url: str) -> Iterator[None]:
-    from raftkv.client.access.fixtures import FIXTURES, Fixture
-    from raftkv.testing.cluster import running
+    from raftkv.client.access.fixtures import FIXTURES
 
     earlier_threads = threading.enumerate()
-    fixture = Fixture(url, lambda address: any(address in cluster.addresses for cluster in running))
+    FIXTURES.is_test_address = _is_test_address
     FIXTURES.former_urls.update([url, os.environ.get("RAFTKV_URL") or url])
-    FIXTURES.active.append(fixture)
+    FIXTURES.active.append(url)
     try:
         yield
     finally:
         FIXTURES.leftover_threads.update({*threading.enumerate()}.difference(earlier_threads))
-        FIXTURES.active.remove(fixture)
+        FIXTURES.active.remove(url)
         for function in FIXTURES.at_end:
             function(url)
+
+
+def _is_test_address(address: str) -> bool:
+    module = sys.modules.get("raftkv.testing.cluster")
+    return module is not None and any(address in cluster.addresses for cluster in module.running)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
+    """Keep the adapters from the real cluster during the whole setup and teardown of a test that has a fixture."""
+    definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
+    found = [each[-1] for name in ("raft_cluster", "shared_raft_cluster") if (each := definitions.get(name))]
+    if not any(each.func.__module__ == __name__ for each in found):  # a program may have its own of the same name
+        yield
+        return
+    from raftkv.client.access.fixtures import FIXTURES
+
+    FIXTURES.former_urls.add(os.environ.get("RAFTKV_URL") or "raftkv://")
+    FIXTURES.is_test_address = _is_test_address
+    FIXTURES.is_requested = True
+    try:
+        yield
+    finally:
+        FIXTURES.is_requested = False
 
 
 def _options(request: pytest.FixtureRequest, common: dict[str, Any]) -> dict[str, Any]:

@@ -93,16 +93,69 @@ def test_adapters_follow_each_fixture_and_return_to_the_real_cluster(run_tests):
 
 
 @slow_test
-def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_clusters(run_tests):
+def test_setup_and_teardown_around_the_fixture_do_not_reach_the_real_cluster(run_tests):
     output, keys = run_tests(
         """
         import os, pytest
+        from django.core.cache import caches
+        from raftkv.contrib.django import Cache
+        from raftkv.testing import RaftCluster
+
+        def check_refusal():
+            for cache in caches["sessions"], Cache(os.environ["RAFTKV_URL"], {}):
+                with pytest.raises(RuntimeError, match="not active yet, or no longer"):
+                    cache.set("key", 1)
+
+        class TestProtected:
+            @pytest.fixture(autouse=True)
+            def cluster(self, shared_raft_cluster): ...
+
+            @pytest.fixture(autouse=True)
+            def a_name_that_sorts_first(self):
+                check_refusal()
+                yield
+                check_refusal()
+
+            setup_class = teardown_class = staticmethod(lambda *_: check_refusal())
+
+            def test_it(self):
+                caches["sessions"].set("key", 1)
+
+        @pytest.fixture
+        def own_cluster(monkeypatch):
+            with RaftCluster(1) as own:
+                monkeypatch.setenv("RAFTKV_ADDRESSES", own.addresses[0])
+                Cache("", {}).set("key", 1)
+
+        def test_with_own_cluster(own_cluster, shared_raft_cluster): ...
+
+        class TestOwnFixture:
+            @pytest.fixture
+            def raft_cluster(self): ...
+
+            def test_it(self, raft_cluster):
+                caches["sessions"].set("meant", 1)
+        """
+    )
+    assert "3 passed in" in output
+    assert keys == [b"django/cache//:1:meant"]
+
+
+@slow_test
+def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_clusters(run_tests):
+    output, keys = run_tests(
+        """
+        import os, warnings, pytest
         from raftkv.contrib.django import Cache
         from raftkv.testing import RaftCluster
 
         other = os.environ["RAFTKV_URL"] + "&timeout=30"
 
         def test_other(shared_raft_cluster):
+            for _ in range(2):
+                with warnings.catch_warnings(), pytest.raises(RuntimeWarning):
+                    warnings.simplefilter("error")
+                    Cache(other, {}).set("refused", 1)
             with pytest.warns(RuntimeWarning, match="not the cluster of the test") as caught:
                 Cache(other, {}).set("key", 1)
                 Cache(other, {}).get("key")

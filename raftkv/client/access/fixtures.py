@@ -6,21 +6,18 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 from weakref import WeakSet
-
-
-class Fixture(NamedTuple):
-    url: str
-    """The cluster's URL, with its CA and the login of root."""
-    is_test_address: Callable[[str], bool]
-    """Whether an address is that of any test cluster that runs."""
 
 
 @dataclass
 class Fixtures:
-    active: list[Fixture] = field(default_factory=list)
-    """The last one is the cluster that RAFTKV_URL names."""
+    active: list[str] = field(default_factory=list)
+    """The URL of each fixture's cluster, with its CA and the login of root. RAFTKV_URL is the last one."""
+    is_requested: bool = False
+    """The running test has a fixture. Other fixtures may be set up before that is active, and torn down after it."""
+    is_test_address: Callable[[str], bool] = field(default_factory=lambda: lambda _: False)
+    """Whether an address is that of any test cluster that runs."""
     former_urls: set[str] = field(default_factory=set)
     """The values that RAFTKV_URL has had. Settings that an earlier test has imported keep the URL of its cluster."""
     leftover_threads: WeakSet[threading.Thread] = field(default_factory=WeakSet)
