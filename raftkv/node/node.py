@@ -20,7 +20,6 @@ import random
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -473,7 +472,7 @@ class NodeRuntime:
         self._receiver.committed(raft.log.committed_index, self._listener.run_in_background)
         if (limit := self._replica.machine.max_state_bytes) != self._repeated_limit:
             self._repeated_limit = limit
-            raft.config = replace(raft.config, term_settings=first_settings(self._config, self._nonce, limit))
+            raft.set_term_settings(first_settings(self._config, self._nonce, limit))
         peers.follow_configuration()
         self.founding.learn_cluster()
         if now >= self._ping_at:

@@ -222,6 +222,10 @@ class Raft(Member):
         """Call this with the round-trip time to the peer. The timeouts that depend on this peer allow for it."""
         self.round_trips[peer] = seconds
 
+    def set_term_settings(self, settings: bytes) -> None:
+        """Replace the payload of the NO-OP that this member appends when it next becomes the leader."""
+        self.config = replace(self.config, term_settings=settings)
+
     def snapshot_saved(self, index: int) -> None:
         """Call this when the storage has adopted this member's own snapshot of the entries up to `index`."""
         self.log.configurations.compact(index)

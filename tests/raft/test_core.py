@@ -390,6 +390,14 @@ def test_later_term_is_noted() -> None:
     ]
 
 
+def test_no_op_carries_settings_that_were_set_after_the_start() -> None:
+    lone = LoneMember(size=1, config=Config(term_settings=b"settings"))
+    lone.raft.set_term_settings(b"later")
+    lone.serve(by=[])
+
+    assert [(entry.kind, entry.payload) for entry in lone.applied] == [(EntryKind.NO_OP, b"later")]
+
+
 def test_no_op_carries_the_settings_of_the_term() -> None:
     lone = LoneMember(size=1, config=Config(term_settings=b"settings"))
     lone.serve(by=[])

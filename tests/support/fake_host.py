@@ -55,6 +55,7 @@ from tests.support.processes import free_port
 
 LIMITS = replace(
     service_limits(NodeConfig()),
+    default_state_bytes=0,  # a limit that a test sets is an explicit one
     share_per_address=1.0,
     max_key_bytes=10,
     max_value_bytes=20,
