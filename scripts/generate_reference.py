@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Copies the signatures and docstrings of the classes that docs/programming/reference.md names into that page.
+"""Copies the signatures and docstrings of the classes that docs/programming/reference*.md name into those pages.
 
-The copies are for readers on a git host; the site replaces them (site_hooks.py). With --check the script writes
-nothing, and exits with 1 if the page is out of date.
+The copies are for readers on a git host; the site replaces them (site_hooks.py, which also explains the comments that
+name the classes). With --check the script writes nothing, and exits with 1 if a page is out of date.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGE = ROOT / "docs/programming/reference.md"
+PAGES = sorted(ROOT.glob("docs/programming/reference*.md"))
 SECTION = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
 HIDDEN = re.compile(r"_.*|compare|operation")
 
@@ -56,9 +56,9 @@ def members(body: list[ast.stmt], module: str) -> Iterator[tuple[str, str, str]]
 
 
 def section(found: re.Match[str]) -> str:
-    path, *only = found[1].split()
+    path, *only = found[1].removesuffix(" --own").split()
     kind = pkgutil.resolve_name(path.removesuffix("()"))
-    bases = [kind] if issubclass(kind, Exception) else kind.__mro__  # Error's members are shown once
+    bases = [kind] if issubclass(kind, Exception) or found[1].endswith(" --own") else kind.__mro__
     described: dict[str, tuple[str, str]] = {}
     for base in bases:
         if base.__module__.startswith("raftkv."):
@@ -79,12 +79,14 @@ def section(found: re.Match[str]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true")
-    old = PAGE.read_text(encoding="utf-8")
-    new = SECTION.sub(section, old)
-    if not parser.parse_args().check:
-        PAGE.write_text(new, encoding="utf-8")
-    elif new != old:
-        sys.exit(f"{PAGE.relative_to(ROOT)} differs from the source: run scripts/generate_reference.py")
+    check = parser.parse_args().check
+    for page in PAGES:
+        old = page.read_text(encoding="utf-8")
+        new = SECTION.sub(section, old)
+        if not check:
+            page.write_text(new, encoding="utf-8")
+        elif new != old:
+            sys.exit(f"{page.relative_to(ROOT)} differs from the source: run scripts/generate_reference.py")
 
 
 if __name__ == "__main__":

@@ -108,7 +108,8 @@ def test_every_public_method_has_an_example(kind, names):
 
 
 def test_reference_has_every_public_name_or_its_blocking_twin():
-    documented = re.findall(r"::: raftkv\.(\w+)", (ROOT / "docs/programming/reference.md").read_text(encoding="utf-8"))
+    reference = "".join(path.read_text(encoding="utf-8") for path in ROOT.glob("docs/programming/reference*.md"))
+    documented = re.findall(r"::: raftkv\.(\w+)", reference)
     assert {name.removeprefix("Async") for name in raftkv.__all__} - set(documented) == {"__version__"}
 
 

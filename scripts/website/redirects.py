@@ -29,11 +29,15 @@ def folder_of(page: str) -> str:
 
 
 def redirect_script(targets: dict[str, str]) -> str:
-    """Return a script that follows a page's redirects. Only the browser sees a URL's fragment."""
+    """Return a script that follows a page's redirects. Only the browser sees a URL's fragment.
+
+    A fragment such as `#raftkv.Job.token` that has no target of its own follows that of its class.
+    """
     return f"""<script>{{
   const targets = {json.dumps(targets)};
   const page = targets[""];
-  if (location.hash in targets) location.replace(targets[location.hash]);
+  const target = targets[location.hash] ?? targets[location.hash.replace(/\\.\\w+$/, "")];
+  if (target) location.replace(target);
   else if (page) location.replace(page.includes("#") ? page : page + location.hash);
 }}</script>"""
 

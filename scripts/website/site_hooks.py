@@ -21,7 +21,10 @@ from scripts.website.redirects import folder_of, read_redirects, redirect_page, 
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
 DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
 """Names a class for mkdocstrings, and perhaps the only members to show. `Name()` also shows the constructor, for the
-classes that programs create themselves. GitHub hides the comments, and shows the text between them."""
+classes that programs create themselves. `Name --own` leaves out the inherited members, which another class shows.
+GitHub hides the comments, and shows the text between them."""
+MEMBER = re.compile(r"^\* \*\*`([a-z_]+)", re.MULTILINE)
+"""A method or attribute in that text."""
 ON_SITE = re.compile(r"<!-- on the site: (.*?) -> (\S+) -->")
 """A link whose target exists only on the site."""
 CARDS = re.compile(r"<!-- cards on the site:\n(.*?)-->", re.DOTALL)
@@ -36,7 +39,7 @@ SEARCH_WEIGHTS = {
     "operating/metrics.md": 0.7,
     "operating/performance.md": 0.85,
     "operating/upgrading.md": 0.8,
-    "programming/reference.md": 0.7,
+    "programming/reference": 0.7,
     "maintaining/": 0.6,
     "learning/lab.md": 0.7,
     "learning/paper.md": 0.7,
@@ -102,7 +105,10 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, **_: objec
 
 def on_post_page(html: str, page: Page, config: MkDocsConfig) -> str:
     """Redirect the headings that have left this page."""
-    if targets := read_redirects(Path(config.docs_dir)).get(page.file.src_uri):
+    targets = read_redirects(Path(config.docs_dir)).get(page.file.src_uri, {})
+    if page.file.src_uri == "programming/reference.md":
+        targets |= _names_on_other_reference_pages(Path(config.docs_dir))
+    if targets:
         html = html.replace("</head>", f"{redirect_script(targets)}</head>", 1)
     return on_post_template(html)
 
@@ -116,6 +122,17 @@ def on_env(_env: object, files: Files, **_: object) -> None:
     """Append site_search.js to the theme's search worker."""
     [worker] = (file for file in files if re.fullmatch(r"assets/javascripts/workers/search\..*\.js", file.src_uri))
     worker.content_string += "\n;" + Path(__file__).with_name("site_search.js").read_text(encoding="utf-8")
+
+
+def _names_on_other_reference_pages(docs: Path) -> dict[str, str]:
+    """Return fragment -> URL for their classes and members. The reference was one page, and links to it name these."""
+    targets = {}
+    for page in sorted(docs.glob("programming/reference-*.md")):
+        for section in DIRECTIVE.finditer(page.read_text(encoding="utf-8")):
+            kind = section[1].split()[0].removesuffix("()")
+            for name in [kind, *(f"{kind}.{member}" for member in MEMBER.findall(section[0]))]:
+                targets[f"#{name}"] = f"../{page.stem}/#{name}"
+    return targets
 
 
 def _home_page(markdown: str, repository: str | None) -> str:
@@ -139,8 +156,10 @@ def _cards(comment: re.Match[str]) -> str:
 
 
 def _directive(comment: re.Match[str]) -> str:
-    name, *members = comment[1].split()
+    name, *members = comment[1].removesuffix(" --own").split()
     options = {"merge_init_into_class": name.endswith("()")} | ({"members": members} if members else {})
+    if comment[1].endswith(" --own"):
+        options["inherited_members"] = False
     return f"::: {name.removesuffix('()')}\n    options: {options}\n"
 
 

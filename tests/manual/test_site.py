@@ -32,6 +32,9 @@ def visit(site):
         ("operating/quotas/#limits", "operating/sizing/#limits-of-quotas"),
         ("operating/tls/#nginx", "operating/proxies/#nginx"),
         ("programming/faq/#why-have-my-keys-disappeared", "learning/faq/#why-have-my-keys-disappeared"),
+        ("programming/reference/#queues", "programming/reference-queues/#queues"),
+        ("programming/reference/#raftkv.Lock.acquire", "programming/reference-locks/#raftkv.Lock.acquire"),
+        ("programming/reference/#raftkv.Job.token", "programming/reference-queues/#raftkv.Job"),
         ("#the-site", "maintaining/testing/#the-manuals-site"),
     ],
 )
@@ -40,7 +43,8 @@ def test_old_url_leads_to_the_new_place(site, visit, old, new):
     page = visit("learning/glossary/")
     page.run(f"document.body.appendChild(document.createElement('iframe')).src = '/{site.name}/{old}'")
     page.wait_for(f"frames[0].location.href.endsWith('/{site.name}/{new}')")
-    assert page.wait_for("Boolean(frames[0].document.querySelector(frames[0].location.hash || 'article'))")
+    target = "frames[0].location.hash.replaceAll('.', '\\\\.') || 'article'"
+    assert page.wait_for(f"Boolean(frames[0].document.querySelector({target}))")
 
 
 def test_home_page_links_the_repository(visit):
@@ -48,7 +52,8 @@ def test_home_page_links_the_repository(visit):
 
 
 @pytest.mark.parametrize("width", [390, 1366])
-def test_signatures_fit_their_boxes(visit, width):
-    page = visit("programming/reference/", width=width)
+@pytest.mark.parametrize("part", ["", "-keys", "-locks", "-queues", "-cluster"])
+def test_signatures_fit_their_boxes(visit, part, width):
+    page = visit(f"programming/reference{part}/", width=width)
     boxes = "[...document.querySelectorAll('.doc-signature code')]"
     assert set(page.run(f"{boxes}.map((box) => box.scrollWidth - box.clientWidth)")) == {0}
