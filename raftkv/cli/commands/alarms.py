@@ -11,14 +11,11 @@ from raftkv.client.errors import Error
 from raftkv.client.internal import call_leader, partly_done, read_from_leader
 from raftkv.wire.etcd.rpc_pb2 import AlarmMember, AlarmRequest, AlarmResponse
 
-ALARM_ACTIONS: Final = """\
-ALARM LIST            list the active alarms
-ALARM DISARM          clear all alarms, and print their number. Remove the cause first, or they are raised again"""
 _METHOD: Final = "/etcdserverpb.Maintenance/Alarm"
 
 
 def alarm(client: Client, action: bytes = b"") -> list[bytes] | int:
-    """Carry out one of ALARM_ACTIONS."""
+    """Run ALARM LIST or ALARM DISARM."""
     match action.upper():
         case b"LIST":
             return [*map(_describe, _raised_alarms(client))]

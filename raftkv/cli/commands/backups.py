@@ -31,12 +31,6 @@ from raftkv.protocol.shell import path_problem
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
 
-RESTORE: Final = "raftkv restore or raftkv recover --backup makes a new cluster out of a backup"
-DETAILS: Final = f"""\
-If the path is a directory, the file gets a timestamped name. Once the new backup is checked and on disk,
---keep N deletes all but the latest N backups of this cluster there, and --metrics FILE writes the time for Prometheus.
---stdout, instead of the path, writes the backup to a pipe; it is complete only if the exit status is 0.
-{RESTORE}"""
 METRIC: Final = "raftkv_backup_timestamp_seconds"
 _BACKLOG_PIECES: Final = 1024
 """A piece has up to 256 KiB."""

@@ -31,10 +31,6 @@ from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import OldKey
 
-EXPORT_DETAILS: Final = """\
---revision N: export the keys as they were at that revision
---backup FILE: export from a backup or a stopped node's directory; with --revision, from its history
-Both options omit locks, other keys with leases, and expired keys. They also omit jobs unless --jobs is given."""
 _BATCH_BYTES: Final = 512 << 10
 _BASE64: Final = "_base64"
 _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl"}

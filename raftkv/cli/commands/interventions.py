@@ -26,13 +26,6 @@ from raftkv.wire.etcd.rpc_pb2 import Compare, TxnRequest
 _MAY_RUN_ON: Final = (
     "the former holder may still be running beside the next one: only guarded writes and fencing tokens stop its writes"
 )
-CANCEL_DETAILS: Final = """\
---force: move the job to the failed jobs instead, even if a worker holds it. RETRY puts it back.
-An attempt that has begun is not interrupted."""
-RELEASE_DETAILS: Final = f"""\
-Give a lock's name, or a queue's name and a job's id. `LOCKS` and `QUEUES name` show the lease and the token.
-Stop the holder instead if you can, because after a release
-{_MAY_RUN_ON}."""
 
 
 def release(client: Client, name: bytes, id: bytes | None = None, lease: int = 0, token: int = 0) -> bool:

@@ -16,14 +16,6 @@ from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import sleep
 from raftkv.client.store import RemoteStore
 
-ACTIONS: Final = """\
-LEASE GRANT seconds   create a lease, and print its id
-LEASE GRANT seconds -- program ...
-                      keep a lease alive while the program runs
-LEASE KEEPALIVE id    keep a lease alive until Ctrl-C
-LEASE REVOKE id       revoke a lease, and delete its keys
-LEASE TTL id          print the seconds until it expires
-LEASE LIST            list all leases, including one for each key with a ttl"""
 _OTHER_NAMES: Final = {"KEEP-ALIVE": "KEEPALIVE", "TIMETOLIVE": "TTL"}
 """etcdctl's names of the actions."""
 _RETRY_PAUSE_S: Final = 1.0

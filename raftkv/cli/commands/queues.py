@@ -28,7 +28,7 @@ from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, is_failed_job
 from raftkv.wire.raft_pb2 import Hold, QueuesResponse
 
 FAILED_SHOWN: Final = 100
-_HOLDS_SHOWN: Final = 100
+HOLDS_SHOWN: Final = 100
 _SIMILAR_SHOWN: Final = 5
 _RETRIED_AT_ONCE: Final = 200
 
@@ -37,7 +37,7 @@ def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
     if name is None:
         return [_row(queue)._replace(holds=[]) for queue in read_queues(client)]
     client.queue(name)  # checks the name
-    found = read_queues(client, name, _HOLDS_SHOWN)
+    found = read_queues(client, name, HOLDS_SHOWN)
     if not found:
         _suggest_queues(client, name)
     return [*map(_row, found or [QueuesResponse.Queue(name=name)])]

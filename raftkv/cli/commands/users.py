@@ -16,25 +16,6 @@ from raftkv.client.arguments import NO_END, range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.users import Permission, Rights
 
-USER_ACTIONS: Final = """\
-USER ADD name         add a user, and ask for the password (name:password in a script)
-USER PASSWORD name    change the password
-USER GRANT name role  give the user a role
-USER REVOKE name role remove a role from the user
-USER REMOVE name      remove a user
-USER LIST             list all users with their roles"""
-ROLE_ACTIONS: Final = """\
-ROLE ADD role         add a role, which has no permissions yet
-ROLE ALLOW role read|write|readwrite key [end | --prefix | --from-key]
-                      allow access to one key, the range from key up to end, a prefix, or all keys from key onwards
-ROLE FORBID role key [end | --prefix | --from-key]
-                      revoke the permission that ALLOW granted for exactly this key or range
-ROLE REMOVE role      remove a role, and revoke it from its users
-ROLE LIST             list all roles, with a line for each permission"""
-AUTH_ACTIONS: Final = """\
-AUTH ON               require clients to log in; first add the user root, which then gets the role root
-AUTH OFF              disable authentication, so that all clients have full access
-AUTH STATUS           print 1 if authentication is enabled"""
 _OTHER_NAMES: Final = {
     **{"PASSWD": "PASSWORD", "DELETE": "REMOVE", "DEL": "REMOVE", "GET": "LIST"},
     **{"GRANT-ROLE": "GRANT", "REVOKE-ROLE": "REVOKE", "GRANT-PERMISSION": "ALLOW", "REVOKE-PERMISSION": "FORBID"},

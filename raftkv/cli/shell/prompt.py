@@ -23,6 +23,7 @@ from prompt_toolkit.shortcuts import CompleteStyle
 from raftkv.cli.commands.users import has_password
 from raftkv.cli.responses import Value
 from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, find
+from raftkv.cli.shell.help_texts import action_names
 from raftkv.cli.words import needs_quotes, to_text
 from raftkv.client.client import ClusterMember, NodeStatus
 from raftkv.client.keys.entries import Entry
@@ -101,8 +102,7 @@ class CompletionWords(Completer):
             case "key" | "prefix" | "start" | "end":
                 return self._keys_from(typed)
             case "action":
-                actions = [line.split()[1] for line in command.details.splitlines() if line.startswith(command.name)]
-                return [name for name in dict.fromkeys(actions) if name.startswith(typed.upper())]
+                return [name for name in action_names(command.name, command.details) if name.startswith(typed.upper())]
             case "id" if usage[0] != "name":  # after a queue's name, it is the id of a job
                 words: Iterable[str] = map(str, sorted(self._members))
             case "id=address":
