@@ -183,11 +183,11 @@ def test_method_and_command_are_documented(code):
     functions = inspect.getmembers(AsyncClient, inspect.iscoroutinefunction)
     methods = [name for name, function in functions if sends(code, inspect.getsource(function))]
     library = "".join(page.read_text() for page in (ROOT / "docs/programming").glob("*.md"))
-    client = (ROOT / "docs/programming/interactive-client.md").read_text()
+    commands = (ROOT / "docs/programming/commands.md").read_text()
     assert any(re.search(rf"(`|client\.){name}\b", library) for name in methods), (
         "add it to docs/programming/client-library.md"
     )
-    assert re.search(rf"`{command_line(code)[0]}\b", client), "add it to docs/programming/interactive-client.md"
+    assert f"\n### {command_line(code)[0]}\n" in commands, "run scripts/generate_commands.py"
 
 
 @each_code
