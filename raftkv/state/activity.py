@@ -9,18 +9,19 @@ from raftkv.protocol.queue_keys import IN_QUEUES, JOBS, TAKEN, split_key
 from raftkv.storage.durations import Durations
 
 _TTL_LIMITS_S: Final = tuple(2**n for n in range(24))
-"""etcd's buckets."""
+"""The histogram buckets for the TTLs of granted leases. They are the same as etcd's."""
 
 
 class Activity:
-    """Only the thread that holds the replica's lock changes it. Any thread may read it."""
+    """The counters of one state machine. Only the thread that holds the replica's lock changes them. Any thread may
+    read them."""
 
     def __init__(self) -> None:
         self.puts = 0
         self.deletes = 0
         """As in etcd, a deletion of a range counts once, and the end of a lease once for each key."""
         self.transactions = 0
-        """Those with a write in either branch."""
+        """The number of transactions that have a write in either branch."""
         self.granted_ttls = Durations(_TTL_LIMITS_S)
         self.revoked_leases = 0
         self.refused_for_space = 0
@@ -28,12 +29,12 @@ class Activity:
         self.expired_keys = 0
         self.expired_jobs = 0
         self.expired_control_messages = 0
-        """A part of `expired_jobs`."""
+        """How many of `expired_jobs` were Celery's control messages (`is_control_queue`)."""
 
     def count_expired(self, key: bytes) -> None:
         name, part, _ = split_key(key) if key.find(IN_QUEUES) >= 0 else (b"", b"", b"")
         if part == JOBS:
             self.expired_jobs += 1
             self.expired_control_messages += is_control_queue(name)
-        elif part != TAKEN:  # a job's delay and priority are no data of their own
+        elif part != TAKEN:  # the keys for a job's delay and priority do not count as expired keys
             self.expired_keys += 1

@@ -23,8 +23,8 @@ from typing import Final
 from raftkv.state.stored_key import stored_key
 
 PARTS: Final = 256
-"""Twice as many or more would make each write 3% to 5% slower. A new quota counts its keys part by part, so all
-members must use the same number."""
+"""The number of parts. Twice as many or more would make each write 3% to 5% slower. A new quota counts its keys part by
+part, so all members must use the same number."""
 _SLOT_BITS: Final = 12
 SLOT_SHIFT: Final = sys.hash_info.width - _SLOT_BITS
 """`hash(key) >> SLOT_SHIFT` is the key's slot, from -2048 to 2047, since hashes are signed. A negative slot is a valid
@@ -33,7 +33,8 @@ them, so the keys of a part would collide."""
 _STARTS: Final = [round((2 ** (part / PARTS) - 1) * 2**_SLOT_BITS) for part in range(PARTS + 1)]
 """The first slot of each part, and the end of the last one. The parts have 11 to 22 slots."""
 _SPARSE_BYTES_PER_KEY: Final = 200
-"""A dict from which no key was deleted takes at most about 110 bytes for each."""
+"""`shrink_part` replaces a part that takes more than this for each key. A dict from which no key was deleted takes at
+most about 110 bytes for each."""
 _DELETED: Final = b""
 """The record of a deleted key in a dict on top."""
 
@@ -111,7 +112,7 @@ class CopyOnWriteDict:
         return record or None
 
     def get_all(self, keys: list[bytes]) -> list[bytes]:
-        """Return the records of keys that have one."""
+        """Return the records of these keys, which must all exist."""
         on_top, below = self.on_top, self.below.slots
         return [on_top[hash(key) >> SLOT_SHIFT].get(key) or below[hash(key) >> SLOT_SHIFT][key] for key in keys]
 
@@ -127,7 +128,7 @@ class CopyOnWriteDict:
             self.below.slots[slot][key] = record
 
     def delete(self, key: bytes) -> None:
-        """Remove the record of a key that has one."""
+        """Remove a key, which must exist."""
         slot = hash(key) >> SLOT_SHIFT
         on_top, below = self.on_top[slot], self.below.slots[slot]
         if on_top is below:
@@ -138,7 +139,7 @@ class CopyOnWriteDict:
             below.pop(key, None)
 
     def pop_all(self, keys: list[bytes]) -> list[bytes]:
-        """Remove and return the records of keys that have one."""
+        """Remove these keys, which must all exist, and return their records."""
         if self.is_merged:
             slots = self.below.slots
             return [slots[hash(key) >> SLOT_SHIFT].pop(key) for key in keys]
@@ -199,7 +200,7 @@ class CopyOnWriteDict:
 
     @property
     def is_merged(self) -> bool:
-        """Whether no part has a dict on top. Only then `freeze` is allowed."""
+        """Whether no part has a dict on top. Only then is `freeze` allowed."""
         return self._merged == PARTS
 
     def freeze(self) -> ShardedDict:

@@ -13,9 +13,9 @@ from raftkv.state.record import LEASE_BYTES, lease_of, value_of, value_size_of
 from raftkv.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
 _NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-"""Stricter than `int`, whose rules depend on Python's version."""
+"""The form of a counter's value. It is stricter than `int`, whose rules depend on Python's version."""
 _TIME: Final = re.compile(rb"[0-9]{1,18}\.[0-9]{1,18}")
-"""The end of a window always has a fraction, so a counter is not taken for one and overwritten."""
+"""The form of a window's end time. It always has a fraction, so a counter is not mistaken for one and overwritten."""
 _LOWEST: Final = -(1 << 63)
 _HIGHEST: Final = (1 << 63) - 1
 _DONE: Final = Status.DONE  # reading a member of an Enum takes as long as finding a key
@@ -60,12 +60,13 @@ def delete(store: Store, op: ops.Delete) -> Result:
 
 
 def misplaced(store: Store, op: ops.OpenSession | ops.CloseSession) -> Result:
-    """The state machine opens and closes sessions itself, where these operations are allowed."""
+    """Refuse an OPEN_SESSION or CLOSE_SESSION that is in the wrong place. Where they are allowed, `StateMachine`
+    applies them itself."""
     return MALFORMED
 
 
 def set_quota(store: Store, op: ops.SetQuota) -> Result:
-    """Returns NOT_DONE if the quota is set, but later entries have yet to count its keys."""
+    """Set or remove a quota. Returns NOT_DONE if the quota is set, but later entries have yet to count its keys."""
     if op.max_bytes < 0:
         return MALFORMED
     return DONE if store.quotas.change(store, op.prefix, op.max_bytes, bool(op.evicts), bool(op.by_user)) else NOT_DONE
@@ -96,7 +97,8 @@ def increment_with_ttl(store: Store, op: ops.IncrementWithTtl) -> Result:
     old = store.find(op.key)
     number = _sum(old and value_of(old), op.amount)
     value = b"%d" % number
-    if not op.ttl and not store.fits(op.key, len(value) + LEASE_BYTES):  # as released, although it needs no lease
+    # The key needs no lease, but released versions require the space for one, and an effect must not change.
+    if not op.ttl and not store.fits(op.key, len(value) + LEASE_BYTES):
         return NO_SPACE
     return _count(store, op.key, old, value, number, op.ttl)
 
@@ -112,7 +114,10 @@ def increment_existing(store: Store, op: ops.IncrementExisting) -> Result:
 
 
 def count_in_window(store: Store, op: ops.CountInWindow) -> Result:
-    """Begins a window unless one is open. The keys are those that clients without this operation write one by one."""
+    """Add to the counter of the current time window, and begin a new window if none is open.
+
+    This writes the same keys that clients without this operation write one by one.
+    """
     if (end := store.get(op.key)) is None:
         end = b"0.0"
     if not _TIME.fullmatch(end):
@@ -134,7 +139,7 @@ def count_in_window(store: Store, op: ops.CountInWindow) -> Result:
 
 
 def _sum(old: bytes | None, amount: bytes) -> int:
-    """The amount and the key's value are decimal numbers. A missing key counts as 0."""
+    """Return the key's value plus the amount. Both are decimal numbers, and a missing key counts as 0."""
     if amount != b"1" and not _NUMBER.fullmatch(amount):  # the usual amount needs no pattern
         raise Malformed("the amount is not a whole number")
     if old is not None and not _NUMBER.fullmatch(old):

@@ -58,8 +58,10 @@ def _last_revision_of(chunk: Chunk) -> int:
 
 
 class History:
-    """Only the thread that holds the replica's lock may use it, except for the methods that say otherwise. A position
-    counts the changes from the oldest one."""
+    """The changes since the last compaction, oldest first. A *position* counts the changes from the oldest one.
+
+    Only the thread that holds the replica's lock may use it, except for the methods that say otherwise.
+    """
 
     def __init__(self, compacted: int = NOTHING_COMPACTED) -> None:
         self.compacted = compacted
@@ -79,7 +81,8 @@ class History:
         self._dropped: deque[Chunk] = deque()
         """Chunks that wait to be freed. Freeing a million changes at once would stop all threads for 0.1 s."""
         self._copy_token: set[int] | None = None
-        """Only a copy has one: an object whose end `weakref` can report, unlike that of a compiled class."""
+        """None except in a copy, where it lets `weakref` report that the copy was freed. A compiled class can't be
+        weakly referenced itself."""
 
     def __len__(self) -> int:
         return self._starts[-1] + len(self.new_keys)
@@ -98,7 +101,8 @@ class History:
         copy.new_previous, copy.size = self.new_previous.copy(), self.size
         copy._chunks, copy._starts, copy._chunks_size = self._chunks.copy(), self._starts.copy(), self._chunks_size
         copy._copy_token = set()
-        # When the copy ends, it is the last owner of the chunks that have been dropped by then.
+        # When the copy is freed, it is the last owner of the chunks that were dropped meanwhile. Queue them for
+        # `free_a_chunk`.
         weakref.finalize(copy._copy_token, self._dropped.extend, filter(attrgetter("is_dropped"), copy._chunks))
         return copy
 
@@ -125,7 +129,7 @@ class History:
         self._starts.append(len(self))
         self._chunks_size = self.size
         self._clear_new()
-        for _ in range(2):  # more than it adds, so the memory is bounded even if no other thread frees them
+        for _ in range(2):  # free more than was added, so memory is bounded even if no other thread frees chunks
             self.free_a_chunk()
 
     def _clear_new(self) -> None:
@@ -148,7 +152,7 @@ class History:
         return mod_revision_of(self._chunk(number).records[position - self._starts[number]])
 
     def _chunk(self, number: int) -> Chunk:
-        """The new changes count as the last chunk."""
+        """Return the chunk with this number. The new changes count as the last chunk."""
         if number < len(self._chunks):
             return self._chunks[number]
         return Chunk(self.new_keys, self.new_records, self.new_previous, self.size - self._chunks_size)
@@ -263,7 +267,7 @@ class History:
         self.compact(self.trimmed)
 
     def position_within(self, max_size: int) -> int:
-        """The first position from which on the changes have at most this size."""
+        """Return the first position such that the changes from there to the end have at most `max_size` bytes."""
         size, position = self.size, 0
         for chunk, _, _ in self._parts(0, len(self)):
             if size - chunk.size > max_size:
@@ -287,8 +291,8 @@ class History:
         return True
 
     def revision_within_memory(self, limit: int) -> int:
-        """Where to compact if the changes, with their keys, exceed the limit by more than an eighth. Otherwise the
-        result is not above `compacted`. `trim` can't count the keys, because earlier versions do not."""
+        """Return the revision to compact at if the changes, with their keys, exceed the limit by more than an eighth.
+        Otherwise the result is not above `compacted`. `trim` can't count the keys, because earlier versions do not."""
         memory, revision = 0, NOTHING_COMPACTED
         for chunk in self._chunks[::-1]:
             memory += chunk.memory

@@ -21,7 +21,8 @@ _USUAL_KEY_BYTES: Final = 32
 
 
 class ChunkIndex:
-    """The keys that some consecutive changes have changed, sorted, each with its record before the first of them."""
+    """The keys that a run of consecutive changes has written or deleted, sorted. Each has its record from before the
+    run."""
 
     __slots__ = ("_growth", "_keys", "_previous")
 
@@ -69,7 +70,8 @@ class Chunk:
         return self.size + max(sum(map(len, self.keys)) - _USUAL_KEY_BYTES * len(self.keys), 0)
 
     def build_index(self) -> ChunkIndex:
-        """Safe from any thread: two that do this at once get equal results."""
+        """Return the chunk's index, and build it if there is none. Safe from any thread: two threads that build it at
+        once get equal results."""
         index = self.index
         if index is None:
             index = self.index = ChunkIndex(self.keys, self.records, self.previous)

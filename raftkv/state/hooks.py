@@ -24,11 +24,12 @@ class SessionObserver(Protocol):
 
 
 class Hooks(NamedTuple):
-    """Each is called with the replica's lock held, so it must not block."""
+    """Callbacks from the state machine to its node. Each is called with the replica's lock held, so it must not
+    block."""
 
     pause: Callable[[], None] = lambda: None
-    """Long work calls this about every millisecond. A node then exchanges heartbeats. It neither reads nor changes
-    the state, so the work stays atomic."""
+    """Long work calls this about every millisecond. A node then exchanges heartbeats. The callback neither reads nor
+    changes the state, so the work stays atomic."""
     before_compaction: Callable[[], None] = lambda: None
     """Called just before the history drops changes."""
     auth_changed: Callable[[], None] = lambda: None

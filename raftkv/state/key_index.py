@@ -19,8 +19,8 @@ from raftkv.state.etcd.creation_order import CreationOrder
 from raftkv.state.pauses import in_pieces, let_others_run
 
 _CHUNK_KEYS: Final = 1000
-"""An insertion moves half of a chunk's keys on average, and `KeyIndex.frozen` copies the list of chunks. With this
-size, both are fast for a million keys."""
+"""The usual number of keys in a chunk. An insertion moves half of a chunk's keys on average, and `KeyIndex.frozen`
+copies the list of chunks. With this size, both are fast for a million keys."""
 _MIN_ORDERED_KEYS: Final = 32
 """A range with fewer keys gets no CreationOrder (its keys, sorted by creation), which would cost more than it saves."""
 _MAX_ORDERS: Final = 8
@@ -56,7 +56,7 @@ def _sort_into(chunks: list[list[bytes]], keys: list[bytes]) -> Iterator[None]:
 
 
 def sorted_in_pieces(keys: Iterable[bytes], pause: Callable[[], None]) -> list[bytes]:
-    """Like `sorted`, for distinct keys. That would stop all threads for more than a second with a million."""
+    """Sort distinct keys, with pauses. With a million keys, `sorted` would stop all threads for more than a second."""
     found = list(keys)
     if len(found) <= _CHUNK_KEYS:
         return sorted(found)
@@ -128,7 +128,7 @@ def _with_pauses(chunks: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
 
 
 class UnsortedKeys(SortedKeys):
-    """Takes the place of a copy of the index while that is not sorted. The first lookup of a range scans all keys."""
+    """Stands in for a copy of the index while the index is not sorted. The first lookup of a range scans all keys."""
 
     __slots__ = ("_found", "_parts")
 
@@ -139,7 +139,7 @@ class UnsortedKeys(SortedKeys):
         self._found: dict[tuple[bytes, bytes | None], list[list[bytes]]] = {}
 
     def keys(self, start: bytes, end: bytes | None, descending: bool = False) -> Iterator[bytes]:
-        """Meant for the first few keys: the iteration does not pause."""
+        """Like `SortedKeys.keys`, but meant only for the first few keys, since the iteration does not pause."""
         runs = [sorted(keys, reverse=descending) for keys in _with_pauses(iter(self._scan(start, end)))]
         return iter(merge(*runs, reverse=descending))
 
@@ -154,7 +154,7 @@ class UnsortedKeys(SortedKeys):
 
 
 class KeyIndex(SortedKeys):
-    """Only the thread that holds the replica's lock may use it."""
+    """The store's own index, which follows its writes. Only the thread that holds the replica's lock may use it."""
 
     __slots__ = ("_find", "_is_copied", "_orders", "_pause", "_searched", "_shared", "changed", "was_searched")
 
@@ -202,7 +202,7 @@ class KeyIndex(SortedKeys):
         return len(self.changed)
 
     def replace(self, chunks: list[list[bytes]], changed: int) -> None:
-        """Use the result of `sort_keys`. `changed` is the result of `begin_copy`."""
+        """Replace the index by the result of `sort_keys`. `changed` is the result of `begin_copy`."""
         del self.changed[:changed]
         self._searched = None
         self._is_copied = False
@@ -271,7 +271,7 @@ class KeyIndex(SortedKeys):
             self.merge(_FEW)
         elif not self._is_searched(start, end):
             self.was_searched = True
-            for some in in_pieces(self.changed, self._pause):  # they stay there: a second update changes nothing
+            for some in in_pieces(self.changed, self._pause):  # they stay in `changed`: a second update is harmless
                 self._update(_within(some, start, end))
             self._searched = start, end, len(self.changed)
 

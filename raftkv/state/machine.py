@@ -126,7 +126,8 @@ class StateMachine(Store):
         self.schemes: Schemes = {}
         """Replaced as a whole, so any thread may read it."""
         self.revision_times: RevisionTimes = ()
-        """Kept only while there are jobs, whose ages they tell."""
+        """When some revisions were written, from which the ages of jobs are computed. Kept only while there are
+        jobs."""
         self._settings = BEFORE_SETTINGS
         self._sessions: OrderedDict[int, SessionRecord] = OrderedDict()
 

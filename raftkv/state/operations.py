@@ -1,4 +1,4 @@
-"""Applies operations. Their rows in protocol/operations.py say all but their effects.
+"""Applies operations. protocol/operations.py has a row for each that defines everything but its effect.
 
 An effect takes the store and the operation's arguments (protocol/signatures.py). It checks everything before it changes
 anything, and returns a result, or raises Malformed or an error of protocol/errors.py. All its changes share one new
@@ -33,7 +33,8 @@ _NOSPACE, _CORRUPT = 1, 2
 
 @cache
 def _etcd_requests() -> Any:
-    """Imported at the first use, so that importing the state machine needs no protobuf."""
+    """Return the module etcd/requests.py. It is imported at the first use, so that importing the state machine needs no
+    protobuf."""
     return import_module("raftkv.state.etcd.requests")
 
 
@@ -81,8 +82,8 @@ RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {
     Code.TAKE_JOB: queues.recall_job,
     Code.TAKE_ANY_JOB: queues.recall_job,
 }
-"""For each row that returns a value, the function that finds it again. It takes the store, the operation's arguments,
-and the revision of the stored result."""
+"""For each operation that returns a value, the function that finds it again. It takes the store, the operation's
+arguments, and the revision of the stored result."""
 
 _SETS: Final = bytes([Code.SET, Code.SET_WITH_TTL])
 _SET_WITH_TTL: Final = int(Code.SET_WITH_TTL)
@@ -92,7 +93,7 @@ _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in 
 
 def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[Result]:
     ttls = None if codes.strip(_SETS) else _ttls_of_sets(store, codes, operations)
-    # `set_all` knows neither quotas nor `stays_leased`.
+    # `set_all` checks neither quotas nor `stays_leased`. If either may matter, the batch must be sure to fit.
     if ttls is not None and (store.quotas.all or (ttls and store.leases)) and not surely_fit(store, operations):
         ttls = None
     return execute_operations(store, operations) if ttls is None else store.set_all(operations, ttls)
@@ -130,7 +131,8 @@ def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:
 
 
 def _failure(error: RpcError) -> Result:
-    """At a quota the status is NO_SPACE, since clients of earlier releases know that, but not the error."""
+    """Convert an error to a result. An exceeded quota gets the status NO_SPACE, since clients of earlier releases know
+    this status but not the error."""
     status = Status.NO_SPACE if error.kind is errors.QUOTA_EXCEEDED else Status.FAILED
     return Result(status, error.number, None if error.details == error.kind.details else error.details.encode())
 
@@ -146,7 +148,8 @@ def _guard(store: Store, code: int, key: bytes, arguments: Any) -> None:
 
 
 def _check_alarms(store: Store, code: int) -> None:
-    """As for the requests of etcd's API, which clients of 1.0.0 send in place of these operations."""
+    """Raise RpcError if an alarm forbids the operation. The rules are those for the requests of etcd's API, which
+    clients of 1.0.0 send in place of these operations."""
     alarms = {kind for _, kind in store.alarms}
     if _CORRUPT in alarms:
         raise errors.CORRUPT.new()

@@ -13,9 +13,12 @@ _PIECE: Final = 1000
 
 
 def let_others_run() -> None:
-    """Call this about every millisecond. Compiled code never releases the interpreter's lock by itself. Plain Python
-    does after 5 ms, but a write or a heartbeat needs the lock again after each system call, and would wait each time.
-    Without any sleep, this thread would often get the lock back before another one has woken up."""
+    """Release the interpreter's lock for a moment. Long work should call this about every millisecond.
+
+    Compiled code never releases the interpreter's lock by itself. Plain Python does after 5 ms, but a write or a
+    heartbeat needs the lock again after each system call, and would wait each time. Without any sleep, this thread
+    would often get the lock back before another one has woken up.
+    """
     time.sleep(0.00005)
 
 

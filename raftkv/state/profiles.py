@@ -19,12 +19,12 @@ _SCHEMES_PREFIX: Final = b"\0schemes "
 
 class Profile(NamedTuple):
     name: str = ""
-    """Empty: the member has been given none."""
+    """Empty if the member has no name."""
     client_urls: tuple[str, ...] = ()
     """A URL without a host (`http://:2379`) means the host in the member's address. Empty: clients use that address."""
     address: str = ""
-    """The member's address when it announced this. A copy of a cluster has other addresses, and must not send its
-    clients to the original."""
+    """The member's address when it announced this profile. A copy of a cluster has other addresses, and must not send
+    its clients to the original."""
 
 
 DEFAULT_PROFILE: Final = Profile()
@@ -38,7 +38,7 @@ def profiles_to_json(profiles: Profiles) -> list[Any]:
 
 
 def profiles_from_json(rows: Any) -> Profiles:
-    """Raises one of MALFORMED."""
+    """Decode the result of `profiles_to_json`. Raises one of MALFORMED for invalid data."""
     return {
         number(member): Profile(_unicode(name), tuple(map(_unicode, urls)), _unicode(address))
         for member, name, urls, address in rows
@@ -46,7 +46,7 @@ def profiles_from_json(rows: Any) -> Profiles:
 
 
 def _unicode(value: object) -> str:
-    """JSON allows lone surrogates, but protobuf does not."""
+    """Return the value as text, and raise if it has a lone surrogate. JSON allows these, but protobuf does not."""
     return text(value).encode().decode()
 
 
@@ -55,7 +55,8 @@ def encode_profile(member: int, profile: Profile) -> bytes:
 
 
 def without_removed(profiles: Profiles, payload: bytes) -> Profiles:
-    """The profiles after a CONFIGURATION entry. A later member with the id of a removed one has a name of its own."""
+    """Drop the profiles of the members that a CONFIGURATION entry removes, so that a later member with the same id does
+    not inherit a name."""
     try:
         members = decode_configuration(payload).members
     except MalformedConfiguration:
@@ -64,7 +65,7 @@ def without_removed(profiles: Profiles, payload: bytes) -> Profiles:
 
 
 def schemes_from_json(rows: Any) -> Schemes:
-    """Raises one of MALFORMED."""
+    """Decode a list of [member, scheme] pairs. Raises one of MALFORMED for invalid data."""
     return {number(member): "http" if scheme == "http" else "https" for member, scheme in rows}
 
 

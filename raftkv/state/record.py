@@ -30,7 +30,7 @@ TIMED: Final = LEASED | 1 << 62
 TIMED_FLAGS: Final = TIMED >> 56
 VERSION_MASK: Final = (1 << 62) - 1
 FLAGS_AT: Final = VALUE_AT - 1
-"""The position of the byte with these bits."""
+"""The position of the byte that has the flags LEASED and TIMED."""
 LEASE_AT: Final = -_LEASE.size
 TTL_AT: Final = 2 * LEASE_AT
 
@@ -39,11 +39,11 @@ KEY_OVERHEAD_BYTES: Final = 160
 the value themselves. All members must use the same number, so it can never change."""
 
 LEASE_BYTES: Final = -LEASE_AT
-"""A key with a lease counts so much more."""
+"""The bytes that a lease adds to a key's size."""
 
 INDEX_BYTES: Final = 24
 DEADLINE_BYTES: Final = INDEX_BYTES - TTL_AT
-"""A key with a deadline counts so much more: for the end of its record, and for its place in the index."""
+"""The bytes that a deadline adds to a key's size: for the end of its record, and for its place in the index."""
 
 pack_deadline: Final = struct.Struct("<qq").pack
 pack_head: Final = _HEAD.pack

@@ -1,4 +1,4 @@
-"""Tells about when a revision was written. Keys have no times, and people want to know how long a job has waited."""
+"""Estimates when a revision was written. Keys have no times, and people want to know how long a job has waited."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ RevisionTimes = tuple[tuple[int, int], ...]
 _STEP_MS: Final = 1000
 _MAX_TIMES: Final = 2000
 _PRECISION: Final = 32
-"""If there are too many times, some are dropped. An age is then too high by about one part in so many."""
+"""If there are too many times, some are dropped. An age is then too high by about 1/32."""
 
 
 def with_time(times: RevisionTimes, revision: int, time_ms: int) -> RevisionTimes:
@@ -27,6 +27,7 @@ def with_time(times: RevisionTimes, revision: int, time_ms: int) -> RevisionTime
 
 
 def age_ms(times: RevisionTimes, revision: int, time_ms: int) -> int:
-    """The log time since a revision. One before all `times` counts as the first of them."""
+    """Return the log time that has passed since a revision. A revision older than all in `times` counts as the first of
+    them."""
     position = bisect_right(times, revision, key=lambda each: each[0])
     return max(time_ms - times[max(position - 1, 0)][1], 0) if times else 0

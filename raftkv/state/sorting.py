@@ -49,7 +49,10 @@ def is_unsorted(machine: StateMachine, start: bytes, end: bytes | None) -> bool:
 
 
 class Sorter:
-    """Only one thread may call its methods, except `run_when_sorted`, `hurry`, `is_needed_by` and `should_scan`."""
+    """Merges the changed keys into the index in the background.
+
+    Only one thread may call its methods, except `run_when_sorted`, `hurry`, `is_needed_by` and `should_scan`.
+    """
 
     def __init__(self, machine: StateMachine, read_locally: ReadLocally) -> None:
         self._machine = machine
@@ -60,7 +63,7 @@ class Sorter:
         self._occasional_reads = 0
         """The calls of `should_scan` since the sorter has stopped keeping the keys sorted."""
         self._sorting: Iterator[None] | None = None
-        """The rest of `_sort_all` while it runs."""
+        """The generator of `_sort_all` while a sort is in progress."""
 
     @property
     def has_waiting(self) -> bool:

@@ -63,7 +63,7 @@ _FIRST_LEASE: Final = 1 << 62
 """The ids of the leases that the state machine grants are above this. All members must use the same number."""
 
 _SCANS_PER_REMOVAL: Final = 10
-"""Removing one deadline by its id takes at least as long as a pass over so many deadlines."""
+"""Removing one deadline by its id takes at least as long as a pass over this many deadlines."""
 
 Alarm = tuple[int, int]
 """(id of the member that has raised the alarm, kind of the alarm: etcd's AlarmType)"""
@@ -148,7 +148,7 @@ class Store:
         self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
         """Derived from the keys, and current after each write."""
         self.delays = DeadlineIndex()
-        """Those of `leases.deadlines` that delay a job. Only the leader's proposals depend on this index."""
+        """The deadlines in `leases.deadlines` that delay a job. Only the leader's proposals depend on this index."""
         self.quotas = Quotas()
         self._all_keys: list[bytes] = []
         self._all_keys_at = 0
@@ -175,7 +175,7 @@ class Store:
 
     def fits(self, key: bytes, value_bytes: int, reserve: int = 0) -> bool:
         """Whether the store has space for a value of this size, with this level of the reserve. Raises RpcError if the
-        key's quota has not."""
+        value would exceed the key's quota."""
         size = len(key) + value_bytes + KEY_OVERHEAD_BYTES
         quota = self.quotas.of(key) if self.quotas.all else None
         is_easy = quota is None or quota.kept_bytes + size <= quota.max_bytes
@@ -205,7 +205,7 @@ class Store:
         return self._records.get(key)
 
     def find_all(self, keys: list[bytes]) -> list[bytes]:
-        """The records of keys that exist."""
+        """Return the records of these keys, which must all exist."""
         return self._records.get_all(keys)
 
     def find_each(self, keys: Iterable[bytes]) -> Found:
@@ -264,7 +264,8 @@ class Store:
                             leases.deadlines.add(lease_of(record), key)
 
     def _update_indexes(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        """Call this after each change of a key, with its records before and after."""
+        """Update the indexes of jobs, delays and tickets. Call this after each change of a key, with its records before
+        and after."""
         if key.find(IN_QUEUES) >= 0:  # `in` takes twice as long
             self.jobs.update(key, old, new, self.time_ms)
             if old is not None and old[FLAGS_AT] >= TIMED_FLAGS and self.delays.count:
@@ -281,10 +282,12 @@ class Store:
             self.delays.add(id, key)
 
     def set_all(self, operations: list[Fields], ttls: Mapping[bytes, int]) -> list[Result]:
-        """Apply a batch of SETs that no quota refuses. `ttls` has the time to live for each encoding that they have.
+        """Apply a batch of SETs that no quota refuses. `ttls` maps each encoded time to live in the batch to seconds.
 
-        The outcome is that of their effect, but that would double the time of a batch on every member. So the loop
-        only writes records and notes the changes, and `_settle` does the rest for all of them at once."""
+        The outcome is the same as if each SET were applied by its effect, which would double the time of a batch on
+        every member. So the loop only writes records and notes the changes, and `_settle` does the rest for all of them
+        at once.
+        """
         records, history, limit = self._records, self.history, self._limit
         revision, state_bytes, has_detached = self.revision, self.state_bytes, False
         results: list[Result] = []
@@ -326,7 +329,7 @@ class Store:
         return results
 
     def _settle(self, changes: int, has_detached: bool) -> None:
-        """Update the counts and the indexes for so many last changes of the history."""
+        """Update the counts and the indexes for the last `changes` changes in the history."""
         history = self.history
         keys, previous = history.new_keys[-changes:], history.new_previous[-changes:]
         history.size += size_of_changes(previous)
@@ -341,7 +344,7 @@ class Store:
 
     @property
     def ttl_bytes(self) -> int:
-        """A key counts so much more if `put_with_ttl` gives it a time to live."""
+        """The bytes that a time to live from `put_with_ttl` adds to a key's size."""
         return DEADLINE_BYTES if self.cluster_version >= DEADLINES_VERSION else LEASE_BYTES
 
     def stays_leased(self, key: bytes, value_bytes: int) -> bool:
@@ -351,13 +354,16 @@ class Store:
         return old[FLAGS_AT] == 0x80 and self.leases[lease_of(old)].ends_with_keys
 
     def lease_bytes(self, lease: int) -> int:
-        """A key counts so much more if `put_for_etcd` gives it this lease."""
+        """The bytes that this lease adds to a key's size when `put_for_etcd` writes the key."""
         if not lease:
             return 0
         return DEADLINE_BYTES if lease not in self.leases or self._stands_for_ttl(lease) else LEASE_BYTES
 
     def _stands_for_ttl(self, id: int) -> bool:
-        """A transaction has no field for a time to live. So a client grants a lease for it that ends with its keys."""
+        """Whether a lease was granted only to give a key a time to live, and is still unused.
+
+        A transaction has no field for a time to live, so a client grants a lease that ends with its keys instead.
+        """
         lease = self.leases[id]
         is_unused = lease.ends_with_keys and not lease.keys and id not in self.leases.emptied
         return is_unused and 0 < lease.ttl <= MAX_TTL_S and self.cluster_version >= DEADLINES_VERSION
@@ -379,8 +385,9 @@ class Store:
             self.put(key, value, 0, revision, 1, ttl)
 
     def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1, ttl: int = 0) -> None:
-        """Write a key, and attach it to this lease (0: to none) instead of its previous one. The id of the key's own
-        deadline keeps that. Its version grows by `step`. `ttl` is for `put_with_ttl`."""
+        """Write a key, and attach it to this lease (0: to none) instead of its previous one. If `lease` is the id of
+        the key's own deadline, the key keeps the deadline. The key's version grows by `step`. `ttl` is for
+        `put_with_ttl`."""
         old, leases = self._records.get(key), self.leases
         created, version, growth = revision, 0, len(key) + KEY_OVERHEAD_BYTES - VALUE_AT
         if old is None:
@@ -409,7 +416,7 @@ class Store:
         self._update_indexes(key, old, record)
 
     def _detach(self, key: bytes, old: bytes) -> bytes:
-        """Take a key that is being overwritten from its lease or deadline. Returns the object that the store has for
+        """Detach a key that is being overwritten from its lease or deadline. Returns the object that the store has for
         the key: a copy in an index would take memory that is not counted."""
         lease = lease_of(old)
         if lease and lease not in self.leases:
@@ -455,8 +462,11 @@ class Store:
     def delete_all(
         self, keys: list[bytes], revision: int, is_range: bool = False, by_quota: bool = False
     ) -> list[bytes]:
-        """Delete keys that exist, and return their records. `is_range`: `index.keys` has just returned them.
-        `by_quota`: their quotas no longer count them."""
+        """Delete these keys, which must all exist, and return their records.
+
+        `is_range` says that they are all keys of a range, as `index.keys` has just returned them. `by_quota` says that
+        they are evicted, and already subtracted from their quotas.
+        """
         deleted: list[bytes] = []
         leases = self.leases
         # The order of the keys says little about that of their deadlines, so removing many by their ids is slow.
@@ -497,7 +507,7 @@ class Store:
     # ---- deadlines ---------------------------------------------------------------------------------------------------
 
     def has_deadline(self, record: bytes) -> bool:
-        """Safe from any thread."""
+        """Whether the record has a deadline that has not been turned into a lease. Safe from any thread."""
         return record[FLAGS_AT] >= TIMED_FLAGS and lease_of(record) not in self.leases
 
     def left_ms(self, record: bytes, log_time_ms: int) -> int:

@@ -6,7 +6,8 @@ from collections.abc import Container
 
 
 class _Probe:
-    """A dict has no method for this, but it shows its key to the object that is looked up."""
+    """A lookup key that captures the equal key that a dict holds. A dict has no method that returns its key, but it
+    passes the key to `__eq__`."""
 
     def __init__(self, key: bytes) -> None:
         self.key = key

@@ -20,11 +20,12 @@ class TermStart(NamedTuple):
     term: int
     first_index: int
     checksum: int
-    """Of its payload."""
+    """The CRC-32 of the entry's payload."""
 
 
 TermStarts = tuple[TermStart, ...]
-"""In the order of the log. Members that were upgraded at different times know different numbers of them."""
+"""The starts of the latest terms, in the order of the log. Members that were upgraded at different times know different
+numbers of them."""
 
 
 def with_start(starts: TermStarts, entry: Entry) -> TermStarts:

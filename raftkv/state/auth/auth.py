@@ -21,7 +21,7 @@ even if `Auth.roles` does not have it."""
 @dataclass(frozen=True, slots=True)
 class User:
     password: bytes = field(default=b"", repr=False)
-    """The hash by bcrypt. b"": there is no password, so the user can't get a token."""
+    """The bcrypt hash of the password. b"": there is no password, so the user can't get a token."""
     roles: frozenset[str] = frozenset()
 
 
@@ -44,16 +44,16 @@ class Auth:
     """The `revision` of the last change that may have taken a right from a user. While authentication is enabled, the
     state machine refuses writes whose rights were checked at a lower one."""
     _rights: dict[str, Rights] = field(default_factory=dict, init=False, repr=False, compare=False)
-    """Filled when a user's rights are first asked for."""
+    """The cache of `rights`, by user name."""
 
     def user(self, name: str) -> User:
-        """Raises RpcError if there is no such user."""
+        """Return the user with this name. Raises RpcError if there is none."""
         if name not in self.users:
             raise errors.USER_NOT_FOUND.new()
         return self.users[name]
 
     def role(self, name: str) -> AuthRole:
-        """Raises RpcError if there is no such role."""
+        """Return the role with this name. Raises RpcError if there is none."""
         if name not in self.roles:
             raise errors.ROLE_NOT_FOUND.new()
         return self.roles[name]

@@ -18,7 +18,7 @@ def encode_auth(auth: Auth) -> bytes:
 
 
 def decode_auth(data: bytes) -> Auth:
-    """Raises one of json_fields.MALFORMED."""
+    """Decode the result of `encode_auth`. Raises one of json_fields.MALFORMED for invalid data."""
     enabled, revision, token_key, users, roles, restricted_at = json.loads(data)
     return Auth(
         bool(enabled),

@@ -24,14 +24,17 @@ def allows_all(allows: Allows, keys: tuple[bytes, ...]) -> bool:
 
 @dataclass(slots=True)
 class _Check:
-    """Each field is written by one thread only, so neither can undo what the other has found."""
+    """Whether one right covers the keys that a lease had when it was checked, and the keys that were attached later.
+
+    Each field is written by one thread only, so neither thread can overwrite the other's result.
+    """
 
     covered_earlier_keys: bool = False
     covers_later_keys: bool = True
 
 
 class LeaseRights:
-    """The checks of one lease."""
+    """Caches which rights cover all keys of one lease."""
 
     def __init__(self) -> None:
         self._checks: dict[Allows, _Check] = {}
@@ -52,7 +55,7 @@ class LeaseRights:
         return check.covered_earlier_keys
 
     def note_attached(self, key: bytes) -> None:
-        """Call this after the key has been added to the lease."""
+        """Check a new key against each cached right. Call this after the key has been added to the lease."""
         for allows, check in self._checks.copy().items():  # this copy is atomic
             if not allows(key, b""):
                 check.covers_later_keys = False

@@ -14,7 +14,7 @@ ALL_KEYS: Final[KeyRange] = (b"\0", b"\0")
 
 
 class PermissionType(IntEnum):
-    """The numbers are those of etcd's API."""
+    """What a permission allows. The numbers are those of etcd's API."""
 
     READ = 0
     WRITE = 1
@@ -55,7 +55,7 @@ class _Ranges:
 
 
 def _interval(key_range: KeyRange) -> tuple[bytes, bytes]:
-    """The first key, and the first one after the range (b"": none)."""
+    """Return the range's first key and its exclusive end, which is b"" if the range has no end."""
     key, range_end = key_range
     return key, b"" if range_end == b"\0" else range_end or key + b"\0"
 

@@ -10,7 +10,10 @@ from raftkv.state.store import Store
 
 
 def check_lease(store: Store, lease: int, ttl: int) -> None:
-    """Raise RpcError unless `use_lease` would succeed. With a `ttl` the lease has to be new, and otherwise to exist."""
+    """Raise RpcError unless `use_lease` would succeed.
+
+    With a `ttl`, the lease must be new. Without one, it must exist.
+    """
     if ttl and (not lease or store.leases.is_in_use(lease)):
         raise errors.LEASE_EXISTS.new()
     if not ttl and (not lease or lease not in store.leases):
@@ -18,7 +21,10 @@ def check_lease(store: Store, lease: int, ttl: int) -> None:
 
 
 def use_lease(store: Store, lease: int, ttl: int, process: bytes) -> None:
-    """Grant the lease if it is new. Call this only if it gets a key: an operation without effect leaves no lease."""
+    """Grant the lease if it is new.
+
+    Call this only if a key will be attached to the lease: an operation without effect must leave no lease behind.
+    """
     if ttl:
         store.grant(lease, ttl, process[:MAX_PROCESS_BYTES])
 

@@ -24,12 +24,12 @@ _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, 
 _OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
 _LARGE_BYTES: Final = 16 << 10
 _SLACK: Final = 4
-"""A queue's heaps are rebuilt when they have so many items more than three for each job. A transaction adds two
-for a job with a priority, since it writes the job first."""
+"""A queue's heaps are rebuilt when they have more than three items for each job, plus this number. A transaction adds
+two items for a job with a priority, since it writes the job before the priority."""
 
 
 class JobIndex:
-    """Only the thread that holds the replica's lock may use it."""
+    """The index of the jobs of all queues. Only the thread that holds the replica's lock may use it."""
 
     def __init__(
         self, find: Callable[[bytes], bytes | None], pause: Callable[[], None], process_of: Callable[[int], bytes]
@@ -48,10 +48,11 @@ class JobIndex:
         self.heap_bytes = 0
         """An estimate of the memory that the heaps take for the jobs of all queues. No result may depend on it."""
         self.handed_out = 0
-        """The bytes that the takes of the current entry have copied."""
+        """The bytes of the jobs that the current entry has handed to workers. TAKEN_BYTES_PER_ENTRY limits them."""
         self._priority_keys = 0
         self.changed: dict[bytes, int] | None = None
-        """The names of the queues that have changed -> how many jobs were taken, if the server has put a dict here."""
+        """The name of each queue that has changed -> how many of its jobs were taken. None unless the server has put a
+        dict here to collect the changes."""
 
     def free(self, name: bytes) -> int:
         queue = self.queues.get(name)
@@ -67,8 +68,8 @@ class JobIndex:
         return min(tops, key=lambda top: (create_revision_of(top[1]), top[0]), default=None)
 
     def oldest_never_held(self, name: bytes) -> int:
-        """The create revision of the oldest free job that has been neither delayed nor taken. 0 if there is none, or
-        if very many others stand before it."""
+        """The create revision of the oldest free job that has been neither delayed nor taken. 0 if there is none, or if
+        the search gives up after `_MAX_SKIPPED` other jobs."""
         queue = self.queues[name]
         if queue.free <= len(queue.times.freed):
             return 0
@@ -86,7 +87,8 @@ class JobIndex:
         return 0
 
     def finish_restore(self, time_ms: int) -> None:
-        """The index has got the keys of a snapshot, in any order."""
+        """Complete the index after it has received a snapshot's keys, which arrive in any order. This sorts the running
+        jobs by when they were taken."""
         for names in in_pieces(self.queues.names(), let_others_run):  # as in `Store.restore_keys`
             for name in names:
                 times = self.queues[name].times
@@ -95,7 +97,7 @@ class JobIndex:
                 times.served_ms = time_ms
 
     def most_urgent(self, name: bytes) -> tuple[bytes, bytes] | None:
-        """As `oldest`, among the free jobs with the highest priority."""
+        """Like `oldest`, but only among the free jobs with the highest priority."""
         queue = self.queues.get(name)
         while queue is not None and queue.heaps:
             if top := self._top(name, queue, max(queue.heaps)):
@@ -121,7 +123,8 @@ class JobIndex:
         return None
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None, time_ms: int) -> None:
-        """A key's record has changed. The store may have further changes that the index will be told of."""
+        """Update the index after a key's record has changed from `old` to `new`. The store may already contain later
+        changes, which further calls will report."""
         name, part, id = split_key(key)
         if not (name and part):
             return
@@ -178,7 +181,7 @@ class JobIndex:
             self._rebuild(name, queue)
 
     def _rebuild(self, name: bytes, queue: QueueIndex) -> None:
-        """Drop the items of jobs that were cancelled, or that older workers have taken."""
+        """Drop the heap items of jobs that were cancelled, or that workers of an older release have taken."""
         heaps, queue.heaps = queue.heaps, {}
         seen: set[bytes] = set()
         for priority, items in heaps.items():
@@ -190,7 +193,7 @@ class JobIndex:
         queue.items = len(seen)
 
     def _if_free(self, name: bytes, queue: QueueIndex, priority: int, item: bytes) -> bytes | None:
-        """The record of an item's job, if that is still free and has this priority."""
+        """Return the record of a heap item's job if the job is still free and has this priority, or else None."""
         id = item[_REVISION_BYTES:]
         job = None if id in queue.held else self._find(name + JOBS + id)
         if job is None or create_revision_of(job) != int.from_bytes(item[:_REVISION_BYTES], "big"):

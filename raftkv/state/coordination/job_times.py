@@ -1,7 +1,8 @@
 """Remembers what the keys of a queue do not tell: when jobs became due, and which ones return or expire.
 
-This is soft state, for people and metrics (server/observation/queue_health.py). No result depends on it. A snapshot
-lacks it, so there a job that is waiting counts as due from its put. Times are log times in milliseconds.
+This is soft state, for people and metrics (server/observation/queue_health.py). No result depends on it. Snapshots do
+not contain it, so after a snapshot is loaded, a waiting job counts as due since it was put. Times are log times in
+milliseconds.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from raftkv.protocol.queue_keys import JOBS, split_key
 
 EMPTIED_MS: Final = 3_600_000
 EXPIRED_MS: Final = 900_000
-"""For how long an emptied queue, and the expiry of jobs, are reported."""
+"""How long an emptied queue (EMPTIED_MS) and expired jobs (EXPIRED_MS) are reported."""
 LONG_LIVED_MS: Final = 60_000
-"""A queue is long-lived once it has had jobs at two times that are so far apart. Only then do metrics name it: some
+"""A queue is long-lived once it has had jobs at two times that are this far apart. Only then do metrics name it: some
 programs have a reply queue for each request, and Prometheus keeps every series that it has seen."""
 _MAX_QUEUES: Final = 1000
 _MAX_SHORT_LIVED: Final = 10_000
@@ -25,18 +26,19 @@ _MAX_SHORT_LIVED: Final = 10_000
 
 @dataclass(slots=True)
 class JobTimes:
-    """Of one queue. The dicts are by the job's id, the oldest item first."""
+    """The times and attempts of one queue's jobs. The dicts are keyed by job id, with the oldest item first."""
 
     running: dict[bytes, float | None] = field(default_factory=dict)
-    """The server caches the end of a task's countdown here."""
+    """The jobs that workers hold. In the value, the server caches when the task's countdown ends."""
     freed: dict[bytes, int] = field(default_factory=dict)
-    """When the delay or the last attempt of a free job has ended."""
+    """For each free job that was delayed or taken before: when its delay or its last attempt ended."""
     retried: dict[bytes, int] = field(default_factory=dict)
-    """The attempts of the jobs that have had several."""
+    """The number of attempts of each job that has had more than one."""
     retried_by: dict[bytes, bytes] = field(default_factory=dict)
-    """The process that has last taken each of these."""
+    """For each job in `retried`, the process that took it last."""
     last_retrier: bytes = b""
-    """Celery moves a failing task to a new id just after it has taken it, so the new job inherits this process."""
+    """The process that last took a retried job. Celery moves a failing task to a new id just after taking it, so the
+    new job inherits this process."""
     served_ms: int = 0
     """When a worker last held a job, or no job was free."""
     created_ms: int = 0
@@ -47,7 +49,11 @@ class JobTimes:
     def update(
         self, name: bytes, id: bytes, takes: int, was_delayed: bool | None, is_delayed: bool | None, time_ms: int
     ) -> None:
-        """`takes` is negative if the job is gone. The next two are as in `QueueIndex.held`, and None for a free job."""
+        """Record a change of one job.
+
+        `takes` is how often the job has been taken, or negative if the job is gone. `was_delayed` and `is_delayed` are
+        its values in `QueueIndex.held` before and after the change, or None if it has none.
+        """
         if is_delayed is False:
             self.running.setdefault(id)
         elif was_delayed is False:
@@ -68,19 +74,22 @@ class JobTimes:
 
 
 class RecentQueues:
-    """Outlasts the index of a queue, which ends with its last job."""
+    """Remembers the queues that were emptied or lost jobs to expiry. A queue's own index is removed with its last
+    job."""
 
     def __init__(self) -> None:
         self._long_lived: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         """Name -> when the queue was first used, and when it was last emptied."""
         self._short_lived: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
-        """The same for the other queues, which must not displace the long-lived ones."""
+        """Like `_long_lived`, for the other queues. They are kept apart so that they can't displace the long-lived
+        ones."""
         self.expired: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
-        """Name -> how many jobs have expired since a pause of EXPIRED_MS, and when the last one has."""
+        """Name -> how many jobs have expired, and when the last one did. The count restarts after EXPIRED_MS without an
+        expiry."""
 
     def note_emptied(self, name: bytes, times: JobTimes, time_ms: int) -> None:
         """Remember a queue whose last job is gone."""
-        if is_control_queue(name):  # each `celery inspect` has its own, which would displace the others
+        if is_control_queue(name):  # each `celery inspect` has its own queue, which would displace the others
             return
         known = self._long_lived.pop(name, None)
         first_ms, _ = known or self._short_lived.pop(name, (times.created_ms, 0))

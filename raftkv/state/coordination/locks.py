@@ -19,7 +19,8 @@ from raftkv.state.record import LEASE_BYTES, create_revision_of, lease_of, ttl_o
 from raftkv.state.store import MALFORMED, NOT_DONE, Store
 
 _SMALL_KEYS, _SMALL_BYTES = 1024, 1024
-"""So many tickets and schedules' markers of this size always fit, even with a lowered limit or an exhausted reserve."""
+"""Up to `_SMALL_KEYS` tickets and schedule markers of at most `_SMALL_BYTES` each are always admitted, even if the
+store's limit was lowered or its reserve is exhausted."""
 
 
 def lock(store: Store, op: ops.Lock) -> Result:
@@ -45,7 +46,7 @@ def unlock(store: Store, op: ops.Unlock) -> Result:
 
 
 def mark(store: Store, op: ops.Mark) -> Result:
-    """Write the key `<name>/<suffix>` while the client holds the lock. Schedules record their runs so."""
+    """Write the key `<name>/<suffix>` while the client holds the lock. Schedules use this to record their runs."""
     if if_held(store, key_of(op.name, op.lease), op.lease, op.revision) is None:
         return NOT_DONE
     key = op.name + b"/" + op.suffix
@@ -63,7 +64,8 @@ def lock_shared(store: Store, op: ops.LockShared) -> Result:
     if _ticket(store, holding, op.lease) is not None:
         return _position(store, holding, True)
     if _ticket(store, waiting, op.lease) is None:
-        # A waiting client of 1.0.0 may just be moving, so all that wait count as holders.
+        # A waiting client of 1.0.0 may be moving from the queue to the holders right now, so all waiters count as
+        # holders.
         is_free = _has_capacity(store, claim, op.name + HOLDERS, op.name + QUEUE)
         if not (is_free or op.waits):
             return NOT_DONE
@@ -98,7 +100,8 @@ def next_holder(store: Store, name: bytes) -> tuple[bytes, bytes, Claim] | None:
 
 
 def _admit_waiters(store: Store, name: bytes) -> None:
-    """Make holders of the first waiters, from the current revision on. Each gets its own, for its fencing token."""
+    """Admit the first waiters as holders. Each gets its own revision as its fencing token, beginning with the current
+    revision."""
     count = 0
     while (found := next_holder(store, name)) is not None:
         key, record, claim = found
@@ -122,7 +125,11 @@ def _has_capacity(store: Store, claim: Claim, holders: bytes, queue: bytes = b""
 
 
 def _ticket(store: Store, key: bytes, lease: int) -> bytes | None:
-    """A key that was written with a deadline is not in `Store.tickets`, even if that has become this lease."""
+    """Return the key's record if it is a ticket of this lease, or else None.
+
+    A key that was written with a deadline is no ticket and not in `Store.tickets`, even if its deadline has since
+    become this lease.
+    """
     record = store.find(key)
     return record if record is not None and lease_of(record) == lease and not ttl_of(record) else None
 

@@ -17,7 +17,7 @@ from raftkv.protocol.queue_keys import MAX_GROUP
 from raftkv.state.coordination.job_times import JobTimes
 
 MAX_OPEN: Final = 2 * MAX_GROUP
-"""So many queues stay unpacked after their use. Each take from a group visits all its queues."""
+"""The most queues that stay unpacked after their use. A take from a group of queues visits all of them."""
 _MAX_PACKED_JOBS: Final = 50
 """A longer queue stays unpacked: packing would take longer, and save less than 20 bytes for each job."""
 _NUMBERS: Final = struct.Struct("<BIBHqq?")
@@ -29,16 +29,17 @@ class QueueIndex:
     failed: int = 0
     delayed: int = 0
     held: dict[bytes, bool] = field(default_factory=dict)
-    """The id of each job that has a key in `.taken` -> whether that is a delay."""
+    """The id of each job that has a key in `.taken` -> True if the job is delayed, False if a worker holds it."""
     heaps: dict[int, list[bytes]] = field(default_factory=dict)
     """Priority -> for each free job its create revision, big-endian, and its id. Bytes need half the memory of tuples.
     An item stays when its job is no longer free, until it comes to the top."""
     items: int = 0
-    """Of all heaps."""
+    """The number of items in all heaps."""
     large_bytes: int = 0
     """The size of all large jobs."""
     largest: int = 0
-    """No large job is larger. This depends on when the index was built, so only the server's estimates use it."""
+    """An upper bound on the size of the large jobs. It depends on when the index was built, so only the server's
+    estimates use it."""
     times: JobTimes = field(default_factory=JobTimes, compare=False)
 
     @property
@@ -96,7 +97,7 @@ class QueueTable:
 
 
 def _pack(queue: QueueIndex) -> bytes | None:
-    """Return None if the queue is to stay unpacked."""
+    """Pack a queue's index into one bytes object. Returns None if the queue is to stay unpacked."""
     if queue.jobs > _MAX_PACKED_JOBS or queue.large_bytes:
         return None
     times = queue.times

@@ -19,10 +19,10 @@ from raftkv.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of
 from raftkv.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
 TAKEN_BYTES_PER_ENTRY: Final = 4 << 20
-"""Once the takes of an entry have copied so much, its further ones have to be sent again. This bounds the time of the
-entry and the size of its response. All members must use the same number."""
+"""The most bytes of jobs that one entry hands out. Once it is reached, the entry's remaining takes have to be sent
+again. This bounds the time to apply the entry and the size of its response. All members must use the same number."""
 _BYTES_PER_EXPIRED_JOB: Final = 8 << 10
-"""Deleting an expired job counts so much towards that limit."""
+"""Each expired job that a take deletes counts as this many bytes towards TAKEN_BYTES_PER_ENTRY."""
 
 _Next = tuple[bytes, bytes, bytes]
 """A queue's name, and the id and the record of its next job."""
@@ -37,7 +37,7 @@ def put_job_with_options(store: Store, op: ops.PutJobWithOptions) -> Result:
 
 
 def _put(store: Store, op: ops.PutJob | ops.PutJobWithOptions, priority: int, expires: int) -> Result:
-    """Returns NOT_DONE if the queue has a job with this id."""
+    """Add a job to its queue. Returns NOT_DONE if the queue already has a job with this id."""
     key = op.name + JOBS + op.id
     if not op.id or abs(priority) > MAX_PRIORITY:
         return MALFORMED
@@ -131,8 +131,10 @@ def ack_job(store: Store, op: ops.AckJob) -> Result:
 
 
 def return_job(store: Store, op: ops.ReturnJob) -> Result:
-    """Give a job up. Unless `counts`, it gets the attempt back. A worker that has stopped waiting for the result of
-    `take_job` names no job, only its lease."""
+    """Give back a job that a worker holds. Unless `op.counts` is set, the attempt is not counted.
+
+    A worker that has stopped waiting for the result of `take_job` does not know the job's id, and names only its lease.
+    """
     id, revision = op.id, op.revision
     if not id:
         id, revision = next(_jobs_of(store, op.name, op.lease), (id, revision))
@@ -154,7 +156,8 @@ def return_job(store: Store, op: ops.ReturnJob) -> Result:
 
 
 def _job_of(store: Store, key: bytes, taken: bytes) -> bytes | None:
-    """The record of the job that a key in `.taken` holds. Somebody may have deleted it, and put another with its id."""
+    """Return the record of the job that a key in `.taken` holds. Returns None if that job was deleted, even if another
+    job has its id now."""
     job = store.find(key)
     return job if job and create_revision_of(job) <= create_revision_of(taken) else None
 
@@ -193,6 +196,6 @@ def _encode_job(
     store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes, taken_at: int
 ) -> bytes | None:
     job, has_more = store.find(name + JOBS + id), any(store.jobs.free(each) > 0 for each in names)
-    if job and taken_at >= store.history.compacted:  # it may have been overwritten since
+    if job and taken_at >= store.history.compacted:  # the job may have been overwritten since it was taken
         job = store.history.record_at(name + JOBS + id, taken_at, store.find)
     return job and TakenJob(_label(op, name, id), value_of(job), version_of(job) - 1, has_more).encode()

@@ -16,16 +16,17 @@ Ticket = tuple[int, bytes]
 
 
 class TicketIndex:
-    """Only the thread that holds the replica's lock may use it."""
+    """The tickets of all locks, by the lock's name. Only the thread that holds the replica's lock may use it."""
 
     def __init__(self) -> None:
         self._tickets: dict[bytes, list[Ticket] | bytes] = {}
-        """Name -> its tickets. Until a second one arrives, it is just the first one's record, which the store has
-        anyway. A list would take as much memory as `Store.state_bytes` counts for the key."""
+        """Name -> its tickets. Until a second one arrives, the value is just the first ticket's record, which the store
+        has anyway. A list would take as much memory as `Store.state_bytes` counts for the key."""
         self._markers: set[bytes] = set()
         """The keys of the markers of schedules."""
         self.changed: list[bytes] | None = None
-        """The keys of the tickets that were written or deleted, if the server has put a list here."""
+        """The keys of the tickets that were written or deleted. None unless the server has put a list here to collect
+        them."""
         self.since: dict[bytes, int | None] = {}
         """The key of each ticket -> the log time since which it holds or waits, the oldest first. None: since before
         `restored_ms`. The times and the order are soft state, on which no result depends."""
@@ -41,7 +42,8 @@ class TicketIndex:
         return not (self.since.keys().isdisjoint(keys) and self._markers.isdisjoint(keys))
 
     def finish_restore(self, time_ms: int) -> None:
-        """The index has got the keys of a snapshot, which has no times."""
+        """Mark the times of all tickets as unknown, after the index has received a snapshot's keys. Snapshots have no
+        such times."""
         self.since, self.restored_ms = dict.fromkeys(self.since), time_ms
 
     def names(self) -> list[bytes]:
@@ -55,7 +57,7 @@ class TicketIndex:
         return tickets
 
     def add(self, key: bytes, record: bytes, time_ms: int) -> None:
-        """A key has got this record, which has a lease."""
+        """Index a key's new record, which has a lease, if the key is a ticket or a schedule's marker."""
         if self._note(key, record):
             name = name_of(key)
             tickets = self._tickets.get(name)
@@ -68,11 +70,11 @@ class TicketIndex:
             self.since.setdefault(key, time_ms)
         elif key.endswith(SCHEDULE_MARK):
             self._markers.add(key)
-            if runners := self.of(key.removesuffix(SCHEDULE_MARK)):  # a schedule is only as stuck as its latest run
+            if runners := self.of(key.removesuffix(SCHEDULE_MARK)):  # each run of a schedule restarts its holder's time
                 self._begin_hold(runners[0][1], time_ms)
 
     def remove(self, key: bytes, record: bytes, new: bytes | None, time_ms: int) -> None:
-        """A key has lost this record, which has a lease, and has got `new`."""
+        """Remove a key's old record, which has a lease, from the index. `new` is the key's new record, or None."""
         if not self._note(key, record):
             self._markers.discard(key)
             return
@@ -94,7 +96,7 @@ class TicketIndex:
         self.since[key] = time_ms
 
     def _note(self, key: bytes, record: bytes) -> bool:
-        """Returns whether the key is a ticket."""
+        """Return whether the key is a ticket. If it is, also add it to `changed`."""
         is_ticket = key.endswith(b"/%x" % lease_of(record))
         if is_ticket and self.changed is not None:
             self.changed.append(key)

@@ -22,16 +22,19 @@ _PREFIX: Final = b"\0tick"
 _BOUNDS: Final = struct.Struct("<?qq")
 _MOST_OPEN_GAPS: Final = 8
 _MAX_SKIPPED_MS: Final = 1 << 42
-"""139 years. Whatever wall clocks say, the longest time to live still fits into the id of a deadline."""
+"""The limit on `Clock.skipped_ms`: 139 years. So the longest time to live fits into a deadline's id, whatever the wall
+clocks say."""
 
 
 class ClockEntry(NamedTuple):
     """The payload of a SETTINGS entry that advances the clock and deletes overdue keys."""
 
     bounds: tuple[int, int] | None
-    """Of the wall clock's time minus the log's time; None without a majority's clocks."""
+    """The lower and the upper bound of the wall clock's time minus the log's time. None if the leader does not know the
+    clocks of a majority."""
     deadlines: Sequence[int] = ()
-    """The ids of deadlines that a read has met. Without any, the entry deletes the keys that are due first."""
+    """The ids of overdue deadlines whose keys the entry deletes, such as those that a read has found. Without any, the
+    entry deletes the keys that are due first."""
 
     def encode(self) -> bytes:
         bounds = _BOUNDS.pack(self.bounds is not None, *(self.bounds or (0, 0)))
@@ -39,7 +42,7 @@ class ClockEntry(NamedTuple):
 
 
 def decode_clock_entry(payload: bytes) -> ClockEntry | None:
-    """Returns None for any other payload."""
+    """Decode the payload of a clock entry. Returns None for any other payload."""
     end = len(_PREFIX) + _BOUNDS.size
     if not payload.startswith(_PREFIX) or len(payload) < end:
         return None
@@ -62,40 +65,41 @@ class OpenGap(NamedTuple):
     began_ms: int
     revision: int
     uncounted_ms: int
-    """By how much, at most. Clocks that show more have been set ahead since."""
+    """The most by which the gap may have been longer. If the clocks show more, they have been set ahead since."""
 
 
 class LateGap(NamedTuple):
-    """Keys that got their deadlines up to `began_ms` end `length_ms` before them."""
+    """Time of a gap that was counted only after newer keys had been written. Keys that got their deadlines up to
+    `began_ms` expire `length_ms` before these deadlines."""
 
     began_ms: int
     length_ms: int
     last_id: int
-    """None of these keys has a higher id."""
+    """An upper bound on the deadline ids of the keys from before the gap."""
     swept_id: int = 0
 
 
 class Clock(NamedTuple):
-    """Replaced as a whole, so any thread may read it."""
+    """The state of the deadlines' clock. It is immutable and replaced as a whole, so any thread may read it."""
 
     skipped_ms: int = 0
     """The clock's time minus the log's."""
     origin_ms: int | None = None
-    """The wall clock's time minus this clock's, at most; None before the first clock entry."""
+    """An upper bound on the wall clock's time minus this clock's time. None before the first clock entry."""
     unmeasured: Gap | None = None
     """The gap before the current term, until a clock entry has measured it."""
     disputed: Gap | None = None
-    """The only open gap of version 9."""
+    """The open gap in version 9 of the state machine, which keeps at most one. Later versions use `open_gaps`."""
     late: tuple[LateGap, ...] = ()
     settings: WallSettings = ()
-    """Empty until the first clock entry of version 10."""
+    """The present and the former settings of the wall clocks. Empty until the first clock entry of version 10."""
     open_gaps: tuple[OpenGap, ...] = ()
-    """The newest first."""
+    """The gaps that may have been longer than they were counted, the newest first."""
 
     def at_new_term(self, log_time_ms: int, revision: int) -> Clock:
         if self.origin_ms is None or self.unmeasured is not None:
             return self
-        # One millisecond tells the keys of the new term from those before the gap.
+        # The clock skips one millisecond, so that the keys of the new term can be told from those before the gap.
         gap = Gap(self.origin_ms, log_time_ms + self.skipped_ms, revision)
         return self._replace(skipped_ms=self.skipped_ms + 1, unmeasured=gap)
 
@@ -108,7 +112,8 @@ class Clock(NamedTuple):
             clock = clock._count(length, new, revision, last_id)
             origin = new.origin_ms + clock._late_since(self)
             uncounted = max(abs(bound - clock.skipped_ms - origin) for bound in (earliest, latest))
-            # Even if the clocks agree: the first entry of a term may be from before the leader serves.
+            # The gap stays open even if the clocks agree: the term's first clock entry may be from before the leader
+            # began to serve.
             if not is_corrected:
                 still_open.append(OpenGap(*new, uncounted))
         for gap in clock.open_gaps:
@@ -142,14 +147,16 @@ class Clock(NamedTuple):
         return self
 
     def counted_since(self, before: Clock) -> int:
-        """How far the oldest keys have come closer to their ends. No late gap may have been swept in between."""
+        """Return by how many milliseconds the oldest keys have come closer to expiry since the clock was `before`. No
+        late gap must have been removed in between."""
         return self.skipped_ms - before.skipped_ms + self._late_since(before)
 
     def _late_since(self, before: Clock) -> int:
         return sum(gap.length_ms for gap in self.late[len(before.late) :])
 
     def _from_version_9(self) -> Clock:
-        """If the clocks are behind during the upgrade, the disputed gap still has their former setting."""
+        """Convert a clock of version 9 to the fields of version 10. If the wall clocks are behind during the upgrade,
+        their former setting is taken from the disputed gap."""
         if self.origin_ms is None:
             return self
         if (gap := self.disputed) is None:
@@ -159,7 +166,8 @@ class Clock(NamedTuple):
         return self._replace(disputed=None, settings=settings, open_gaps=(OpenGap(*gap, uncounted),))
 
     def at_entry_of_version_9(self, earliest: int, latest: int, revision: int, last_id: int) -> Clock:
-        """As released. It takes the correction of a majority's clocks for an outage."""
+        """Like `at_entry`, with the rules that version 9 was released with. These mistake the correction of a
+        majority's clocks for an outage."""
         skipped, late = self.skipped_ms, self.late
         gaps = [gap for gap in (self.disputed, self.unmeasured) if gap is not None]
         for each in gaps:
@@ -184,7 +192,7 @@ class Clock(NamedTuple):
         return deadline_ms - lead_ms - self.skipped_ms - log_time_ms
 
     def lead_ms(self, written_ms: int) -> int:
-        """How long before its deadline a key ends that got it at this time."""
+        """Return how long before its deadline a key expires, if the key got the deadline at `written_ms`."""
         return sum(gap.length_ms for gap in self.late if written_ms <= gap.began_ms)
 
 
@@ -192,12 +200,13 @@ FIELDS_OF_VERSION_9: Final = 5
 
 
 def clock_to_json(clock: Clock) -> list[Any]:
-    """Members of version 9 must be able to read it until the cluster has left that version."""
+    """Return the clock's fields for a snapshot. The fields of version 10 are left out while they are unused, since
+    members of version 9 must be able to read the snapshot."""
     return list(clock if clock.settings else clock[:FIELDS_OF_VERSION_9])
 
 
 def clock_from_json(fields: Any) -> Clock:
-    """Raises one of MALFORMED."""
+    """Decode the result of `clock_to_json`. Raises one of MALFORMED for invalid data."""
     skipped, origin, unmeasured, disputed, late, *of_version_10 = fields
     settings, open_gaps = of_version_10 or ((), ())
     gaps = [None if gap is None else Gap(*map(int, gap)) for gap in (unmeasured, disputed)]

@@ -10,7 +10,8 @@ from raftkv.state.deadlines.index import last_id_at
 from raftkv.state.store import Store
 
 KEYS_PER_ENTRY: Final = 1000
-"""They take about 5 ms. All members must use the same number."""
+"""The most keys that one sweep of a clock entry deletes, which takes about 5 ms. All members must use the same
+number."""
 
 
 def apply_clock_entry(store: Store, entry: ClockEntry) -> None:
@@ -28,20 +29,20 @@ def apply_clock_entry(store: Store, entry: ClockEntry) -> None:
 
 
 def sweep(store: Store, count: int) -> None:
-    """Delete up to so many of the keys that are due first."""
+    """Delete up to `count` overdue keys, those with the earliest deadlines first."""
     for _, key in store.leases.deadlines.between(0, last_id_at(store.time_ms + store.clock.skipped_ms), count):
         store.reap(key)
 
 
 def needs_sweep(store: Store, log_time_ms: int) -> bool:
-    """Whether a clock entry at this time would find work."""
+    """Whether a clock entry at this time would find overdue keys to delete."""
     if store.leases.deadlines.has_due(log_time_ms + store.clock.skipped_ms):
         return True
     return bool(store.clock.late) and any(_due_before(store, gap, log_time_ms, 1) for gap in store.clock.late)
 
 
 def delays_behind_sweep(store: Store, log_time_ms: int, count: int) -> list[int]:
-    """The ids of up to `count` delays of jobs that have ended, but that the next sweep will not reach."""
+    """Return the ids of up to `count` job delays that have ended, but that the next sweep will not reach."""
     time_ms = log_time_ms + store.clock.skipped_ms
     if not store.delays.has_due(time_ms):
         return []
@@ -54,7 +55,8 @@ def delays_behind_sweep(store: Store, log_time_ms: int, count: int) -> list[int]
 
 
 def _sweep_before(store: Store, gap: LateGap) -> LateGap | None:
-    """In the index, the keys from before the gap lie among newer ones. Returns the gap unless none of them is left."""
+    """Delete some of the overdue keys from before a late gap. They need their own sweep, since they lie among newer
+    keys in the index. Returns the updated gap, or None if none of its keys is left."""
     for id, key in _due_before(store, gap, store.time_ms, KEYS_PER_ENTRY):
         store.reap(key)
         gap = gap._replace(swept_id=id)

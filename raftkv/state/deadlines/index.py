@@ -36,13 +36,16 @@ def last_id_at(time_ms: int) -> int:
 
 
 class DeadlineIndex:
-    """Only the thread that holds the replica's lock may use it, except for `key_of` and `count`."""
+    """Deadline ids and their keys, sorted by id.
+
+    Only the thread that holds the replica's lock may use it, except for `key_of` and `count`.
+    """
 
     def __init__(self) -> None:
         self.count = 0
         self._lock = threading.Lock()  # a check of rights must not miss a key while it moves
         self._ids: list[array[int]] = [array("q")]
-        """Sorted chunks. Only a sole chunk may be empty."""
+        """The ids, in sorted chunks. A chunk may be empty only if it is the only one."""
         self._keys: list[list[bytes]] = [[]]
         self._bounds: list[int] = []
         """For each chunk but the first, the lowest id that belongs there."""
@@ -83,8 +86,11 @@ class DeadlineIndex:
         return found
 
     def add_new(self, key: bytes, deadline_ms: int, revision: int, taken: Container[int]) -> int:
-        """Add a key with a new id, and return that. The revision keeps it from inheriting the id of a deleted key.
-        Each revision has a few ids, since a job takes up to three keys."""
+        """Add a key under a new id, and return the id.
+
+        The id depends on the revision, so that the key does not inherit the id of a deleted key. Each revision has a
+        few ids, since a job takes up to three keys.
+        """
         first = _MARK + ((deadline_ms if deadline_ms < _LATEST_MS else _LATEST_MS) << _SHIFT)
         id, tries = first + (4 * revision & _SERIAL), 0
         while id in taken or not self.add(id, key):
@@ -97,7 +103,7 @@ class DeadlineIndex:
         return id
 
     def add(self, id: int, key: bytes) -> bool:
-        """Returns False if the id is in use."""
+        """Add a key under this id. Returns False, and adds nothing, if the id is in use."""
         ids = self._ids[-1]
         if 0 < len(ids) < _CHUNK and id > ids[-1]:  # the usual case, in which no key moves
             self._keys[-1].append(key)
@@ -121,7 +127,7 @@ class DeadlineIndex:
         return True
 
     def remove(self, id: int) -> bytes | None:
-        """Returns the key, or None if there is no such id."""
+        """Remove the deadline with this id. Returns its key, or None if there is no such id."""
         chunk = bisect_right(self._bounds, id)
         ids = self._ids[chunk]
         at = 0 if ids and ids[0] == id else bisect_left(ids, id)
@@ -132,7 +138,7 @@ class DeadlineIndex:
         return key
 
     def remove_all(self, ids: list[int]) -> None:
-        """Like `remove`, for sorted ids. Keys that go together usually have neighbouring deadlines."""
+        """Like `remove`, for sorted ids. Keys that are deleted together usually have neighbouring deadlines."""
         begin = 0
         while begin < len(ids):
             chunk = bisect_right(self._bounds, ids[begin])

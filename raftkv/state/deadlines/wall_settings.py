@@ -18,7 +18,7 @@ _MOST_SETTINGS: Final = 8
 
 class WallSetting(NamedTuple):
     origin_ms: int
-    """The highest that a majority has confirmed."""
+    """The highest origin that a majority has confirmed for this setting."""
     uncounted_ms: int = 0
     """An estimate of the most time that has gone uncounted in the gaps since then."""
 

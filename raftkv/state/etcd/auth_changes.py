@@ -135,7 +135,7 @@ def _changed(auth: Auth, **fields: Any) -> Auth:
 
 
 def _restricted(auth: Auth, **fields: Any) -> Auth:
-    """A change that may take a right from a user."""
+    """Like `_changed`, for a change that may take a right from a user. It also sets `restricted_at`."""
     return _changed(auth, restricted_at=auth.revision + 1, **fields)
 
 

@@ -13,7 +13,7 @@ from raftkv.state.record import unpack_head
 
 
 class CreationOrder:
-    """Only the thread that holds the replica's lock may use it."""
+    """The keys of one range, sorted by create revision. Only the thread that holds the replica's lock may use it."""
 
     __slots__ = ("_created", "_end", "_find", "_order", "_start", "changed")
 

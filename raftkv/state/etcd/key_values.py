@@ -16,13 +16,13 @@ KVS: Final = 0x12
 PREV_KVS: Final = 0x1A
 """The tag of the field `prev_kvs` of a DeleteRangeResponse."""
 PIECE_BYTES: Final = 1 << 19
-"""A piece ends once its keys and records have this size, or with `_PIECE_KEYS` keys. So it takes about a
+"""A piece ends once its keys and records have this size, or with `_PIECE_KEYS` keys. So encoding it takes about a
 millisecond."""
 _PIECE_KEYS: Final = 1000
 _COPIED_BYTES: Final = 1024
 """Up to this size, a copy of a value costs less than a view."""
 _KEYS_BETWEEN_PAUSES: Final = 2000
-"""More than a read under the replica's lock returns."""
+"""Other threads get to run after this many keys. A read under the replica's lock returns fewer, so it never pauses."""
 
 
 def encoded_key_value(tag: int, key: bytes, record: bytes, with_value: bool = True) -> bytes:
@@ -78,7 +78,7 @@ class KeyValues:
         return len(self._keys)
 
     def encode(self) -> list[Any]:
-        """All of it at once, as bytes and views that have to be joined."""
+        """Encode all keys at once. Returns bytes and memoryviews that the caller has to join."""
         return self._encode(0, len(self._keys))
 
     def pieces(self) -> Iterator[bytes]:
@@ -99,7 +99,7 @@ class KeyValues:
         parts: list[Any] = []
         tag, with_value = self._tag, self._with_value
         for key, record in zip(self._keys[begin:end], self._records[begin:end], strict=True):
-            if with_value and record[FLAGS_AT] < 0x80:  # a list spends most of its time here
+            if with_value and record[FLAGS_AT] < 0x80:  # the fast path, in which a large range spends most of its time
                 created, modified, version = unpack_head(record)
                 size = len(record) - VALUE_AT
                 parts.append(key_value_head(tag, key, to_etcd(created), to_etcd(modified), version, size, b""))

@@ -14,7 +14,7 @@ from raftkv.state.deadlines.index import DeadlineIndex
 
 _ID_BYTES: Final = 8
 _FEW_KEYS: Final = 200
-"""Checking the rights to so many keys is too fast to be worth the memory of a `LeaseRights`."""
+"""A lease with at most this many keys gets no `LeaseRights`: checking its keys is too fast to be worth the memory."""
 
 
 @dataclass(slots=True)
@@ -28,7 +28,7 @@ class LeaseRecord:
     ends_with_keys: bool = False
     """Whether the lease ends when it loses its last key. Such a lease was granted only to give keys a time to live."""
     grant: object = field(default_factory=object, compare=False, repr=False)
-    """Tells this lease from a later one with the same id. Not part of the replicated state."""
+    """An identity that distinguishes this lease from a later one with the same id. Not part of the replicated state."""
     owner: object = field(default=None, compare=False, repr=False)
     """If this is not `Leases._owner`, a copy made by `Leases.frozen` may share the lease. Then `Leases._own` copies the
     lease before `keys` changes."""
@@ -36,9 +36,11 @@ class LeaseRecord:
     """The host and process that asked for the lease, for people. Not part of the replicated state: a member that has
     loaded the lease from a snapshot learns it only if it serves a renewal."""
     is_for_election: bool = field(default=False, compare=False, repr=False)
-    """What the last renewal at this member has said. Not part of the replicated state either."""
+    """Whether the lease is used for an election, as its last renewal at this member has said. Not part of the
+    replicated state."""
     report: object = field(default=None, compare=False, repr=False)
-    """Likewise, what the holder is doing. Only server/observation/hold_reports.py reads it."""
+    """The holder's last report of what it is doing. Not part of the replicated state. Only
+    server/observation/hold_reports.py reads it."""
 
 
 class Leases(dict[int, LeaseRecord]):
@@ -52,20 +54,23 @@ class Leases(dict[int, LeaseRecord]):
         super().__init__(leases or {})
         self._owner = object()
         self.emptied: list[int] = []
-        """Leases for `drop_emptied`. A write may detach a key and attach it again, so they can't end at once."""
+        """The leases that have lost their last key, for `drop_emptied`. They can't end at once, since a write may
+        detach a key and attach it again."""
         self.replaced: list[int] = []
-        """Likewise, the leases whose keys have got deadlines instead."""
+        """The leases whose keys have got a deadline in place of the lease. `drop_emptied` ends these too."""
         self.deadlines = DeadlineIndex()
-        """etcd's clients see these as leases too. No id is in both places."""
+        """The deadlines of keys. etcd's clients see them as leases too, so no id is both a lease's and a deadline's."""
         self.granted: list[int] | None = None
-        """The ids of new leases, if the lessor has put a list here. Not part of the replicated state."""
+        """The ids of new leases. None unless the lessor has put a list here to collect them. Not part of the replicated
+        state."""
         self._bounded = {id for id, each in self.items() if each.keys and _is_bounded(each, next(iter(each.keys)))}
         """The leases that exist only for their keys, and have one. No result may depend on this."""
         self._rights: dict[int, LeaseRights] = {}
 
     @property
     def counted(self) -> int:
-        """How many count towards the limit of leases. That of the store bounds the others. Safe from any thread."""
+        """The number of leases that count towards the limit on leases. The others each have a key, so the store's size
+        limit bounds them. Safe from any thread."""
         return max(len(self) - len(self._bounded), 0)
 
     def is_counted(self, id: int) -> bool:
@@ -142,7 +147,7 @@ class Leases(dict[int, LeaseRecord]):
         self.replaced.clear()
 
     def renew(self, id: int, time_ms: int) -> None:
-        """Does nothing if there is no such lease."""
+        """Record the time of a renewal. Does nothing if there is no such lease."""
         if lease := self.get(id):
             self[id] = replace(lease, renewed_ms=time_ms)
 

@@ -48,7 +48,7 @@ _MAX_KEYS_AT_ONCE: Final = 1000
 read."""
 _SORTED_BYTES: Final = 1024
 _MAX_SCANNED_LIMIT: Final = 16
-"""A view's `popitem` asks for this many keys."""
+"""The highest limit of a read that a scan may serve (`may_scan`). A view's `popitem` asks for this many keys."""
 _COPY_ALL_FROM: Final = 20
 """If the range has more than one in 20 keys of the store, copying all records is faster than finding those of the
 range."""
@@ -140,7 +140,7 @@ def require_sort_target(request: RangeRequest) -> None:
 
 
 def keys_to_read(store: Store | RangeCopy, request: RangeRequest) -> int:
-    """Each change since the request's revision counts as a key."""
+    """Estimate the cost of a request, as a number of keys. Each change since the request's revision counts as a key."""
     changes = len(store.history) - store.history.position_of(request.revision) if request.revision > 0 else 0
     if request.count_only:
         return changes
@@ -170,7 +170,10 @@ def bounds_of_all(requests: Iterable[RangeRequest]) -> tuple[bytes, bytes | None
 
 
 def copy_ranges(store: Store, *requests: RangeRequest, is_one_of_many: bool = False) -> RangeCopy:
-    """Copy what the requests need. The caller holds the replica's lock. `is_one_of_many`: save memory, not time."""
+    """Copy what the requests need. The caller holds the replica's lock.
+
+    `is_one_of_many` says that the response needs several copies. Then this one is made small rather than fast.
+    """
     index = store.index.frozen(*bounds_of_all(requests))
     records: ShardedDict | dict[bytes, bytes | None]
     most = [_most_keys(store, request) for request in requests]
@@ -213,7 +216,8 @@ def _most_keys(store: Store, request: RangeRequest) -> int:
     count = store.index.count(*bounds_of(request))
     if not _stops_at_limit(request):
         return count
-    # A page ends within these keys: at most one for each change did not exist at its revision.
+    # The page ends within this many current keys: each later change has created at most one key that the page must
+    # skip.
     return min(count, keys_to_read(store, request))
 
 
@@ -249,8 +253,8 @@ def _reads_waiters(request: RangeRequest) -> bool:
 
 
 def _past_revision(store: Store | RangeCopy, revision: int) -> int | None:
-    """`revision`, or None if nothing has changed since then, not even in a transaction that is still running. Raises
-    RpcError."""
+    """Return `revision` if the read needs the history, or None if nothing has changed since then, not even in a
+    transaction that is still running. Raises RpcError."""
     require_readable(store, revision)
     return None if revision == store.revision >= store.history.last_revision else revision
 
@@ -282,7 +286,8 @@ def _keys_of(store: Store | RangeCopy, request: RangeRequest) -> Iterator[bytes]
 
 
 def _found_now(store: Store | RangeCopy, request: RangeRequest) -> Iterator[Item]:
-    """Yield the items one by one: with a list of a million, the garbage collector would stop all threads for 0.1 s."""
+    """Yield the current keys of the range with their records. A list of a million pairs would make the garbage
+    collector stop all threads for 0.1 s."""
     find = store.find
     for key in _keys_of(store, request):
         record = find(key)
@@ -292,7 +297,8 @@ def _found_now(store: Store | RangeCopy, request: RangeRequest) -> Iterator[Item
 
 def _found_in(order: CreationOrder, store: Store | RangeCopy, request: RangeRequest) -> list[Item]:
     """The items within the limit, and at least one beyond it if there are any, so that `select_range` sets `more` in
-    the response. They are sorted by key, like those of other ranges: it sorts them by creation afterwards."""
+    the response. They are sorted by key, like those of other ranges: `select_range` sorts them by creation
+    afterwards."""
     first, last = request.min_create_revision, request.max_create_revision
     descends = request.sort_order == RangeRequest.DESCEND
     keys = order.select(from_etcd(first), from_etcd(last + 1) if last > 0 else None, request.limit + 1, descends)
@@ -370,7 +376,7 @@ def _sorted(found: Iterable[Item], request: RangeRequest, limit: int) -> Iterabl
 
 
 def _popped(keys: list[bytes], records: list[bytes]) -> Iterator[Item]:
-    """The items, from the last one. A million pairs would stop all threads while the garbage collector visits them, and
-    again when they are freed together."""
+    """Yield the keys with their records, popping them from the end of both lists. A list of a million pairs would stop
+    all threads while the garbage collector visits them, and again when they are freed together."""
     while keys:
         yield keys.pop(), records.pop()

@@ -76,7 +76,8 @@ def execute_put(store: Store, op: ops.Put) -> Result:
 
 
 def execute_request(store: Store, op: ops.Request) -> Result:
-    """Raises no error of an invalid request but RpcError."""
+    """Apply an encoded request of etcd's API. An invalid request raises RpcError or returns a failed result, and never
+    raises anything else."""
     try:
         kind = op.kind[0]
         if kind in AUTH_CHANGES:
@@ -117,7 +118,7 @@ def execute_request(store: Store, op: ops.Request) -> Result:
 
 
 def _reap_named(store: Store, request: Any) -> None:
-    """Delete the overdue keys that a request names, by themselves or by their leases."""
+    """Delete the overdue keys that a request names, either directly or by a lease id."""
     if isinstance(request, rpc.TxnRequest):
         for compare in request.compare:
             store.reap(compare.key)
@@ -156,7 +157,7 @@ def _check_alarms(store: Store, kind: RequestKind, message: bytes) -> None:
 
 
 def _has_put(request: rpc.TxnRequest) -> bool:
-    """Nested transactions do not count, as in etcd."""
+    """Whether either branch has a put. Nested transactions do not count, as in etcd."""
     return any(op.HasField("request_put") for op in (*request.success, *request.failure))
 
 
@@ -207,7 +208,7 @@ def lease_revoke(store: Store, request: rpc.LeaseRevokeRequest) -> rpc.LeaseRevo
     if lease is None:
         raise errors.LEASE_NOT_FOUND.new()
     store.activity.revoked_leases += 1
-    if len(lease.keys) == 1:  # as for each key with a time to live; this takes half as long
+    if len(lease.keys) == 1:  # usual for a key with a time to live; `delete_all` would take twice as long
         [key] = lease.keys
         store.delete(key, store.find(key) or b"", store.revision + 1)
     else:

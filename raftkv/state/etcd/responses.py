@@ -34,14 +34,15 @@ class RangeReader:
 
     def __init__(self) -> None:
         self.left_out: dict[int, KeyValues] = {}
-        """The number of a range -> its keys, if the message lacks them."""
+        """The position of a range in the response -> its keys, if they were left out of the message."""
         self.put_off: dict[int, tuple[RangeCopy, rpc.RangeRequest]] = {}
-        """The number of a range -> what `LargeResponse.read_copies` needs to read it."""
+        """The position of a range in the response -> what `LargeResponse.read_copies` needs to read it."""
         self.has_too_many_keys = False
         self._ranges = self._keys = self._size = 0
 
     def read(self, store: Store | RangeCopy, request: rpc.RangeRequest) -> rpc.RangeResponse:
-        """The response, without a header, and perhaps without its keys. Raises RpcError."""
+        """Read a range. The response has no header, and lacks its keys if they went to `left_out` or `put_off`. Raises
+        RpcError."""
         number = self._ranges
         self._ranges += 1
         if self._keys >= MAX_KEYS_OF_TRANSACTION:
@@ -62,7 +63,8 @@ class RangeReader:
         return response
 
     def add_deleted(self, previous: Iterable[tuple[bytes, bytes]] | None, response: rpc.DeleteRangeResponse) -> None:
-        """Call this for each deletion. `previous`: the keys and records for its response, if it is to have them."""
+        """Add a deleted range to the response. Call this for each deletion. `previous` has the deleted keys and their
+        records, or is None if the response does not include them."""
         if previous is not None:
             self._add(self._ranges, KeyValues(previous, True, PREV_KVS), response)
         self._ranges += 1
@@ -75,7 +77,8 @@ class RangeReader:
             self.left_out[number] = found
 
     def complete(self, message: Any) -> Any:
-        """The message, which has the results of `read` and `add_deleted`, or a LargeResponse if it lacks something."""
+        """Return the message, into which the caller has put the results of `read` and `add_deleted`. If anything was
+        left out of it, wrap it in a LargeResponse."""
         return LargeResponse(message, self) if self.left_out or self.put_off or self.has_too_many_keys else message
 
 
@@ -94,7 +97,7 @@ class LargeResponse:
         """The response without its large lists of keys."""
         self.header: rpc.ResponseHeader = message.header
         self.has_too_many_keys = reader.has_too_many_keys
-        """If so, the response is incomplete, and must not be sent."""
+        """Whether MAX_KEYS_OF_TRANSACTION was reached. If so, the response is incomplete, and must not be sent."""
         self._left_out = reader.left_out
         self._put_off = reader.put_off
         self._sizes: dict[KeyValues, int] = {}
@@ -138,7 +141,7 @@ class LargeResponse:
         return _REFERENCE_BYTES * sum([len(found) for found in self._left_out.values()])
 
     def encode(self) -> bytes:
-        """All of it at once."""
+        """Encode the whole response at once."""
         return b"".join(self._all_parts(lambda found: found.encode()))
 
     def measure(self) -> Iterator[None]:
@@ -155,7 +158,7 @@ class LargeResponse:
         return self._size_of(self._all_parts(lambda found: [found]))
 
     def pieces(self) -> Iterator[bytes]:
-        """Their concatenation is the encoded response."""
+        """Yield the encoded response in pieces."""
         for part in self._all_parts(lambda found: [found]):
             if isinstance(part, KeyValues):
                 yield from part.pieces()
@@ -203,5 +206,5 @@ def _responses_in(message: Any) -> list[Any]:
 
 
 def _ranges_in(message: Any) -> list[Any]:
-    """A deleted range counts too, as in `RangeReader`."""
+    """Return the responses to all ranges, in order. A deleted range counts too, as in `RangeReader`."""
     return [each for each in _responses_in(message) if not isinstance(each, rpc.PutResponse)]

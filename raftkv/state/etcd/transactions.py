@@ -77,7 +77,8 @@ class _Transaction:
         return holds, steps
 
     def run(self, branch: _Branch, response: rpc.TxnResponse) -> None:
-        """Fills `response` in place: creating a message and copying it takes longer than the operation itself."""
+        """Run the operations of the chosen branch. This fills `response` in place, since creating a message and copying
+        it takes longer than the operation itself."""
         response.succeeded, steps = branch
         for step in steps:
             op_response = response.responses.add()
@@ -128,8 +129,8 @@ def _compare(store: Store | RangeCopy, compare: rpc.Compare) -> bool:
 
 
 def _holds(record: bytes | None, compare: rpc.Compare) -> bool:
-    """`record` is None for a key that does not exist. Then all its numbers are 0, and no comparison of its value
-    holds. etcd's revisions are one higher than those of a record."""
+    """Whether a comparison holds for one key. `record` is None for a key that does not exist. Then all its numbers are
+    0, and no comparison of its value holds. etcd's revisions are one higher than those of a record."""
     actual: bytes | int
     given: bytes | int
     if compare.target == rpc.Compare.VALUE:

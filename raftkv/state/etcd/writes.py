@@ -14,8 +14,11 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
 def check_puts(store: Store, requests: list[rpc.PutRequest], reserve: int = 0) -> None:
-    """Raises RpcError if one of them can't be carried out. Otherwise a deadline that one of them names becomes a
-    lease, which outlasts the deletion of its key in the same transaction."""
+    """Raise RpcError unless all these puts can be carried out.
+
+    If they can, each deadline that a put names as its lease is turned into a lease, so that it outlasts the deletion of
+    its key in the same transaction.
+    """
     for request in requests:
         if (request.ignore_value or request.ignore_lease) and store.find(request.key) is None:
             raise errors.KEY_NOT_FOUND.new()

@@ -19,13 +19,14 @@ from raftkv.state.quotas.table import LimitedStore
 from raftkv.state.record import DEADLINE_BYTES, KEY_OVERHEAD_BYTES, count_state_bytes, size_of
 
 RESERVE_BYTES: Final = (0, 256 << 10, 512 << 10, 1 << 20)
-"""By level, for a small limit. Level 1 is for the results of jobs."""
+"""How far a write may exceed a limit, by reserve level. `_reserve` adds to this for large limits. Level 1 is for the
+results of jobs."""
 _MOST_FOR_RESULTS: Final = 64 << 20
 
 
 def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> bool:
-    """Whether the store has space for all these keys with values of these sizes. Raises RpcError if a quota has not.
-    Only `apply` may call this, since it may decide that a prefix evicts below its quota."""
+    """Whether the store has space for all these keys with values of these sizes. Raises RpcError if they would exceed a
+    quota. Only `apply` may call this, since it may decide that a prefix evicts below its quota."""
     growth = 0
     growths: dict[PrefixQuota, int] = {}
     replaced: dict[PrefixQuota, int] = {}
@@ -51,7 +52,7 @@ def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> boo
         return True
     for quota, more in growths.items():
         ceiling = quota.size + more - quota.excess(more) - needed
-        # A prefix makes room only for its own growth, and only if the new keys can stay.
+        # A prefix evicts only to make up for its own growth, and only if the new keys would not be evicted too.
         if quota.evicts and ceiling >= max(quota.size - quota.excess(), quota.kept_bytes + replaced[quota] + more):
             store.quotas.set_ceiling(quota, ceiling)
             return True
@@ -76,8 +77,12 @@ def surely_fit(store: LimitedStore, sets: list[Fields]) -> bool:
 
 
 def _reserve(store: LimitedStore, limit: int, level: int, is_above_all_jobs: bool = False) -> int:
-    """The keys by which workers hold jobs have no limit, so they add to the reserve. But a transaction can write such
-    keys too, and must not raise its own limit without end."""
+    """Return the bytes by which a write of this reserve level may exceed `limit`.
+
+    The keys by which workers hold jobs have no limit, so their size is added to the reserve. But a transaction can
+    write such keys too, and must not raise its own limit without end. So the addition is capped unless
+    `is_above_all_jobs`.
+    """
     if not level:
         return 0
     of_jobs = count_state_bytes(store.jobs.taken_keys, store.jobs.taken_bytes)

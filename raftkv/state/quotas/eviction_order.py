@@ -17,17 +17,17 @@ _GROUP_SIZE: Final = 1 << _GROUP_BITS
 class EvictionOrder:
     def __init__(self) -> None:
         self._groups: dict[int, dict[bytes, int]] = {}
-        """The high bits of a revision -> key -> the low bits. Python shares such small numbers."""
+        """The high bits of a revision -> key -> the low bits. These take no memory, since Python shares small ints."""
         self._numbers: list[int] = []
         """The keys of `_groups`, sorted."""
         self._next: list[tuple[int, bytes]] = []
-        """The oldest group when it was sorted, oldest last. Keys may have left it since."""
+        """A sorted copy of the oldest group, with the oldest key last. Keys may have left the group since."""
 
     def has(self, key: bytes, revision: int) -> bool:
         return key in self._groups.get(revision >> _GROUP_BITS, ())
 
     def add(self, key: bytes, revision: int) -> None:
-        """After a `pop`, the revision must be higher than all that were added before it."""
+        """Add a key. After a `pop`, its revision must be higher than all that were added before."""
         number = revision >> _GROUP_BITS
         group = self._groups.get(number)
         if group is None:
@@ -46,7 +46,7 @@ class EvictionOrder:
             begin = end
 
     def remove(self, key: bytes, revision: int) -> bool:
-        """Returns whether the key was in the order."""
+        """Remove a key. Returns whether it was in the order."""
         number = revision >> _GROUP_BITS
         group = self._groups.get(number)
         if group is None or group.pop(key, None) is None:

@@ -35,25 +35,26 @@ def quotas_from_json(quotas: Any) -> tuple[QuotaRecord, ...]:
 
 
 class PrefixQuota:
-    """Any thread may read its numbers."""
+    """The quota of one prefix, and its usage. Any thread may read its numbers."""
 
     def __init__(self, record: QuotaRecord) -> None:
         self.prefix, self.max_bytes, self.evicts = record.prefix, record.max_bytes, record.evicts
         self.by_user = record.by_user
         """Whether a user without the role root has set it. Otherwise only root may change it."""
         self.uncounted_parts = record.uncounted_parts
-        """The keys in so many first parts of the store (copy_on_write_dict.py) are not counted yet. Until this is 0,
+        """How many parts of the store (copy_on_write_dict.py), from the first on, are not counted yet. Until this is 0,
         the usage differs between members, and the quota has no effect."""
         self.keys = 0
         self.size = 0
         self.kept_bytes = 0
         """The size of the keys that can't be evicted."""
         self.ceiling = -1
-        """The current entry evicts down to this size; -1 until it writes to this prefix, and unless it `evicts`."""
+        """The size down to which the current entry evicts. It is -1 until the entry writes to this prefix, and always
+        if the quota does not evict."""
         self.order = EvictionOrder()
         self.evicted = 0
         self.refused = 0
-        """This member's counts of keys and of writes, for metrics."""
+        """How many keys this member has evicted, and how many writes it has refused, for metrics."""
 
     def record(self) -> QuotaRecord:
         return QuotaRecord(self.prefix, self.max_bytes, self.evicts, self.by_user, self.uncounted_parts)
@@ -91,19 +92,23 @@ class PrefixQuota:
         return size_of(key, record) if record is not None and self.order.has(key, mod_revision_of(record)) else 0
 
     def excess(self, growth: int = 0) -> int:
-        """The least that the current entry will evict if the prefix grows by so much more."""
+        """The least number of bytes that the current entry will evict if the prefix grows by another `growth` bytes."""
         ceiling = max(self.size, self.max_bytes) if self.ceiling < 0 else self.ceiling
         return max(0, min(self.size + growth - ceiling, self.size - self.kept_bytes))
 
 
 def are_ordinary(keys: list[bytes]) -> bool:
-    """If this holds, the keys are distinct, and none has a name that protects it from eviction."""
+    """Return True only if the keys are distinct, and none has a name that protects it from eviction."""
     names = b"".join(keys)
     return len(set(keys)) == len(keys) and not any(part in names for part in SPARED_PARTS)
 
 
 def is_dispensable(key: bytes, record: bytes, leases: dict[int, LeaseRecord]) -> bool:
-    """The result must not change while the key keeps its record, since a member that loads a snapshot asks later."""
+    """Whether a quota may evict the key.
+
+    The result must not change while the key keeps its record, since a member that loads a snapshot computes it later
+    than the others.
+    """
     if 0x80 <= record[FLAGS_AT] < TIMED_FLAGS:
         lease = lease_of(record)
         if not leases[lease].ends_with_keys or key.endswith(key_of(b"", lease)):

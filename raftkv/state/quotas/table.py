@@ -1,7 +1,7 @@
 """The quotas of a store. Their prefixes do not overlap, so a key has at most one.
 
-A write to an evicting prefix is admitted if there are enough keys to evict. They go at the end of the entry, or
-before their quota changes, at a revision of their own, so no operation or transaction loses a key while it runs.
+A write to an evicting prefix is admitted if there are enough keys to evict. These are deleted at the end of the entry,
+or before their quota changes, at a revision of their own, so no operation or transaction loses a key while it runs.
 
 Counting the keys of a new quota, and evicting after one was lowered, may take seconds. So each entry does a bounded
 step of that work, and the leader proposes entries while `has_work`. All members must use the same sizes of steps.
@@ -50,16 +50,17 @@ class LimitedStore(Protocol):
 
 
 class Quotas:
-    """Only the thread that holds the replica's lock may use it, except that any thread may use `all` and `of`."""
+    """All quotas of a store. Only the thread that holds the replica's lock may use it, except that any thread may use
+    `all` and `of`."""
 
     def __init__(self) -> None:
         self.all: list[PrefixQuota] = []
         """Sorted by prefix, and replaced as a whole."""
         self._lookup: tuple[list[bytes], list[PrefixQuota]] = [], []
         self._touched: list[PrefixQuota] = []
-        """Those that evict, and whose keys the current entry has changed."""
+        """The evicting quotas whose keys the current entry has changed."""
         self._unsettled: list[PrefixQuota] = []
-        """Those that have to count or to evict, sorted by prefix."""
+        """The quotas that still have keys to count or to evict, sorted by prefix."""
         self.has_work = False
 
     def restore(self, store: LimitedStore, records: Iterable[QuotaRecord]) -> None:
@@ -140,7 +141,8 @@ class Quotas:
     # ---- writes ------------------------------------------------------------------------------------------------------
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None, leases: Leases) -> None:
-        """Call this after each change of a key, with its records before and after."""
+        """Update the usage of a key's quota. Call this after each change of a key, with its records before and
+        after."""
         quota = self.of(key)
         if quota is None:
             return
@@ -180,7 +182,7 @@ class Quotas:
         quota.ceiling = size
 
     def excess(self) -> int:
-        """The least that the current entry will evict."""
+        """The least number of bytes that the current entry will evict, over all quotas."""
         return sum([quota.excess() for quota in self._touched])
 
     def finish_entry(self, store: LimitedStore) -> None:
@@ -206,11 +208,12 @@ class Quotas:
             store.revision += 1
 
     def _choose_victims(self, store: LimitedStore, quota: PrefixQuota, spare_keys: int) -> list[bytes]:
-        """Take the keys out of the quota's usage: its `excess`, and up to `spare_keys` more."""
+        """Choose the keys to evict, and subtract them from the quota's usage: enough to cover its `excess`, and up to
+        `spare_keys` more while it is above its limit."""
         victims: list[bytes] = []
         size, find, pop = quota.size, store.find, quota.order.pop
         at_most, enough = size - quota.excess(), max(quota.max_bytes, quota.kept_bytes)
-        # A group that goes as a whole needs no sorting.
+        # A group that is evicted as a whole needs no sorting.
         while size > at_most and len(quota.order.oldest_group()) * KEY_OVERHEAD_BYTES <= size - at_most:
             keys = list(quota.order.oldest_group())
             left = size - size_of_all(keys, store.find_all(keys))

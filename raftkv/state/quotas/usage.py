@@ -18,7 +18,8 @@ from raftkv.state.record import size_of
 MAX_PARTS: Final = 100
 _SEPARATOR: Final = re.compile(rb"[/:]")
 _TABLES: Final = 251
-"""One dict with millions of names would stop all threads while it grows, and when it is freed."""
+"""The number of dicts that hold the sums. One dict with millions of names would stop all threads while it grows, and
+when it is freed."""
 _SIZE_UNIT: Final = 1 << 32
 """The size of a part and its number of keys share one integer, which the garbage collector need not visit."""
 _AT_ONCE: Final = 1000
