@@ -72,13 +72,14 @@ class Machine:
     """Where applications reach it."""
     monitoring_address: str
     admin_address: str
-    """Where the administrator's commands, such as `init`, reach its port for clients. In Kubernetes that is a forwarded
-    port, and elsewhere `client_address`. It is empty for a removed machine whose successor is known to vote."""
+    """The address of its client port for the administrator's commands, such as `init`. In Kubernetes this is a
+    forwarded port, and elsewhere `client_address`. A removed machine loses it once a remaining machine is known to be a
+    voter."""
     is_founder: bool
     moving_from: tuple[str, ...] = ()
-    """Its earlier addresses for clients, until its move is complete."""
+    """Its earlier client addresses, until its move is complete."""
     first_name: str = ""
-    """Empty unless it has moved. Compose finds its volumes by this name."""
+    """Its original name if it has moved, and otherwise empty. Compose finds the machine's volumes by this name."""
 
     @property
     def hosts(self) -> list[str]:
@@ -87,7 +88,7 @@ class Machine:
 
     @property
     def peer_addresses(self) -> list[str]:
-        """Its address for members, followed by its earlier ones during a move."""
+        """Its peer address, followed by its earlier ones during a move."""
         former = (each.rpartition(":") for each in self.moving_from)
         return [self.peer_address, *(f"{host}:{int(port) + 1}" for host, _, port in former)]
 
@@ -109,9 +110,9 @@ class Issued:
     """A user, or `Machine.holder`."""
     key: str = ""
     issuer: str = ""
-    """Both as `key_id` returns them."""
+    """`key` and `issuer` identify the certificate's key and its CA's key, in the form of `key_id`."""
     revoked_at: int = 0
-    """In seconds since 1970; 0 if it is not revoked."""
+    """The time of the revocation in seconds since 1970; 0 if the certificate is not revoked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,20 +128,22 @@ class Description:
     image: str = "raftkv"
     namespace: str = "default"
     volume_bytes: int = 0
-    """Does not follow a later change of the memory, since Kubernetes refuses to change a StatefulSet's volumes."""
+    """The size of a pod's volume. It stays the same when the memory changes, since Kubernetes refuses to change a
+    StatefulSet's volumes."""
     domain: str = DOMAIN
     days: int = 0
-    """The validity of new certificates. Format 1 lacks it, so it is 0 until it has been read from the certificates."""
+    """How many days new certificates are valid. Format 1 lacks this field, so it is 0 until it has been inferred from
+    the certificates."""
     names: tuple[str, ...] = ()
     """Further names in the certificates that all nodes show to clients."""
     peer_names: tuple[str, ...] = ()
     ca_step: str = ""
-    """The latest of CA_STEPS, or AT_ONCE, until all files have only the new CAs."""
+    """The latest step of a CA replacement: one of CA_STEPS, or AT_ONCE. Empty once all files have only the new CAs."""
     has_unknown_serials: bool = False
     """Whether the present CAs may have signed certificates that `issued` lacks."""
     cas: tuple[str, ...] = ()
     peer_cas: tuple[str, ...] = ()
-    """All that the folder has ever trusted, in PEM."""
+    """`cas` and `peer_cas` are all CAs that the folder has ever trusted, in PEM."""
     issued: tuple[Issued, ...] = ()
 
     @property
@@ -158,7 +161,8 @@ class Description:
 
     @property
     def predecessors(self) -> list[Machine]:
-        """The removed machines that may still be the only members, since none of the others need have joined yet."""
+        """The removed machines that may still be the cluster's only members, because their replacements may not have
+        joined yet."""
         if any(each.is_founder for each in self.members):
             return []
         holders = {each.holder for each in self.issued if not each.revoked_at}
@@ -207,7 +211,7 @@ def _with_tuples(found: dict[str, Any]) -> dict[str, Any]:
 
 
 def _is_valid(cluster: Description) -> bool:
-    """May also raise ValueError or TypeError."""
+    """Return whether the fields have valid types and values. An invalid one may also raise ValueError or TypeError."""
     bytes.fromhex(cluster.cluster_id or "")
     parts: list[Description | Machine | Issued] = [cluster, *cluster.members, *cluster.removed, *cluster.issued]
     return (
@@ -264,7 +268,7 @@ def read_key(path: Path) -> PrivateKey | None:
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    """Read the certificates of a PEM file. Returns none if the file is missing or damaged."""
+    """Read the certificates of a PEM file. Returns an empty list if the file is missing or damaged."""
     try:
         return x509.load_pem_x509_certificates(read_file(path)) if path.exists() else []
     except (ValueError, x509.InvalidVersion):
@@ -272,7 +276,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def read_revocation_lists(path: Path) -> list[x509.CertificateRevocationList]:
-    """Read the revocation lists of a PEM or DER file. Returns none if the file is missing or damaged."""
+    """Read the revocation lists of a PEM or DER file. Returns an empty list if the file is missing or damaged."""
     content = read_file(path) if path.exists() else b""
     blocks = re.findall(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", content, re.DOTALL)
     try:
@@ -312,9 +316,9 @@ def write_certificate(path: Path, name: str, hosts: Sequence[str], ca: Certified
 
 
 def replace_key(admin: Path, path: Path, content: bytes) -> None:
-    """Write a new private key.
+    """Write a new private key, and keep the former key in admin/replaced/.
 
-    The former key is kept in the administrator's folder, since all others are copied to their machines.
+    The former key cannot stay beside the new one, since all other folders are copied to their machines.
     """
     if path.exists() and (former := read_file(path)) != content:
         name = f"{path.parent.name}-{path.stem}-{sha256(former).hexdigest()[:12]}.key.old"
@@ -326,7 +330,7 @@ def write_pair(certificate: Path, pair: CertifiedKey) -> None:
     """Write a certificate, and first its key unless that file exists."""
     if not os.path.lexists(key := certificate.with_suffix(".key")):
         with file_errors(certificate):
-            certificate.unlink(missing_ok=True)  # it is that of a lost key
+            certificate.unlink(missing_ok=True)  # an existing certificate belongs to a lost key
         write_file(key, pair.key_pem(), SECRET)
     write_file(certificate, pair.certificate_pem())
 
@@ -375,7 +379,7 @@ def write_file(path: Path, content: bytes, mode: int = 0o644) -> None:
 
 @contextmanager
 def locked(folder: Path, on_wait: Callable[[], object] = lambda: None) -> Iterator[None]:
-    """Create the folder, and wait until no other command has locked it."""
+    """Lock the folder, waiting while another command holds the lock. A missing folder is created."""
     with ExitStack() as held:
         with file_errors(folder):
             _make_folder(folder)

@@ -1,7 +1,7 @@
 """Records the digests of the settings that the folder has had for each machine. All functions raise Failed.
 
-`raftkv apply` overwrites only settings that it finds here. Others were edited on the machine, or come from another copy
-of the folder.
+`raftkv apply` overwrites only settings that it finds here. Any other settings were edited on the machine, or come from
+another copy of the folder.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class History:
         self._directory, self._path = directory, directory / ADMIN / "history.json"
         self._digests: dict[str, set[str]] = {}
         self.retired: set[int] = set()
-        """The removed machines that are not contacted any more, since others may get their addresses."""
+        """The ids of removed machines that are no longer contacted, since other machines may get their addresses."""
         if not self._path.exists():
             return
         with suppress(ValueError, TypeError, KeyError, AttributeError):
@@ -51,8 +51,11 @@ class History:
             self._digests.setdefault(f"{id}/{name}", set()).add(_digest(files[name]))
 
     def add_folder(self, cluster: Description, generated: Mapping[str, str]) -> None:
-        """Add the present files. `generated` has them without the operator's edits. It stands in for the history that
-        a folder of 1.4.0 lacks, since the edits may not be installed yet."""
+        """Record the settings files that the folder has now.
+
+        `generated` has the same files without the operator's edits. A folder of 1.4.0 has no history, so these texts
+        are recorded too: the edits may not be installed on the machines yet.
+        """
         generated = {} if self._path.exists() else generated
         for machine in cluster.members:
             for name in SETTINGS:

@@ -1,7 +1,8 @@
 """Lists the certificates that a folder should have, and records in its description those that it has.
 
-A command records them before it replaces any, and again afterwards. So one way covers its own certificates, those of an
-interrupted command, those that were made by hand, and those of a folder of format 1. All functions raise Failed.
+A command records the certificates before it replaces any, and again afterwards. This one mechanism covers the command's
+own certificates, those of an interrupted command, those that were made by hand, and those of a folder of format 1. All
+functions raise Failed.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class NodeLeaves(NamedTuple):
 
     @property
     def folder(self) -> Path:
-        """The machine's folder, which contains them."""
+        """The machine's folder, which contains the certificates."""
         return self.server.path.parent
 
 
@@ -148,18 +149,24 @@ def with_inventory(admin: Path, cluster: Description) -> Description:
 
 
 def _days_in(admin: Path, cluster: Description) -> int:
-    """The administrator's certificate comes first: those that were added later have ignored --days."""
+    """Infer the value of --days for a folder of format 1 from the first certificate that is found.
+
+    The administrator's certificate comes first, because certificates that were added later ignored --days.
+    """
     for leaf in all_leaves(admin, cluster):
         for certificate in read_certificates(leaf.path)[:1]:
             end, day = certificate.not_valid_after_utc, timedelta(days=1)
-            days = round((end - certificate.not_valid_before_utc) / day) - 1  # it is backdated by a day
+            days = round((end - certificate.not_valid_before_utc) / day) - 1  # certificates are backdated by a day
             was_cut = any(abs(each.not_valid_after_utc - end) < day for each in known_cas(cluster, leaf.kind))
             return min(max(days, _DAYS_OF_FORMAT_1) if was_cut or days < 1 else days, CA_DAYS)
     return _DAYS_OF_FORMAT_1
 
 
 def _domain_in(folder: Path, cluster: Description) -> str:
-    """A certificate that was made by hand may fit several domains. Then the manifest decides."""
+    """Infer the DNS domain of Kubernetes from the pods' server certificate.
+
+    A certificate that was made by hand may fit several domains. Then the one that the manifest uses is chosen.
+    """
     prefix, manifest = f"*.kv.{cluster.namespace}.svc.", folder / "nodes.yaml"
     hosts = [host for each in read_certificates(folder / TLS_FILES["TLS_CERT"])[:1] for host in hosts_of(each)]
     domains = [host.removeprefix(prefix) for host in hosts if host.startswith(prefix)]
@@ -168,7 +175,10 @@ def _domain_in(folder: Path, cluster: Description) -> str:
 
 
 def _names_in(leaves: Sequence[Leaf], names: Sequence[str], cluster: Description) -> tuple[str, ...]:
-    """A recorded certificate adds nothing: it may still have a name that has just been dropped."""
+    """Return `names`, followed by the extra host names in certificates that the description has not recorded yet.
+
+    A recorded certificate is skipped, since it may still have a name that has just been dropped.
+    """
     recorded, found = {int(each.serial, 16) for each in cluster.issued}, [*names]
     for leaf in leaves:
         for certificate in read_certificates(leaf.path)[:1]:
@@ -179,7 +189,7 @@ def _names_in(leaves: Sequence[Leaf], names: Sequence[str], cluster: Description
 
 def _issued_in(admin: Path, cluster: Description) -> tuple[Issued, ...]:
     found = {each.serial: each for each in cluster.issued}
-    # Members come first, since one may have the folder of a removed machine.
+    # Members come first, since a member may have taken over the folder of a removed machine.
     for leaf in all_leaves(admin, replace(cluster, members=(*cluster.members, *reversed(cluster.removed)))):
         for certificate in read_certificates(leaf.path)[:1]:
             serial = f"{certificate.serial_number:x}"

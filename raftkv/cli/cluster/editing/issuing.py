@@ -1,7 +1,8 @@
 """Keeps the folder's CAs, and signs its certificates and revocation lists. All functions raise Failed.
 
-`ca.pem` and `peer-ca.pem` have the CAs that are trusted, and the key beside each is that of the first. While they are
-replaced, the new ones are also in `next-ca.pem` and `next-peer-ca.pem`, and the description's step says which signs.
+`ca.pem` and `peer-ca.pem` contain the trusted CAs, and the key file beside each belongs to its first CA. While the CAs
+are being replaced, the new ones are also in `next-ca.pem` and `next-peer-ca.pem`. The description's `ca_step` then
+decides whether the old or the new CA signs a certificate.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ def read_next_ca(admin: Path, kind: str) -> CertifiedKey:
 
 
 def prepare_cas(admin: Path, step: str, former_step: str) -> None:
-    """Make or check the CAs that the step needs, before the description names it. This changes no trust."""
+    """Create or check the CAs that a step needs, before the description records that step.
+
+    No CA becomes trusted here.
+    """
     for kind in KINDS if step != AT_ONCE else ():
         if step != "drop":
             _create_if_new(admin, kind)
@@ -72,7 +76,8 @@ def prepare_cas(admin: Path, step: str, former_step: str) -> None:
 def write_cas(admin: Path, step: str) -> None:
     """Write the CAs that are trusted at this step of their replacement."""
     for kind in KINDS if step else ():
-        # After a leak, the next CAs of an unfinished replacement have leaked too.
+        # AT_ONCE is used after a leak, which also exposes the next CAs of an unfinished replacement. So it creates new
+        # ones.
         path, new = admin / f"{kind}.pem", _new_ca(kind) if step == AT_ONCE else read_next_ca(admin, kind)
         if step in _WITH_BOTH:
             write_file(path, as_pem(*dict.fromkeys([*read_certificates(path), new.certificate])))
@@ -81,10 +86,10 @@ def write_cas(admin: Path, step: str) -> None:
 
 
 def clear_next_cas(admin: Path) -> None:
-    """Delete the files of the next CAs after a replacement. An unused key is kept among the replaced ones."""
+    """Delete the files of the next CAs after a replacement. A key that was never used moves to admin/replaced/."""
     for kind in KINDS:
         if (key := admin / f"next-{kind}.key").exists():
-            replace_key(admin, key, read_file(admin / f"{kind}.key"))  # keeps it, unless it is the present key
+            replace_key(admin, key, read_file(admin / f"{kind}.key"))  # archives an unused key
             key.unlink()
         key.with_suffix(".pem").unlink(missing_ok=True)
 
@@ -99,7 +104,7 @@ def _create_if_new(admin: Path, kind: str) -> None:
 
 
 def _new_ca(kind: str, key: PrivateKey | None = None) -> CertifiedKey:
-    """While a CA is replaced, OpenSSL tells the two apart by their names."""
+    """Create a CA with a random name, since OpenSSL tells the old and the new CA apart by their names."""
     return new_ca(f"raftkv {kind} {os.urandom(4).hex()}", CA_DAYS, key=key)
 
 
@@ -112,7 +117,7 @@ class Issuer:
     """Signs certificates and revocation lists, with the CAs that the description's step calls for."""
 
     def __init__(self, admin: Path, cluster: Description, renews: bool = False) -> None:
-        """`cluster` must have recorded the folder's certificates."""
+        """`cluster` must already list the folder's certificates, as `with_inventory` returns it."""
         self._admin, self._cluster, self._renews = admin, cluster, renews
         self._present = self._next = {kind: read_ca(admin, kind) for kind in KINDS}
         if cluster.ca_step in _WITH_BOTH:
@@ -137,7 +142,7 @@ class Issuer:
         write_addresses(leaf.path.parent, addresses)
 
     def certify(self, leaf: Leaf) -> None:
-        """Write the certificate, unless the one that is there fits the description."""
+        """Write the certificate, unless the existing one matches the description."""
         ca, days, key = self._signer(leaf), self._cluster.days, read_key(leaf.path.with_suffix(".key"))
         if key is not None and self._is_retired(key, leaf):
             _replace_pair(self._admin, leaf.path, new_certificate(leaf.name, leaf.hosts, min(days, ca.days_left()), ca))
@@ -150,7 +155,7 @@ class Issuer:
             return False
         if any(is_issued_by(found[0], ca) for ca in known_cas(self._cluster, leaf.kind)):
             return not leaf.hosts or {*hosts_of(found[0])} == {*leaf.hosts}
-        return True  # the operator has got it from another CA
+        return True  # the operator obtained this certificate from another CA
 
     def _signer(self, leaf: Leaf) -> CertifiedKey:
         return (self._next if self._has_new_ca(leaf) else self._present)[leaf.kind]
@@ -160,7 +165,10 @@ class Issuer:
         return self._cluster.ca_step not in (("", "trust", "clients") if is_server else ("", "trust"))
 
     def _is_retired(self, key: PrivateKey, leaf: Leaf) -> bool:
-        """Certificates are public, so a new one for a key that may have leaked would serve the thief as well."""
+        """Return whether the key must be replaced: it is revoked, or belongs to a removed machine or a replaced CA.
+
+        Certificates are public, so a new certificate for a key that may have leaked would serve the thief as well.
+        """
         id, removed = key_id(key), {each.holder for each in self._cluster.removed}
         records = [each for each in self._cluster.issued if each.key == id]
         if any(each.revoked_at or each.holder in removed for each in records):
@@ -183,7 +191,8 @@ class Issuer:
                     issuer = each.issuer if each.issuer in cas else key_id(self._present[kind].key)
                     revoked[issuer][int(each.serial, 16)] = datetime.fromtimestamp(each.revoked_at, timezone.utc)
             lists = [new_revocation_list(ca, revoked[id]) for id, ca in cas.items()]
-            if _contents(lists) != _contents(read_revocation_lists(self._admin / name)):  # each signature differs
+            # The bytes cannot be compared, since every signature differs.
+            if _contents(lists) != _contents(read_revocation_lists(self._admin / name)):
                 write_file(self._admin / name, as_pem(*lists))
 
 

@@ -1,6 +1,6 @@
 """Turns the arguments of `raftkv setup` into a cluster's description. It touches no file, and raises WrongUsage.
 
-Every name that passes these checks means nothing to a shell, to systemd or to Compose.
+A name that passes these checks contains no character that is special to a shell, to systemd or to Compose.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ DEFAULT_MEMORY: Final = 4 << 30
 LABEL: Final = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _FIRST_FORWARDED_PORT: Final = 23790
 _MAX_HOST_LENGTH: Final = 240
-"""With its port, it is the name of a folder."""
+"""The longest host name. Together with the port, it must fit into the name of a folder."""
 
 
 def plan(arguments: argparse.Namespace, before: Description | None) -> Description:
@@ -88,7 +88,7 @@ def _same(arguments: argparse.Namespace, cluster: Description) -> Description:
 
 
 def find_machine(machines: Sequence[Machine], text: str) -> Machine | None:
-    """The latest machine with this name or host."""
+    """Return the most recently added machine with this name or host, or None."""
     name = text if any(each.name == text for each in machines) else _on_host(0, text).name
     return next((each for each in reversed(machines) if each.name == name), None)
 
@@ -106,14 +106,14 @@ def _with(cluster: Description, text: str) -> Description:
     if find_machine(cluster.members, text):
         return cluster
     if (former := find_machine(cluster.removed, text)) and cluster.form != "kubernetes":
-        text = former.client_address  # a folder's name, such as kv-7000, is no host
+        text = former.client_address  # the text may be a folder's name, such as kv-7000, and not a host
     taken = cluster.members if cluster.form == "kubernetes" else (*cluster.members, *cluster.removed)
     machine = _machine(cluster, max(each.id for each in taken) + 1, text)
     return replace(cluster, members=(*cluster.members, replace(machine, is_founder=False)))
 
 
 def taken_back(cluster: Description, added: Machine, former: Machine) -> Description:
-    """Puts a removed machine in the place of the one that `plan` has added."""
+    """Undo a removal: return the description with `former` in place of the machine that `plan` has just added."""
     restored = replace(former, admin_address=former.admin_address or former.client_address)
     members = sorted((restored if each == added else each for each in cluster.members), key=lambda each: each.id)
     return replace(cluster, members=tuple(members), removed=tuple(each for each in cluster.removed if each != former))
@@ -148,7 +148,8 @@ def _with_moves(cluster: Description, moves: Sequence[Sequence[str]]) -> Descrip
         if machine:
             moved = _moved(cluster, machine, new)
             cluster = replace(cluster, members=tuple(moved if each == machine else each for each in cluster.members))
-        elif not (target and (target.first_name or cluster.cluster_id is None)):  # else the command is repeated
+        # If the condition is false, an earlier run has already made this move.
+        elif not (target and (target.first_name or cluster.cluster_id is None)):
             raise WrongUsage(f"{old!r} is not one of the machines: {_names(cluster)}")
     return cluster
 
@@ -206,7 +207,7 @@ def _further_name(text: str) -> str:
 
 
 def _at_step(cluster: Description, step: str) -> Description:
-    if step == "drop" and not cluster.ca_step and len(cluster.cas) > 1:  # the command is repeated
+    if step == "drop" and not cluster.ca_step and len(cluster.cas) > 1:  # an earlier run has dropped the CAs
         return cluster
     if step not in (AT_ONCE, cluster.ca_step, next_step(cluster)):
         raise WrongUsage(f"the next step is --replace-cas {next_step(cluster)}; the order is {', '.join(CA_STEPS)}")
@@ -250,7 +251,7 @@ def _on_host(id: int, text: str) -> Machine:
 
 
 def _host(text: str) -> str:
-    """In the spelling of certificates; empty if no machine can have it."""
+    """Return a host name or IP address as certificates spell it, or an empty text if no machine can have it."""
     with suppress(ValueError):
         address = ip_address(text[1:-1] if text[:1] + text[-1:] == "[]" else text)
         return "" if "%" in text or address.is_unspecified or address.is_multicast else str(address)

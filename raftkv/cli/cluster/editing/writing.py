@@ -1,6 +1,7 @@
-"""Brings the folder of `raftkv setup` into line with a description. All functions raise Failed.
+"""Updates the folder of `raftkv setup` to match a description. All functions raise Failed.
 
-The description is written first, so no interruption loses a serial number, or leaves files of a step that it lacks.
+The description is written first. So an interruption never loses a serial number, and never leaves the files of a step
+that the description has not recorded.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def write_folder(
     Returns the description as it is recorded, and notes for the user.
     """
     admin = directory / ADMIN
-    # The recorded description lacks what only the certificates have told.
+    # Texts needs the description as it is stored. `before` also has what was inferred from the certificates.
     texts = Texts(directory, cluster, before and read_description(admin))
     if before is None:
         write_description(admin, before := cluster)  # so that a repeated command recognizes the folder
@@ -63,13 +64,14 @@ def write_folder(
     try:
         write_description(admin, cluster)
     except BaseException:
-        # Any other command would write the missing folder anew, without the operator's edits.
+        # Undo the renaming. Otherwise the next command would generate the missing folder again, without the operator's
+        # edits.
         _rename_folders(directory, read_description(admin), cluster)
         raise
     write_cas(admin, cluster.ca_step)
     cluster = with_inventory(admin, cluster)
     issuer = Issuer(admin, cluster, renews)
-    # A profile has its new key before any list revokes the old one.
+    # Profiles come first, so that each has its new key before a revocation list revokes the old one.
     issuer.write_profile(profile_leaf(admin, ADMIN_USER), cluster.admin_addresses)
     for folder in app_folders(directory, cluster):
         issuer.write_profile(profile_leaf(folder, folder.name), cluster.client_addresses)
@@ -120,12 +122,12 @@ def _missing_names(directory: Path, cluster: Description) -> Iterator[str]:
 
 
 def _rename_folders(directory: Path, cluster: Description, before: Description) -> None:
-    """A machine that moves takes its keys and the operator's edits along."""
+    """Rename the folders of machines that have moved, so that they keep their keys and the operator's edits."""
     names, kept = {each.id: each.name for each in before.members}, directory / ADMIN / REPLACED
     for machine in cluster.members:
         old, new = directory / names.get(machine.id, machine.name), directory / machine.name
         if old != new and old.exists():
-            if os.path.lexists(new):  # that of a removed machine
+            if os.path.lexists(new):  # a removed machine had this name
                 kept.mkdir(0o700, exist_ok=True)
                 new.rename(next(path for n in count(1) if not (path := kept / f"{new.name}-{n}").exists()))
             old.rename(new)

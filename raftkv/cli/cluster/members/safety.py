@@ -41,7 +41,8 @@ class Members:
         """Wait until this step of the CAs' replacement would lock nobody out. Raises Failed after the timeout."""
         admin, cluster = self._admin, self._cluster
         if step != "drop":
-            prepare_cas(admin, cluster.ca_step, cluster.ca_step)  # an expired CA would show only as a failed handshake
+            # Check the CAs first: an expired one would otherwise show only as a failed handshake.
+            prepare_cas(admin, cluster.ca_step, cluster.ca_step)
         cas = {
             kind: [read_next_ca(admin, kind).certificate]
             if cluster.ca_step
@@ -68,7 +69,7 @@ class Members:
         return self._ask(machines, _why_not_arrived, waits=True)
 
     def has_voter_among(self, machines: Sequence[Machine]) -> bool:
-        """Return whether the leader confirms that one of these machines is a voter, and that one responds."""
+        """Return whether one of these machines responds, and is a voter according to the leader."""
         return not all(self._ask(machines, _why_no_voter, waits=False).values())
 
     def _ask(self, machines: Sequence[Machine], check: _Check, waits: bool) -> dict[Machine, str]:
@@ -85,16 +86,19 @@ class Members:
             time.sleep(_PAUSE_S)
 
     def _survey(self, machines: Sequence[Machine]) -> Survey:
-        """With a new surveyor each time, since one gives up an address that has been silent."""
+        """Ask the members for their status.
+
+        Each call uses a new Surveyor, since a Surveyor stops asking an address that has timed out.
+        """
         target = choose_target(None, {"profile": self._admin, "ca": None, "cert": None, "key": None})
-        # A node that listens on all addresses responds at its old one too.
+        # Skip the old addresses of moving machines: a node that listens on all addresses responds there too.
         former = {address for each in machines for address in each.moving_from}
         addresses = [each for each in target.addresses if each not in former]
         with closing(Surveyor(addresses or target.addresses, make_access(**target.options))) as surveyor:
             return surveyor.survey(())
 
     def _leader_in(self, found: Survey) -> StatusReply | None:
-        """That of the recorded cluster, or of one that a recovery has made of it."""
+        """Return the status of the leader of the recorded cluster, or of a cluster that was recovered from it."""
         recorded = bytes.fromhex(self._cluster.cluster_id or "")
         ours = [
             each
@@ -132,7 +136,7 @@ def missing_for(
 ) -> Iterator[str]:
     """Describe each member or client that is not ready for this step of the CAs' replacement.
 
-    `cas` are the new ones of each kind, or before the first step the present ones.
+    `cas` maps each kind to its new CA, or before the first step to its present CAs.
     """
     names = {each.id: f"member {each.id} ({each.name})" for each in cluster.members}
     for member in members:

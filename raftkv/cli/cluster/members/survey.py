@@ -1,4 +1,4 @@
-"""Asks the members for `raftkv init`: each at its own address if that responds, and otherwise through another one."""
+"""Asks each member for its status, for `raftkv init`: directly if it responds, and otherwise through another member."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ class Survey:
 
     replies: dict[int, wire.FoundReply] = field(default_factory=dict)
     direct: dict[int, str] = field(default_factory=dict)
-    """Member -> the address at which it has responded itself."""
+    """Member id -> the address at which the member has responded directly."""
     errors: dict[int, str] = field(default_factory=dict)
-    """Member -> why it has not responded to another one."""
+    """Member id -> the error of the request that another member has relayed to it."""
 
 
 class NoResponse(Exception):
@@ -50,8 +50,11 @@ class Surveyor:
         self.close = self._cluster.close
 
     def survey(self, members: Iterable[int], removed: Container[int] = ()) -> Survey:
-        """Ask these members, and all that the responses list. An empty node lists all founders, so one of `removed` is
-        asked only if a member that has a leader still lists it. Raises NoResponse."""
+        """Ask these members, and all members that their responses list. Raises NoResponse.
+
+        A node without data lists all founders. So a member in `removed` is asked only if a member that has a leader
+        still lists it.
+        """
         found, errors, began = Survey(), {}, monotonic()
         for address, call in [(each, start(self._ask, each)) for each in self._addresses]:
             if isinstance(reply := call.result(), RpcError):
@@ -61,7 +64,8 @@ class Surveyor:
         if not found.replies:
             self._addresses = self._all
             raise NoResponse(errors)
-        if monotonic() - began > _CALL_S / 2:  # an address behind a firewall would delay each survey
+        # From now on skip the silent addresses: one behind a firewall would delay every survey.
+        if monotonic() - began > _CALL_S / 2:
             self._addresses = [*found.direct.values()]
         listed = {
             member.id
@@ -82,7 +86,8 @@ class Surveyor:
     def permit(self, found: Survey, founders: Iterable[int]) -> None:
         """Allow the founders to found the cluster.
 
-        Only the processes that the survey has seen accept this. The next survey shows the outcome.
+        The permission is valid only for the node processes that responded to `found`. The next survey shows the
+        outcome.
         """
         routes = {member: found.direct.get(member) or _relay(found) for member in founders}
         for call in [start(self._ask, routes[each], each, found.replies[each].process) for each in routes]:
@@ -103,7 +108,7 @@ class Surveyor:
 
 
 def _relay(found: Survey) -> str:
-    """The member with the longest log knows the most addresses."""
+    """Return the address through which to relay requests. The member with the longest log knows the most addresses."""
     return found.direct[max(found.direct, key=lambda member: found.replies[member].status.last_log_index)]
 
 
@@ -113,7 +118,8 @@ def _is_refusal(error: RpcError) -> bool:
 
 
 def _reason(address: str, error: RpcError) -> str:
-    cause, reason, advice = member_failure(address, error.code, error.details)  # its advice names the client's options
+    # The advice is not shown, since it names options of the client that this command lacks.
+    cause, reason, advice = member_failure(address, error.code, error.details)
     if cause is Cause.AWAITS_USERS:
         return "the profile's certificate is not that of the user root"
     if error.code is StatusCode.UNIMPLEMENTED:

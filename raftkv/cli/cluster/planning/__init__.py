@@ -1,1 +1,4 @@
-"""Decides, without I/O, which steps bring a cluster to its folder: for `raftkv apply`, and for `setup` to print."""
+"""Plans, without I/O, the steps that make a cluster match its folder.
+
+`raftkv apply` takes them; `setup` prints them.
+"""

@@ -1,4 +1,7 @@
-"""The plans that `raftkv setup` prints. It asks no machine, and so assumes that all else is in order."""
+"""The plans that `raftkv setup` prints.
+
+`setup` asks no machine, so they assume that the cluster is otherwise healthy.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All that a plan depends on. The defaults describe a machine and a member that need nothing."""
+"""The observed state from which a plan is made. The defaults describe a machine and a member that need no step."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ class MachineState:
     """What a machine has reported, compared with its folder."""
 
     obstacle: str = ""
-    """Why it must not be changed, with the fix."""
+    """Why the machine must not be changed, and how to fix that; empty if it may be changed."""
     is_running: bool = True
     cluster_id: str = ""
-    """That of its data; empty if it has none."""
+    """The cluster id in its data directory; empty if it has no data."""
     has_files: bool = True
     lacks_only_settings: bool = False
-    """Whether it has all files but those with the node's settings."""
+    """Whether all of its files are up to date, apart from those with the node's settings."""
     changes: tuple[str, ...] = ()
     """What installing its folder would change, for people."""
     other_changes: tuple[str, ...] = ()
-    """Those beside the node's settings and its program."""
+    """The entries of `changes` that concern neither the node's settings nor its program."""
     is_outdated: bool = False
     """Whether the running process has other settings or another program than it should."""
     is_prepared: bool = True
@@ -41,7 +41,7 @@ class MachineState:
     is_repair: bool = False
     """Whether the wanted program only replaces a broken installation of the same raftkv, which needs no backup."""
     version: str = ""
-    """With which its node would start; empty if that is not known yet."""
+    """The version of raftkv with which its node would start; empty if that is not known yet."""
 
     @property
     def stays_broken(self) -> bool:
@@ -54,7 +54,7 @@ class MemberState:
     """What the leader and the member itself report about a member."""
 
     address: str = ""
-    """For members; empty if it is not known."""
+    """The member's peer address; empty if it is not known."""
     is_learner: bool = False
     is_up: bool = True
     """Whether it is in contact with the leader."""
@@ -74,22 +74,24 @@ class ObservedState:
 
     cluster: Description
     machines: Mapping[int, MachineState]
-    """The reachable ones, whose locks a run holds. A removed one is here only while its node is installed."""
+    """The reachable machines by id; a run holds their locks. A removed machine is listed only while its node is
+    installed."""
     unreachable: Mapping[int, str] = field(default_factory=dict)
-    """Machine -> why."""
+    """Machine id -> why the machine cannot be reached."""
     leader: int = 0
     members: Mapping[int, MemberState] = field(default_factory=dict)
-    """Empty without a leader."""
+    """The cluster's members by id; empty if there is no leader."""
     leaders_cluster_id: str = ""
     lease_s: float = 0.0
     unrevoked: frozenset[int] = frozenset()
-    """The removed machines that the folder's lists lack."""
+    """The ids of removed machines with a certificate that the folder's revocation lists lack."""
     lockouts: tuple[str, ...] = ()
-    """The recent clients that the folder's certificates would lock out."""
+    """Warnings about recent clients that the folder's certificates would lock out."""
     notes: tuple[str, ...] = ()
     wants_backup: bool = True
     done: tuple[Step, ...] = ()
-    """By this run. Only a backup and a wait depend on it, and a repeated run repeats both."""
+    """The steps that this run has taken. Only BACK_UP and AWAIT_VOTE depend on them, so a repeated run takes these two
+    again."""
 
     @property
     def reached(self) -> list[tuple[Machine, MachineState]]:

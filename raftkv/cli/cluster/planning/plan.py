@@ -1,7 +1,7 @@
-"""Finds the next step for an observed state. A plan is the chain of these steps, if each has its expected effect.
+"""Finds the next step for an observed state. A plan is the sequence of these steps, if each works as expected.
 
 `raftkv apply` takes only a plan's first step, and then gathers the facts again. So no step relies on an expectation,
-and a repeated run goes on where an interrupted one has ended.
+and a repeated run continues where an interrupted one has ended.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Plan(NamedTuple):
 
 
 def plan(now: ObservedState) -> Plan:
-    """Return the plan that brings the cluster from this state as close to its folder as is safe."""
+    """Return the steps that make the cluster match its folder, as far as that is safe."""
     if refusals := [*_refusals(now)]:
         return Plan([], [], refusals, is_refused=True)
     steps, warnings, then = [], [*now.notes], now
@@ -62,7 +62,7 @@ def _refusals(now: ObservedState) -> Iterator[str]:
     yield from (f"{machine.name}: {state.obstacle}" for machine, state in now.reached if state.obstacle)
     ids = {machine.name: state.cluster_id for machine, state in now.reached} | {"the leader": now.leaders_cluster_id}
     for machine in now.cluster.removed:
-        # One that a finished recovery has left out still has the former id.
+        # Skip a removed machine that a finished recovery has left out: its data still has the former cluster id.
         if machine.id in now.machines and (not now.leader or machine.id in now.members):
             ids[f"the removed {machine.name}"] = now.machines[machine.id].cluster_id
     if others := [f"{name} has cluster {id[:8]}" for name, id in ids.items() if id not in ("", now.cluster.cluster_id)]:
@@ -80,13 +80,20 @@ def _refusals(now: ObservedState) -> Iterator[str]:
 
 
 def _may_hide_recovery(now: ObservedState) -> bool:
-    """A recovery begins by stopping all nodes. If they ran again, they would acknowledge writes that it discards."""
+    """Return whether a recovery may be under way on a machine that cannot be reached.
+
+    A recovery begins by stopping all nodes. If they were started again, they would acknowledge writes that the recovery
+    discards.
+    """
     with_data = [state for state in now.machines.values() if state.cluster_id]
     return bool(now.unreachable and with_data) and not now.leader and not any(each.is_running for each in with_data)
 
 
 def _possible_steps(now: ObservedState) -> Iterator[Step]:
-    """The most urgent one first. Changes of the membership precede restarts, which a dead member would block."""
+    """Yield the steps that are possible in this state, the most urgent one first.
+
+    Membership changes come before restarts, since a dead member would block the restarts.
+    """
     usable = [(machine, state) for machine, state in now.reached if _may_run(now, machine) and not state.stays_broken]
     for machine, state in now.reached:
         if not state.is_prepared:
@@ -99,7 +106,8 @@ def _possible_steps(now: ObservedState) -> Iterator[Step]:
                     yield Step(Action.BACK_UP, machine, resumes_upgrade=now.has_upgraded_member)
     usable = [(machine, state) for machine, state in usable if not _awaits_backup(now, state)]
     if any(not state.is_running and (state.cluster_id or machine.id in now.voters) for machine, state in usable):
-        # That node may be unable to start, which must not keep a renewal or a revocation from the others.
+        # Install files first: the stopped node may fail to start, and that must not keep renewed certificates or
+        # revocation lists from the other nodes.
         yield from _installations(now)
     for machine, state in usable:
         if not state.is_running:
@@ -116,7 +124,11 @@ def _possible_steps(now: ObservedState) -> Iterator[Step]:
 
 
 def _installations(now: ObservedState) -> Iterator[Step]:
-    """New settings come only with a restart, which can be rolled back. Otherwise a reboot would take them untried."""
+    """Yield the steps that install files on running nodes without a restart.
+
+    New settings are left out. They are installed only with a restart, which can be rolled back. Otherwise the next
+    reboot would start the node with untested settings.
+    """
     for machine, state in now.reached:
         if state.is_running and not state.has_files and not state.why_broken:
             if not state.changes_settings:
@@ -142,7 +154,11 @@ def _changes_of_members(now: ObservedState) -> Iterator[Step]:
 
 
 def _may_run(now: ObservedState, machine: Machine) -> bool:
-    """Without a leader, a start may be the repair. But a new machine has nothing to offer then."""
+    """Return whether the machine's node may be started.
+
+    With a leader, it must be a member. Without one, starting a founder or a node with data may restore the majority,
+    but starting a new machine cannot.
+    """
     if now.leader:
         return now.is_member(machine)
     return machine.is_founder or bool(now.machines[machine.id].cluster_id)
@@ -194,7 +210,8 @@ def _why_no_removal(now: ObservedState, machine: Machine) -> str:
         if not now.is_member(other) or other.id not in now.voters:
             return f"{other.name} is not a voter yet"
     remaining = now.voters - {machine.id}
-    # One that refuses this computer seems down. But if the others are no majority, the leader has its vote.
+    # A voter that refuses this computer's requests also seems down. If the other voters are no majority, the leader
+    # must have its vote, so it is not treated as down.
     if machine.id not in now.voting and len(now.voting) > len(remaining) // 2:
         return ""
     for id in sorted(remaining):

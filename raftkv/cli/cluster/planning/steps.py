@@ -1,4 +1,4 @@
-"""The steps that bring a change of the folder to the cluster."""
+"""The steps that apply a change of the folder to the cluster."""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ class Step:
     machine: Machine
     changes: tuple[str, ...] = field(default=(), compare=False)
     leaves_outdated_node: bool = field(default=False, compare=False)
-    """The node still needs a restart after this installation. That may be its repair, so the step does not wait until
-    it serves."""
+    """Whether the node still needs a restart after this installation. The node may be broken until that restart, so the
+    step does not wait for it to serve."""
     resumes_upgrade: bool = field(default=False, compare=False)
-    """A member runs the new version already, so this backup is not the one from before the upgrade."""
+    """Whether a member already runs the new version, so that this backup does not predate the upgrade."""
 
     def __str__(self) -> str:
         return f"{self.machine.name}: {self.action.value.format(id=self.machine.id)}"

@@ -1,4 +1,4 @@
-"""The settings that `raftkv app add` prints: three pieces of Python, each of which works by itself."""
+"""The settings that `raftkv app add` prints: three independent snippets of Python."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""Derives the texts that 1.3.0 wrote, since its folders have no record of them. A test compares them with that
-release's, so a later change of a template has to be undone here."""
+"""Reconstructs the files that 1.3.0 generated, since its folders have no record of them.
+
+A test compares the results with that release's files. So every later change of a template has to be undone here.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ SCRIPTS: Final = {
     "install.sh": "1933f1f8131dea58a6e9d7278c027b440e2cc6cd4ca40de4117d3aa11d8a1400",
     "forward.sh": "2fdb4aef896c4f8f52f39d4ed7bb98a8e418d3226d19951af190624d5eb8afef",
 }
-"""The digest of the `common_part` of each."""
+"""The digest of the `common_part` of each script of 1.3.0."""
 _REVOCATION_LISTS: Final = r" *- name: RAFTKV_(PEER_)?TLS_CRL\n.*\n"
 _ADDED: Final = {
     "node.env": r"RAFTKV_(PEER_)?TLS_CRL=.*\n",
@@ -29,9 +31,9 @@ def common_part(script: str) -> str:
 
 
 def first_text(name: str, text: str) -> str:
-    """Return what 1.3.0 wrote to a file.
+    """Return what 1.3.0 wrote to the file `name`, or for a script its digest.
 
-    `text` is today's for this path in the folder. For a script, the result is a digest.
+    `text` is what the present version generates for that file.
     """
     file = name.partition("/")[2]
     return re.sub(f"(?m)^{_ADDED[file]}", "", text) if file in _ADDED else SCRIPTS.get(file, text)

@@ -69,7 +69,7 @@ def files(cluster: Description, common: Mapping[str, str]) -> dict[str, str]:
 
 
 def pod_in(manifest: str) -> Any:
-    """Return the template of the members' pods or of the recovery Job, or None if the operator's edits hide it."""
+    """Return the pod template of the StatefulSet or of the recovery Job, or None if the edited manifest has none."""
     with suppress(yaml.YAMLError, ValueError, LookupError, TypeError):
         for part in filter(None, yaml.safe_load_all(manifest)):
             if (part["kind"], part["metadata"]["name"]) in (("StatefulSet", "kv"), ("Job", "kv-recover")):
@@ -140,7 +140,7 @@ def _nodes(cluster: Description, common: Mapping[str, str]) -> str:
 
 def _backup(cluster: Description) -> str:
     claim, schedule = parts = documents_in("deploy/kubernetes-backup.yaml")
-    _set_storage(claim, cluster.volume_bytes * 25 // 10)  # 25 backups, where a node's volume has ten snapshots
+    _set_storage(claim, cluster.volume_bytes * 25 // 10)  # room for 25 backups; a node's volume holds ten
     pod = schedule["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     _adapt(cluster, pod, _BACKUP_SECRET, {"RAFTKV_PROFILE": INSTALLED})
     return _manifest(cluster, "Hourly backups.", parts)
@@ -167,7 +167,7 @@ def _as_node(cluster: Description, pod: Any, common: Mapping[str, str]) -> Any:
         **common_settings(cluster.memory_bytes),
     }
     variables = {f"RAFTKV_{key}": value for key, value in settings.items()}
-    variables.update(sorted(common.items()))  # another order would restart the pods
+    variables.update(sorted(common.items()))  # sorted, since another order would restart the pods
     container = _adapt(cluster, pod, _NODE_SECRET, variables)
     for amounts in container["resources"].values():
         amounts["memory"] = f"{cluster.memory_bytes >> 20}Mi"
@@ -175,13 +175,13 @@ def _as_node(cluster: Description, pod: Any, common: Mapping[str, str]) -> Any:
 
 
 def _adapt(cluster: Description, pod: Any, secret: str, variables: Mapping[str, str]) -> Any:
-    """Returns the pod's container."""
+    """Set the pod's image and variables, mount the Secret, and return the pod's container."""
     [container] = pod["containers"]
     container["image"] = cluster.image
-    # Kubernetes would expand $(NAME).
+    # Each $ is doubled, since Kubernetes would expand $(NAME).
     container["env"] = [{"name": key, "value": value.replace("$", "$$")} for key, value in variables.items()]
     container["volumeMounts"].append({"name": "tls", "mountPath": INSTALLED, "readOnly": True})
-    # The files belong to root, and to the pod's fsGroup.
+    # The files belong to root and to the pod's fsGroup, so the group must be able to read them.
     pod.setdefault("volumes", []).append({"name": "tls", "secret": {"secretName": secret, "defaultMode": 0o440}})
     return container
 
@@ -192,5 +192,5 @@ def _set_storage(claim: Any, size: int) -> None:
 
 def _manifest(cluster: Description, comment: str, parts: list[Any]) -> str:
     for part in parts:
-        part["metadata"]["namespace"] = cluster.namespace  # the certificates fit no other
+        part["metadata"]["namespace"] = cluster.namespace  # the certificates are valid only in this namespace
     return as_yaml(comment, *parts)

@@ -17,7 +17,7 @@ OWN_SETTINGS: Final = (
     "# Put your own settings below this line. They override those above, and `raftkv setup` keeps them."
 )
 KEPT_BACKUPS: Final = 8
-"""Fewer than in deploy/, since they may share a disk with the node's data."""
+"""How many backups a machine keeps. Fewer than in deploy/, since they may share a disk with the node's data."""
 
 
 def files(cluster: Description, common: Sequence[str]) -> dict[str, str]:
@@ -53,7 +53,10 @@ def _node_env(cluster: Description, machine: Machine, common: Sequence[str]) -> 
 
 
 def _listen(address: str) -> str:
-    """On the machine itself, its name often stands for 127.0.1.1. So a node with a name listens on all addresses."""
+    """Return the address to listen on. For a host name this is the port alone, which means all interfaces.
+
+    On the machine itself, its name often resolves to 127.0.1.1.
+    """
     return address if is_numeric(address) else f":{address.rpartition(':')[2]}"
 
 

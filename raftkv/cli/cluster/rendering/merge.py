@@ -18,9 +18,10 @@ class _Change(NamedTuple):
 
 
 def merge(base: str, preferred: str, other: str, accepts: Callable[[str], bool] | None = None) -> tuple[str, bool]:
-    """Returns the text with the changes of both, and whether it lacks one of `other` because of a conflict.
+    """Merge the changes that `preferred` and `other` have made to `base`. In a conflict, `preferred` wins.
 
-    A change of `other` also conflicts if `accepts` refuses the resulting text.
+    Returns the merged text, and whether a change of `other` was left out. A change of `other` is also left out if
+    `accepts` refuses the resulting text.
     """
     lines = _lines(base)
     winners = [*_changes(lines, _lines(preferred))]
@@ -45,9 +46,9 @@ def is_sound_yaml(merged: str, *sources: str) -> bool:
 
 
 def indented_like(base: str, edited: str) -> str:
-    """Undo a formatter's new indentation of YAML, which would conflict with any change. That drops the comments.
+    """Restore the indentation of YAML that a formatter has changed, since it would conflict with every other change.
 
-    Returns `edited` itself if the lines of `base` have kept their indentation.
+    This drops the comments. Returns `edited` itself if the lines of `base` have kept their indentation.
     """
 
     def content(line: str) -> str:
@@ -66,7 +67,10 @@ def indented_like(base: str, edited: str) -> str:
 
 
 def _key_paths(text: str) -> set[tuple[str, ...]]:
-    """Empty for invalid YAML. PyYAML accepts a key that occurs twice, but Compose and Kubernetes do not."""
+    """Return the path of every key in the YAML, or an empty set if it is invalid.
+
+    A duplicate key counts as invalid: PyYAML accepts it, but Compose and Kubernetes do not.
+    """
 
     def below(node: yaml.Node, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
         yield path
@@ -94,21 +98,30 @@ def _applied(base: list[str], changes: list[_Change]) -> str:
 
 
 def _lines(text: str) -> list[str]:
-    """A pod's variable counts as one line with its value, which could otherwise end up under another name."""
+    """Split a text into the lines to merge.
+
+    The name and the value of a pod's variable stay together, since the value could otherwise end up under another name.
+    """
     return re.split(r"\n(?! +value: )", text.removesuffix("\n"))
 
 
 def _key(line: str) -> str:
-    """The items of a list in YAML all begin with the same key, so they count whole."""
+    """Return the key by which a line is matched with its other version: the part before the value.
+
+    The items of a YAML list all begin with the same key, so for them it is the whole first line.
+    """
     return line.partition("\n")[0] if line.lstrip().startswith("- ") else re.sub("(=|: ).*", "", line)
 
 
 def _changes(base: list[str], changed: list[str]) -> Iterator[_Change]:
-    """Lines are matched by their keys, so that a new value and a new line beside it are two changes."""
+    """Yield the changes from `base` to `changed`.
+
+    Lines are matched by their keys, so that a new value and a new line beside it are two changes.
+    """
     old_keys, new_keys = ([_key(line) for line in lines] for lines in (base, changed))
     for kind, start, end, first, last in SequenceMatcher(None, old_keys, new_keys, autojunk=False).get_opcodes():
         if kind in ("delete", "replace") and all("\n" in line for line in base[start:end] + changed[first:last]):
-            # A pod's variables are independent, so a conflict about one must not hold its neighbours back.
+            # A pod's variables are independent. Each is a separate change, so that a conflict affects only one.
             yield from (_Change(at, at + 1, []) for at in range(start, end))
             if first < last:
                 yield _Change(end, end, changed[first:last])

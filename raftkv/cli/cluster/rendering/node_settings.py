@@ -1,4 +1,4 @@
-"""The settings that the nodes of `raftkv setup` have in every form."""
+"""The settings that `raftkv setup` gives every node, under systemd, Compose and Kubernetes alike."""
 
 from __future__ import annotations
 
@@ -57,6 +57,7 @@ def common_settings(memory: int) -> dict[str, str]:
         **{key: f"{INSTALLED}/{name}" for key, name in TLS_FILES.items()},
         "MAX_STATE_BYTES": f"{limits.state >> 20}MiB",
         "MAX_HISTORY_BYTES": f"{limits.history >> 20}MiB",
-        "HISTORY_RETENTION": "10min",  # the default, but a limit without it would keep the history full
+        # This is the default. It is explicit because MAX_HISTORY_BYTES alone would keep the history full.
+        "HISTORY_RETENTION": "10min",
         "MAX_UNSENT_BYTES": f"{limits.unsent >> 20}MiB",
     }

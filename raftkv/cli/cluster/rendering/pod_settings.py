@@ -1,8 +1,8 @@
 """Checks the settings of common.env for Kubernetes, and reports which of them the manifests have. Raises Failed.
 
-A machine checks its settings before it stops its node, but a rollout does not. So while the file has a mistake, the
-manifests keep its former settings. Leaving only the wrong line out would reset that setting in all pods, and failing
-would block a renewal or a revocation.
+A machine checks its settings before it stops its node, but a Kubernetes rollout does not. So while common.env has a
+mistake, the manifests keep the settings that they had before. Leaving out only the wrong line would reset that setting
+in all pods, and failing would block a renewal or a revocation.
 """
 
 from __future__ import annotations
@@ -88,7 +88,10 @@ def _mistake(key: str, value: str) -> str:
 
 
 def _refusal(variables: dict[str, str | None]) -> str:
-    """Why a node would not start with these variables together. Empty also if some are known only in the pod."""
+    """Return why a node would refuse to start with these variables.
+
+    The text is empty if the node would start, or if some values are known only inside the pod.
+    """
     settings = {}
     for key, value in variables.items():
         if not key.startswith(PREFIX):

@@ -1,4 +1,4 @@
-"""Reads the files from which `raftkv setup` starts."""
+"""Reads the templates and scripts from which `raftkv setup` generates its files."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ def template(name: str) -> str:
 
 
 def script(name: str) -> str:
-    """A shell script in one piece: each line `. ./FILE` is replaced by that file, without its line for ShellCheck."""
+    """Return a script with its includes expanded.
+
+    Each line `. ./FILE` is replaced by that file, without its first line, which is a directive for ShellCheck.
+    """
 
     def included(line: re.Match[str]) -> str:
         return textwrap.indent(script(line[2]).partition("\n")[2], line[1])

@@ -1,8 +1,8 @@
 """Writes the settings, units, manifests and scripts of the folder, and keeps the operator's edits. Raises Failed.
 
-The folder records each text as it was last generated. What a file has beyond that is the operator's, and is merged into
-the new text. In a conflict, a changed description wins over an edit, and an edit wins over a newer template. Scripts
-depend on each other, so they are replaced whole.
+The folder records each text as it was last generated. Any difference between the file and that record is the operator's
+edit, and is merged into the new text. In a conflict, a changed description wins over an edit, and an edit wins over a
+newer template. Scripts depend on each other, so they are replaced whole.
 """
 
 from __future__ import annotations
@@ -62,13 +62,14 @@ class Texts:
         self._former = {_key(name, before): text for name, text in former.items()}
 
     def record_former(self) -> None:
-        """Record the texts that the folder was last given.
+        """Record the texts that were last generated for the folder.
 
-        Call this before the description changes: in a folder of 1.3.0, only that tells what was written.
+        Call this before the description changes. A folder of 1.3.0 has no record, so its texts can be derived only from
+        its former description.
         """
         written = read_record(self._directory) or self._first
         for key in {_key(name, self._cluster) for name in self._new}.intersection(written).difference(self._former):
-            # The machine is taken back, and its folder has the texts of the last one with its name.
+            # A removal is being undone. The machine's folder has the texts of the last machine with this name.
             id, _, file = key.partition("/")
             name = next(each.name for each in self._cluster.members if str(each.id) == id)
             last = max([int(id), *(each.id for each in self._cluster.removed if each.name == name)])
@@ -76,9 +77,9 @@ class Texts:
         _write_record(self._directory, written, write_file)
 
     def write(self, write: Write = write_file) -> list[str]:
-        """Write the generated files, merged with the operator's edits.
+        """Write the generated files, merged with the operator's edits, and return notes for the user.
 
-        Returns notes for the user. With another function than the default, it changes no file.
+        All changes go through `write`, so a caller can pass a function that only collects them.
         """
         directory = self._directory
         written, notes = read_record(directory) or {**self._first}, list[str]()
@@ -115,7 +116,7 @@ class Texts:
 
 
 def _key(name: str, cluster: Description) -> str:
-    """A machine's folder is renamed when it moves, so the record has its id."""
+    """Return a file's key in the record. It has the machine's id, since a machine's folder is renamed when it moves."""
     folder, _, file = name.partition("/")
     return next((f"{each.id}/{file}" for each in cluster.members if each.name == folder), name)
 
@@ -158,7 +159,11 @@ def _replace_script(path: Path, text: str, digest: str, write: Write) -> Iterato
 
 
 def _update(path: Path, text: str, base: str, former: str, write: Write) -> Iterator[str]:
-    """`base` differs from `former` by a newer template, and that from `text` by the description. Yields notes."""
+    """Merge the operator's edits into the new text, write the file, and yield notes for the user.
+
+    `base` is the text as it was last generated. `former` is generated from the present template and the former
+    description, and `text` from the present template and the new description.
+    """
     generated, line, own = read_text(path).partition(f"{machines.OWN_SETTINGS}\n")
     edited, merged = generated + line, text
     if edited not in (base, text):
@@ -179,7 +184,10 @@ def _update(path: Path, text: str, base: str, former: str, write: Write) -> Iter
 
 
 def _merged(path: Path, base: str, edited: str, text: str, edit_wins: bool) -> tuple[str, bool]:
-    """Also returns whether there was a conflict."""
+    """Merge the operator's changes (`edited`) and ours (`text`).
+
+    Returns the result, and whether there was a conflict.
+    """
     if text == base:
         return edited, False
     new = _without_keys(text, _keys(edited) - _keys(base)) if base else text
@@ -188,7 +196,8 @@ def _merged(path: Path, base: str, edited: str, text: str, edit_wins: bool) -> t
     def is_sound(merged: str) -> bool:
         return path.suffix != ".yaml" or is_sound_yaml(merged, edited, new)
 
-    # Our changes are independent of each other, but the operator's may not be.
+    # Our changes are independent of each other, so single ones may be left out to keep the YAML valid. The operator's
+    # changes may depend on each other.
     merged, has_conflict = merge(base, preferred, other, is_sound if edit_wins else None)
     if not base or not is_sound(merged):
         return preferred, True
@@ -196,7 +205,7 @@ def _merged(path: Path, base: str, edited: str, text: str, edit_wins: bool) -> t
 
 
 def _keys(text: str) -> set[str]:
-    """Those of a unit, a file of variables or a pod's environment, in any spelling."""
+    """Return the names of the settings in a unit, a file of variables or a pod's environment."""
     return {
         *re.findall(r"(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=", text),
         *re.findall(r"""(?m)^[^#\n]*\bname: +["']?(RAFTKV_\w+)""", text),
@@ -204,13 +213,19 @@ def _keys(text: str) -> set[str]:
 
 
 def _without_keys(text: str, keys: set[str]) -> str:
-    """A new line of ours must not override a setting that the operator has added. But a move changes whom to join."""
+    """Remove the generated settings with these names, so that they do not override those that the operator has added.
+
+    RAFTKV_JOIN is never removed, because a move changes the addresses in it.
+    """
     keys = keys - {"RAFTKV_JOIN"}
     return _GENERATED_SETTING.sub(lambda found: "" if (found[1] or found[2]) in keys else found[0], text)
 
 
 def _edited_keys(path: Path, generated: str) -> set[str]:
-    """Those that the operator has set among the generated lines, where a common setting would override them."""
+    """Return the names of the settings that the operator has added or changed in the generated part of node.env.
+
+    A setting from common.env would override them there.
+    """
     found = assignments(read_text(path).partition(machines.OWN_SETTINGS)[0])
     return {key for key, _ in found - assignments(generated)}
 
@@ -221,6 +236,9 @@ def _without_common(text: str, keys: set[str]) -> str:
 
 
 def _added_variables(manifest: str, base: str) -> set[str]:
-    """Those that the operator has added to a pod. After an interrupted command, `base` also lacks some of ours."""
+    """Return the names of the variables that the operator has added to a pod.
+
+    Variables from common.env never count, although `base` may lack some of them after an interrupted command.
+    """
     ours = kubernetes.common_in(manifest).keys()
     return kubernetes.variables_in(manifest).keys() - kubernetes.variables_in(base).keys() - ours

@@ -21,7 +21,7 @@ EMPTY_COMMON_OF_PODS: Final = """\
 # `raftkv setup` copies them into the manifests, where your own edits take precedence.
 """
 PEER_LISTS: Final = ("RAFTKV_MEMBERS", "RAFTKV_JOIN")
-"""A node has one of these, and needs it only at its start."""
+"""The settings that list a node's peers. A node has one of them, and needs it only at its start."""
 _ASSIGNMENT: Final = re.compile(r"(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=[ \t]*(.*?)[ \t]*$", re.ASCII)
 
 
@@ -78,7 +78,8 @@ def mistaken_settings(
 
     def mistakes(text: str) -> Iterator[str]:
         for key, value in dict(_ASSIGNMENT.findall(text)).items():
-            if cluster.form == "compose":  # unlike systemd, it has comments after values, and expands variables
+            # Unlike systemd, Compose allows comments after values, and expands variables.
+            if cluster.form == "compose":
                 value = value.partition(" #")[0].rstrip()
                 if "$" in value:
                     continue

@@ -28,7 +28,7 @@ class Environment(NamedTuple):
 
     path: str
     python: Python | None
-    """None if its raftkv-node does not run."""
+    """The environment's interpreter; None if its raftkv-node does not run."""
     projects: Mapping[str, Sequence[str]]
     """The version and the content digest of each installed project."""
 
@@ -43,7 +43,7 @@ class Environment(NamedTuple):
         return self.projects.get(RAFTKV, [""])[0]
 
     def differences(self, package: Package) -> dict[str, str]:
-        """Describe each installed project that the package would replace. Wheels that it does not use do not count."""
+        """Describe each installed project that the package would replace. Wheels of other projects are ignored."""
         found = {}
         for project, wheel in package.preferred_wheels().items():
             version, digest = self.projects.get(project, ("", wheel.digest))
@@ -52,11 +52,12 @@ class Environment(NamedTuple):
         return found
 
     def provides(self, package: Package) -> bool:
-        """Return whether it runs, and has the contents of those wheels that fit its Python."""
+        """Return whether the environment works, and contains the package's wheels for its Python."""
         if self.python is None or self.version != package.version:
             return False
         usable = package.for_python(self.python)
-        # If it was built from these very wheels, a difference means that a requirement made pip take an older one.
+        # An environment that was built from exactly these wheels always counts. It can differ from them only because a
+        # requirement made pip choose an older wheel.
         is_built_from_them = self.name.partition("_")[0] == usable.name
         return RAFTKV in usable.preferred_wheels() and (is_built_from_them or not self.differences(usable))
 
@@ -65,10 +66,10 @@ class Target(NamedTuple):
     """The environment from which a machine should run its node."""
 
     name: str
-    """Empty if the machine keeps an installation by hand."""
+    """The environment's name; empty if the machine keeps an installation that was made by hand."""
     version: str
     python: Python | None = None
-    """The interpreter with which it is built, unless it exists."""
+    """The interpreter with which to build the environment, if it does not exist yet."""
     changes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     is_repair: bool = False
@@ -76,7 +77,10 @@ class Target(NamedTuple):
 
 
 def choose_environment(package: Package, facts: Mapping[str, str]) -> Target:
-    """Choose by the facts of the agent's `inspect`. Raises Failed if the machine has no Python that the wheels fit."""
+    """Choose a machine's environment from the facts that the agent's `inspect` has reported.
+
+    Raises Failed if the machine has no Python that the wheels fit.
+    """
     report = json.loads(facts.get("inspection", "{}"))
     pythons = [Python(**each) for each in report.get("pythons", ())]
     environments = [
@@ -92,7 +96,8 @@ def choose_environment(package: Package, facts: Mapping[str, str]) -> Target:
     try:
         python = _best_python(package, pythons, facts.get("installer", ""))
     except Failed:
-        # Wheels that were gathered to repair one machine must not be refused because of the others.
+        # The wheels may have been built to repair another machine. If this one already runs the same raftkv, it keeps
+        # its installation, and the command does not fail.
         if current is None or current.python is None or current.version != package.version:
             raise
         if RAFTKV in current.differences(package.for_python(current.python)):
@@ -107,7 +112,10 @@ def choose_environment(package: Package, facts: Mapping[str, str]) -> Target:
 
 
 def _best_python(package: Package, pythons: Sequence[Python], installer: str) -> Python:
-    """Return the one that most wheels fit. Among equals, the machine lists the node's own first, then the system's."""
+    """Return the interpreter that the most wheels fit.
+
+    In a tie the first one wins. The machine lists the node's own interpreter first, and then the system's.
+    """
     usable = [each for each in pythons if each.minor >= _OLDEST_MINOR and each.has_venv]
     if not usable:
         found = ", ".join(dict.fromkeys(f"3.{each.minor}{' without venv' * (not each.has_venv)}" for each in pythons))

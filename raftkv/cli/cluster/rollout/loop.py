@@ -14,7 +14,7 @@ from raftkv.cli.program import Failed
 _SETTLE_S: Final = 20.0
 """How long the members get after a step to elect a leader, or to read new certificates."""
 _LEASE_MARGIN: Final = 1.25
-"""A member lengthens its promise by the assumed drift of the clocks."""
+"""The factor by which the wait for a lease is extended, since a member adds the assumed clock drift to the lease."""
 _DISRUPTIVE: Final = (Action.START, Action.RESTART, Action.ADD, Action.REMOVE, Action.REVOKE, Action.UNINSTALL)
 
 
@@ -25,7 +25,7 @@ class Site(Protocol):
         """Ask the machines and the members for their present state."""
 
     def begin(self) -> None:
-        """Lock the machines. From now on, one whose lock is not held counts as unreachable."""
+        """Lock the machines. From now on, a machine whose lock is not held counts as unreachable."""
 
     def take(self, step: Step) -> None:
         """Carry out a step, and wait until it is complete."""
@@ -99,7 +99,10 @@ class Rollout:
             self._last_start = self._site.time()
 
     def _rest_of_lease(self) -> float:
-        """A restarted member assumes that it has just granted a lease, which would delay the next leader."""
+        """Return the seconds until the lease of the most recently started member expires.
+
+        A restarted member assumes that it has just granted a lease, which would delay the next leader.
+        """
         return self._last_start + self._lease_s * _LEASE_MARGIN - self._site.time()
 
     def _plan(self) -> Plan:

@@ -1,4 +1,4 @@
-"""Adds to the observed state what the members report."""
+"""Adds the members' reports to the observed state."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftkv.doctor.view import ExaminedCluster, look
 
 
 def with_members(now: ObservedState, admin: Path) -> ObservedState:
-    """Ask the members, and return the state with the leader, the membership and the endangered clients."""
+    """Ask the members, and return the state with the leader, the membership and the clients that may be locked out."""
     try:
         with Client(profile=admin) as client:
             committed = max(row.commit_index for row in client.status())
@@ -48,7 +48,7 @@ def with_members(now: ObservedState, admin: Path) -> ObservedState:
             is_learner=each.is_learner,
             is_up=each.id in up,
             has_vote=not each.is_wiped and each.id not in wiped,
-            # `committed` is at least a second older than the responses.
+            # `committed` was read at least a second before these responses.
             has_backlog=each.id not in replies or replies[each.id].applied_index < committed,
             version=replies[each.id].version if each.id in replies else "",
         )
@@ -67,11 +67,12 @@ def lockouts(
 ) -> Iterator[str]:
     """Yield a warning for each recent client that the folder's certificates would lock out.
 
-    `cas` are the folder's, the latest last. A client's certificate also stands for the CAs that it trusts.
+    `cas` are the folder's CAs, the latest last. The members do not know which CAs a client trusts, so this is inferred
+    from the CA of the client's certificate.
     """
     removed = {each.holder for each in cluster.removed}
     revoked = {int(each.serial, 16) for each in cluster.issued if each.revoked_at or each.holder in removed}
-    # These get their new files in the same step.
+    # The machines' own certificates need no warning, since the same step installs their new files.
     holders = {each.holder for each in cluster.members}
     of_machines = {int(each.serial, 16) for each in cluster.issued if each.holder in holders}
     # A removed machine is meant to lose its access, but a copy of its profile elsewhere may have been forgotten.

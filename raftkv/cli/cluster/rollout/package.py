@@ -25,7 +25,7 @@ class Python(NamedTuple):
     abi: str
     machine: str
     glibc: str
-    """The version; empty with another C library."""
+    """The version of glibc; empty with another C library."""
     has_venv: bool
 
     def __str__(self) -> str:
@@ -85,7 +85,7 @@ class Package(NamedTuple):
         return {each.project: each for each in sorted(self.wheels, key=rank)}
 
     def misfits(self, python: Python) -> list[Wheel]:
-        """Return a wheel of each project that has none for this interpreter."""
+        """Return one wheel for each project that has no wheel for this interpreter."""
         fitting = self.for_python(python).preferred_wheels()
         return [wheel for project, wheel in sorted(self.preferred_wheels().items()) if project not in fitting]
 

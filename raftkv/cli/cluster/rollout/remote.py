@@ -19,17 +19,19 @@ from raftkv.cli.cluster.ssh.root_shell import RootShell, SudoPasswords
 from raftkv.cli.program import Failed
 from raftkv.protocol.addresses import is_loopback
 
-# The keys stay in memory, in /run. A step that has begun writes to a file, so a lost connection can't interrupt it.
+# Unpacks the files from standard input into /run, so that the keys stay in memory, and runs the agent. The agent's
+# output goes to a file first, so a lost connection cannot interrupt a step that has begun.
 _RUN_AGENT: Final = (
     'trap "" HUP INT; trap : TERM; d=$(mktemp -d /run/raftkv-apply-XXXXXX) || exit; '
     '{ tar -xmoC "$d" && sh "$d/agent.sh" "$@" </dev/null; } >"$d/output" 2>&1; '
     's=$?; exec <"$d/output"; rm -rf "$d"; cat; exit $s'
 )
 _FILE_CONTENTS: Final = re.compile(r"^(fact (?:installed|running):\S+) .*")
-"""The settings may have secrets, and people paste the output of --verbose into bug reports."""
+"""Matches the contents of settings files in the agent's output, which --verbose hides. The settings may have secrets,
+and people paste that output into bug reports."""
 _LEFT_OUT: Final = r"\1 (contents not shown)"
 _HEARTBEAT_S: Final = 5
-# The lock ends with the connection, or after half a minute without a heartbeat.
+# Holds the machine's lock until the connection ends, or until no heartbeat has arrived for half a minute.
 _HOLD_LOCK: Final = (
     'umask 077; exec 9>"/run/raftkv-apply-$1.lock"; flock -w 2 9 || { echo raftkv-busy; exit; }; echo raftkv-locked; '
     'while [ -n "$(timeout --foreground 30 head -c 1)" ]; do :; done'
@@ -51,7 +53,10 @@ class Remote:
         return self._shell.connection
 
     def run(self, files: Mapping[str, bytes], *arguments: str) -> str:
-        """Send the files, and run the agent beside them. Returns its output, or raises Failed with that."""
+        """Send the files, and run the agent in their directory.
+
+        Returns its output, or raises Failed with the output.
+        """
         name = self._machine.name
         self._trace(f"{name}$ agent.sh {shlex.join(arguments)}")
         with self._shell.start(_RUN_AGENT, *arguments) as process:

@@ -130,7 +130,7 @@ def _difference(name: str, old: bytes, new: bytes) -> list[str]:
 
 
 def _for_node(name: str, files: Files) -> object:
-    """The part of the file that a running node depends on."""
+    """Return the part of a settings file that a running node depends on."""
     if name == "compose.yaml":
         return node_service(files.get(name, b""))
     return [line for line in effective_lines(files.get(name, b"")) if line.partition("=")[0] not in PEER_LISTS]

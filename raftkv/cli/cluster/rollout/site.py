@@ -90,7 +90,10 @@ class SshSite:
         self._latest: ObservedState | None = None
 
     def _read_folder(self) -> None:
-        """As it is once its texts are up to date. Edits during the run are left to the next one."""
+        """Read the folder as it will be once its generated files are updated, without changing it.
+
+        Edits that the operator makes during the run are left to the next run.
+        """
         directory, updated = self._directory, dict[Path, bytes]()
 
         def keep(path: Path, content: bytes, mode: int = 0) -> None:
@@ -191,7 +194,10 @@ class SshSite:
         return bool(problems)
 
     def _unrevoked(self) -> frozenset[int]:
-        """By the lists, since an interrupted revocation may have reached only the description."""
+        """Return the ids of the removed machines whose certificates are not all revoked.
+
+        This reads the revocation lists, since an interrupted revocation may have changed only the description.
+        """
         cluster, holders = self._cluster, set[str]()
         for machine in cluster.members:
             paths = (self._directory / machine.name / name for name in REVOCATION_LISTS.values())
@@ -201,7 +207,8 @@ class SshSite:
 
     def begin(self) -> None:
         """Lock the reachable machines, and update the folder's generated files."""
-        for machine, remote in self._remotes.items():  # in the order of their ids, so one of two runs gets all
+        # Lock in the order of the ids, so that one of two concurrent runs gets all locks.
+        for machine, remote in self._remotes.items():
             if machine.id not in self._unreachable:
                 remote.lock()
         self._has_begun = True
@@ -252,7 +259,10 @@ class SshSite:
                     self._say(f"    {line}")
 
     def _await_vote(self, client: Client, machine: Machine) -> None:
-        """It gives up when the member stops catching up. The next plan then says what that leaves undone."""
+        """Wait until the member is a voter, or has made no progress for the timeout.
+
+        The timeout is not an error here: the next plan reports what could not be done.
+        """
         least, deadline = math.inf, math.inf
         while self.time() < deadline:
             if any(each.id == machine.id and not (each.is_learner or each.is_wiped) for each in client.members()):
@@ -267,7 +277,8 @@ class SshSite:
         before, timeout_s = with_inventory(self._admin, self._cluster), self._options.timeout_s
         members, deadline = Members(self._admin, before, timeout_s), self.time() + timeout_s
         while why := members.why_not_gone([machine])[machine]:
-            if why != STILL_A_MEMBER or self.time() >= deadline:  # else its removal is not committed yet
+            # STILL_A_MEMBER is retried, since the removal may not be committed yet.
+            if why != STILL_A_MEMBER or self.time() >= deadline:
                 raise Failed(why)
             self.sleep(0.5)
         agreed = self._files
@@ -280,13 +291,15 @@ class SshSite:
             self._files[each] = {**self._files[each], **{name: files[name] for name in edited}}
 
     def finish(self) -> None:
-        """Record the settings, which may have been installed by hand, and the removed machines that need no more."""
+        """Save the history: the settings, which may have been installed by hand, and the removed machines that need no
+        further step."""
         now = self._latest
         for each in self._cluster.removed:
             if now and now.leader and each.id not in {*now.members, *now.machines, *now.unrevoked}:
                 if each.id in now.unreachable:
                     self._say(f"{each.name} can't be reached. If it returns, run `raftkv-machine uninstall` there.")
-                if now.reached:  # else the fault may lie here, as with a wrong --ssh-user
+                # If no machine was reached, the fault may be on this computer, such as a wrong --ssh-user.
+                if now.reached:
                     self._history.retired.add(each.id)
         self._history.save()
 

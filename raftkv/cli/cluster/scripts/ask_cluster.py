@@ -28,12 +28,13 @@ class Survey(NamedTuple):
     serves: bool
     is_member: bool
     applied: int
-    """By this member."""
+    """This member's applied index."""
     committed: int
     is_needed: bool
     """Whether the cluster serves now, but would not without this member."""
     awaited: str
-    """If so, the ids of the voters with which it would. With one or two voters there are none."""
+    """If this member is needed: the ids of the absent voters whose return would let the cluster serve without it. A
+    cluster of one or two voters has none."""
 
     def __str__(self) -> str:
         return " ".join(str(each).lower() for each in self)
@@ -55,7 +56,7 @@ def restart_risk(member: int, voters: Set[int], voting: Set[int]) -> RestartRisk
 
 
 def survey(own_id: int, statuses: Sequence[Row], members: Sequence[Row]) -> Survey:
-    """Summarize the responses to STATUS and MEMBERS. Without the second, all members count as voters."""
+    """Summarize the responses to STATUS and MEMBERS. If `members` is empty, all members count as voters."""
     leader = next((row for row in statuses if row["serving"]), None)
     own = next((row for row in statuses if row["id"] == own_id), None)
     voters = {row["id"] for row in members or statuses if not row.get("is_learner")}
@@ -78,7 +79,10 @@ def _votes(status: Row) -> bool:
 
 
 def _ask(command: str) -> list[Row]:
-    """Empty if the command fails. The client must not take the node's settings for its own."""
+    """Run a command of the client, and return its rows, or an empty list if it fails.
+
+    The RAFTKV_ variables are removed, since the client would take the node's settings for its own.
+    """
     words = [sys.executable, "-m", "raftkv", "--profile", PROFILE, "--json", "--timeout", str(TIMEOUT_S), command]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
     try:
@@ -105,7 +109,7 @@ def refusing_address(environment: Mapping[str, str]) -> str:
             except ConnectionRefusedError:
                 return address
             except OSError:
-                continue  # silence proves nothing
+                continue  # only a refusal proves that nothing listens there
     return ""
 
 

@@ -90,7 +90,7 @@ def main(words: list[str]) -> None:
     try:
         environments = [_describe_environment(Path(each)) for each in dict.fromkeys(words[:split])]
         pythons = [*filter(None, map(_describe_python, dict.fromkeys(words[split + 1 :])))]
-    except subprocess.TimeoutExpired as error:  # which does not prove that it is broken
+    except subprocess.TimeoutExpired as error:  # a timeout does not prove that the installation is broken
         sys.exit(f"{error.cmd[0]} did not respond within {TIMEOUT_S} s; repeat this when the machine is less busy")
     print(json.dumps({"environments": environments, "pythons": pythons}))
 

@@ -29,7 +29,7 @@ from raftkv.cli.cluster.ssh.connections import (
 from raftkv.cli.program import Failed
 
 _BEGUN: Final = "raftkv-is-root"
-"""Follows whatever the login shell prints."""
+"""The line that announces that the code runs as root. Output of the login shell may precede it."""
 _PROMPT: Final = b"raftkv-sudo-prompt"
 # The quotes keep a shell that echoes its commands from printing the prompt.
 _WITH_PASSWORD: Final = '-S -p raftkv-"sudo"-prompt'
@@ -48,7 +48,10 @@ class SudoPasswords:
         self._latest = ""
 
     def attempts(self, login: str) -> Iterator[str]:
-        """Yield a password each time that sudo asks. An empty input ends this, also for all other machines."""
+        """Yield a password each time that sudo asks.
+
+        After an empty input, the user is not asked again for any machine.
+        """
         if self._latest:
             yield self._latest
         while self.can_ask and threading.current_thread() is threading.main_thread():
@@ -130,7 +133,8 @@ class RootShell:
             selector.register(process.stderr, selectors.EVENT_READ, errors)
             while selector.get_map():
                 for key, _ in selector.select():
-                    key.data.extend(byte := os.read(key.fd, 1))  # the rest of the output is the caller's
+                    # Read single bytes, since the output after _BEGUN belongs to the caller.
+                    key.data.extend(byte := os.read(key.fd, 1))
                     if not byte:
                         selector.unregister(key.fileobj)
                 if output.endswith(f"{_BEGUN}\n".encode()):

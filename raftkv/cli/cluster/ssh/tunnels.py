@@ -30,9 +30,9 @@ from raftkv.rpc.sockets import connecting
 Place = tuple[str, int]
 _PROBE_S: Final = 2.0
 _START_S: Final = 5.0
-"""Added to the caller's timeout, which does not allow for starting a process."""
+"""The time for starting ssh. It is added to the caller's timeout, which does not allow for that."""
 _IS_OPEN: Final = b"master session id"
-"""`ssh -v -W` prints this when the server has connected. It gives no other sign of that."""
+"""The text that `ssh -v -W` prints when the server has connected. There is no other sign that a tunnel is open."""
 _TRANSPORT: Final = "RAFTKV_TRANSPORT"
 
 
@@ -45,7 +45,7 @@ class Tunnels:
         self._warn = warn
         self._direct: set[Place] = set()
         self._forbidden: set[tuple[Connection, Place]] = set()
-        """For each destination, since PermitOpen may allow one port and forbid another."""
+        """The tunnels that a server has forbidden, by destination: PermitOpen may allow one port and forbid another."""
         self.is_used = False
         """Whether any connection has gone through ssh."""
         self._former_dialer = stream.connect, stream.route
@@ -64,10 +64,11 @@ class Tunnels:
         if is_loopback(_address(place)):
             return connecting.connect(place, seconds)
         if place in self._direct or (self._direct and place not in self._machines):
-            with suppress(OSError):  # a firewall that rejects connections looks like a stopped node
+            # Fall back to a tunnel, since a firewall that rejects connections looks like a stopped node.
+            with suppress(OSError):
                 return connecting.connect(place, seconds)
         own = self._machines.get(place)
-        # The machines reach each other's port for clients, so any can stand in for one whose ssh is down.
+        # The machines can reach each other's client ports, so any of them can forward to one whose ssh is down.
         for connection in dict.fromkeys([own, *self._machines.values()]):
             if connection and (connection, place) not in self._forbidden and connection.reopen_if_lost():
                 try:
@@ -85,7 +86,8 @@ class Tunnels:
     def _connect_through(self, connection: Connection, place: Place, seconds: float) -> socket.socket:
         tunnel = None
         if connection is self._machines.get(place) and not is_numeric(_address(place)):
-            # A node with a name listens on all addresses by default. Behind NAT, it may not reach that name itself.
+            # Try loopback first. A node with a host name listens on all addresses by default, and behind NAT its
+            # machine may not reach its own name.
             with suppress(ConnectionRefusedError):
                 tunnel = _open_tunnel(connection, ("127.0.0.1", place[1]), seconds)
         tunnel = tunnel or _open_tunnel(connection, place, seconds)
@@ -95,7 +97,8 @@ class Tunnels:
     def _note_prohibition(self, connection: Connection, place: Place) -> None:
         is_new = (connection, place) not in self._forbidden
         self._forbidden.add((connection, place))
-        # The client also tries the member address of a new member, until that has advertised its address for clients.
+        # Warn only about a machine's own client port. The client also tries a new member's peer address, until that
+        # member has advertised its client address.
         if is_new and connection is self._machines.get(place) and place not in self._direct:
             self._warn(
                 f"the ssh server of {connection.host} forbids TCP forwarding; allow it (AllowTcpForwarding, "
@@ -154,13 +157,16 @@ def _responds(place: Place) -> bool:
 
 
 def _open_tunnel(connection: Connection, place: Place, seconds: float) -> socket.socket:
-    """Raises PermissionError if the server forbids forwarding, and another OSError if it cannot connect."""
+    """Return a socket that ssh connects to `place`.
+
+    Raises PermissionError if the server forbids forwarding, and another OSError if it cannot connect.
+    """
     earlier, is_open = len(connection.log()), Future[bool]()
     near, far = _tcp_pair()
     with far, ExitStack() as on_failure:
         on_failure.enter_context(near)
         try:
-            # In its own session, since Ctrl-C at the client's prompt must not end it.
+            # ssh runs in its own session, since Ctrl-C at the client's prompt must not end it.
             words = connection.tunnel_command(*place)
             process = spawn(words, stdin=far, stdout=far, stderr=subprocess.PIPE, start_new_session=True)
         except Failed as error:
@@ -186,7 +192,7 @@ def _watch(process: subprocess.Popen[bytes], is_open: Future[bool]) -> None:
 
 
 def _tcp_pair() -> tuple[socket.socket, socket.socket]:
-    """Like `socket.socketpair`, but the client's streams can set their TCP options on these."""
+    """Return two connected TCP sockets. Unlike those of `socket.socketpair`, they accept the client's TCP options."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         near = socket.create_connection(server.getsockname())
         while True:
