@@ -19,7 +19,7 @@ from raftkv.wire import raft_pb2 as wire
 _LONG_MS: Final = 60_000
 _MANY_ATTEMPTS: Final = 5
 _COUNTED_HOLDS: Final = 100
-"""A leader lists at most so many holds of a queue."""
+"""The most holds of one queue that a leader lists."""
 _IF_HUNG: Final = "If that is unusually long, inspect this process, and stop it if it hangs"
 _IF_UNREACHABLE: Final = (
     "If you cannot stop it, release this hold, although the process may then run concurrently with the next holder"
@@ -121,7 +121,7 @@ def _advice_for_job(view: ExaminedCluster, queue: bytes, hold: wire.Hold) -> str
         )
         return _with_release(view, hold, advice, "To give the prefetched task to another worker", queue, hold.name)
     if hold.task.name:
-        is_of_django = hold.task.id.encode() == hold.name  # Celery's jobs have ids of their own
+        is_of_django = hold.task.id.encode() == hold.name  # a Django task has its job's id, but a Celery task does not
         remedy = _KILL_WORKER if is_of_django else f"{_KILL_WORKER}. {_TERMINATE}"
         advice = (
             f"If that is unusually long, look for the task in the worker's log. If it hangs, {remedy}. "
@@ -147,7 +147,7 @@ def _held_locks(view: ExaminedCluster, holds: Sequence[wire.Hold]) -> Iterator[F
 
 
 def _with_release(view: ExaminedCluster, hold: wire.Hold, advice: str, purpose: str, *names: bytes) -> str:
-    if not hold.token:  # a leader of 1.5.0 does not say which hold it is
+    if not hold.token:  # a leader of 1.5.0 reports no token, which RELEASE needs
         return advice
     command = f"release --lease {hold.lease:x} --token {hold.token}"
     return with_command(f"{advice} {purpose}", view.client, command, *names)

@@ -11,11 +11,11 @@ from raftkv.protocol.operations import MAX_PROCESS_BYTES
 from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
-    from raftkv.client.client import Client  # which a node does not need
+    from raftkv.client.client import Client  # a node uses this module, but does not need the client
 
 
 def read_queues(client: Client, name: bytes = b"", holds: int = 1) -> Sequence[wire.QueuesResponse.Queue]:
-    """The arguments are as in `QueuesRequest`."""
+    """Return the queue `name`, or all queues that the caller may read, each with at most `holds` of its holds."""
     return run_on_store(client, lambda store: store.queues(name, holds))
 
 

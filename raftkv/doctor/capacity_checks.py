@@ -14,7 +14,7 @@ _FULL: Final = 0.8
 
 
 def check_admission(view: ExaminedCluster) -> Iterator[Finding]:
-    """Members that have no connection left for DOCTOR either."""
+    """Report members that are at a limit, and therefore refuse DOCTOR's own connection."""
     for member in view.silent:
         if name := AT_LIMIT.get(member.failure.kind):
             problem = f"{member.name} runs, but refuses new clients: {member.error}"

@@ -1,4 +1,4 @@
-"""Checks that no certificate is about to expire, and that the members use the files that they should."""
+"""Checks that no certificate is about to expire, and that the members use their current TLS files."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _check_recent_clients(view: ExaminedCluster) -> Iterator[Finding]:
     )
     if any(member.reply.certificates.clients for member in view.responding):
         if not (near := _expiring_clients(view)):
-            return  # another member has seen its renewal
+            return  # another member has seen the renewed certificate
         days = near[0][0]
         problem = f"clients' certificates: {some([f'{client} {_expires(left)}' for left, client in near])}"
         advice = (
@@ -91,7 +91,10 @@ def _expiring_clients(view: ExaminedCluster) -> list[tuple[float, str]]:
 
 
 def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
-    """The members don't know a client that runs rarely, or whose certificate expired before they started."""
+    """Check the expiry of the client certificates in local files.
+
+    The members do not know a client that runs rarely, or whose certificate expired before they started.
+    """
     files = [profile / PROFILE_CERT for profile in other_profiles(view)]
     if view.client is not None and not any(member.reply.certificates.clients for member in view.responding):
         files += filter(None, [cluster_of(view.client).access.arguments.get("cert")])
@@ -136,7 +139,10 @@ def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Fin
 
 
 def check_lockouts(view: ExaminedCluster) -> Iterator[Finding]:
-    """For `--production`. Anyone can make a handshake fail, so that is only a notice."""
+    """Report profiles that a member would refuse, and recent failed handshakes. Only `--production` runs this check.
+
+    A failed handshake is only a notice, since anyone can cause one.
+    """
     profiles = other_profiles(view)
     found: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
     for member in view.responding:

@@ -1,4 +1,4 @@
-"""Asks the members for their certificates, CAs, revocation lists and recent clients. Only an administrator may."""
+"""Asks the members for their certificates, CAs, revocation lists and recent clients. Needs an administrator."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ class TlsInUse:
     certificate: x509.Certificate
     cas: Sequence[x509.Certificate]
     revoked: frozenset[int] | None
-    """Serial numbers; None: the node was started without a list."""
+    """The revoked serial numbers; None if the node was started without a revocation list."""
     crl_file: str = ""
     refused: Sequence[str] = ()
-    """Why the node does not use newer files."""
+    """The reasons why the node has refused newer TLS files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class MemberCertificates:
 
 
 def ask_members(client: Client) -> list[MemberCertificates]:
-    """Takes about a second, and needs no leader."""
+    """Return each member's report of its certificates. Takes about a second, and needs no leader."""
     return [*map(reported_by, look(client).members)]
 
 
@@ -90,8 +90,10 @@ def load_certificates(encoded: Iterable[bytes]) -> list[x509.Certificate]:
 
 
 def recent_clients(members: Iterable[MemberCertificates]) -> list[SeenClient]:
-    """The clients of all members, each certificate once for each host. A member may remember a certificate whose
-    successor only another member has seen since; that one is left out."""
+    """Return the recent clients of all members, with each certificate once per host.
+
+    A certificate is left out if any member has since seen the same client with a newer one.
+    """
     by_client: defaultdict[tuple[str, str], list[SeenClient]] = defaultdict(list)
     everywhere = (client for member in members for client in member.clients)
     for seen in sorted(everywhere, key=lambda each: (not each.is_connected, each.idle_s)):
@@ -105,11 +107,15 @@ def recent_clients(members: Iterable[MemberCertificates]) -> list[SeenClient]:
 
 
 def _replaces(new: SeenClient, old: SeenClient) -> bool:
-    """An open connection is not enough: a job on the same host may have presented the old certificate since."""
+    """Return whether the client has replaced its `old` certificate by the `new` one.
+
+    The new handshake must be later than the last use of the old certificate. An open connection with the new one is not
+    enough, since another job on the same host may have presented the old one since.
+    """
     is_later = new.certificate.not_valid_before_utc >= old.certificate.not_valid_before_utc
     return new is not old and is_later and not old.is_connected and new.handshake_age_s < old.idle_s
 
 
 def is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
-    """By the signature, since a CA and its successor may have the same name."""
+    """Return whether the CA has signed the certificate. Names prove nothing: a CA's successor may have the same."""
     return is_signed_by(certificate.public_bytes(Encoding.DER), ca.public_bytes(Encoding.DER))

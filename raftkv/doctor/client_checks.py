@@ -1,4 +1,4 @@
-"""Checks whether programs lack rights."""
+"""Checks whether the members have denied requests because a client lacks a permission."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftkv.doctor.view import ExaminedCluster
 
 
 def check_denials(view: ExaminedCluster) -> list[Finding]:
-    """Report each program that was denied once, however many of its processes were."""
+    """Report one finding for each program that was denied access, however many of its processes were denied."""
     rows = merge_clients(member.reply.load for member in view.responding)
     mend = "Correct the program's key prefix or its login, or grant its user the missing permission."
     return first_few(Finding.of("denied", line, mend) for line in describe_denials(rows))

@@ -44,7 +44,7 @@ class ProgramRow(NamedTuple):
     response_bytes: float
     process_count: int
     processes: list[ClientRow]
-    """The busiest of them."""
+    """The program's busiest processes."""
 
 
 def merge_clients(loads: Iterable[wire.Load]) -> list[ClientRow]:
@@ -70,7 +70,7 @@ def merge_programs(rows: Iterable[ClientRow], listed: int) -> list[ProgramRow]:
 
 
 def describe_denials(rows: Iterable[ClientRow]) -> list[str]:
-    """Return a line for each program that has lacked a right. The most recent denial comes first."""
+    """Return a line for each program that was denied access. The most recent denial comes first."""
     denied = sorted((row for row in rows if row.denied), key=lambda row: row.denied_age)
     lines = []
     for program, group in _by_program(denied).items():

@@ -17,9 +17,10 @@ from raftkv.protocol.shell import HOSTS_FILE
 from raftkv.protocol.versions import TOO_OLD, is_too_old, refuses_old_peers
 
 _BEHIND: Final = 1000
-"""The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
+"""The replication lag, in entries, above which a member is reported. Normally, a member lacks only the entries of the
+last few milliseconds."""
 _BACKLOG_S: Final = 2.0
-"""Under full load, shorter backlogs come and go."""
+"""The apply backlog above which a member is reported. Under full load, shorter backlogs come and go."""
 _CLOCK_DIFFERENCE_S: Final = 1.0
 _REPLACE: Final = ' If it is permanently lost, see "Replace a member" in the manual.'
 _MAY_SERVE: Final = (
@@ -29,7 +30,7 @@ _IF_LOST: Final = ' If they are permanently lost, see "Loss of a majority" in th
 
 
 def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
-    """Members with FOUNDING = init that serve no application yet."""
+    """Report a cluster with FOUNDING = init that serves no applications, because `raftkv init` has not completed."""
     if _awaits_init(view):
         silent = [member for member in view.silent if member.failure.kind is not Cause.AWAITS_USERS]
         problem = f"each member that responds {AWAITS_INIT if view.responding else AWAITS_USERS}"
@@ -53,7 +54,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     """Whether a majority responds, and whether there would still be one if another member failed."""
     full = [
         member for member in view.silent if member.failure.kind in AT_LIMIT
-    ]  # they run, as `check_admission` reports
+    ]  # these members run, and `check_admission` reports them
     if _awaits_init(view) or (full and not view.responding):
         return
     if view.only_removed:
@@ -68,7 +69,8 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         else:
             yield Finding.of("no_majority", f"no member responds: {tried}", advice)
         return
-    if view.hidden_leader is not None:  # it has a majority, and only it knows which members are down
+    # That leader has a majority, and only it knows which members are down.
+    if view.hidden_leader is not None:
         return
     voters, running = view.voters, [*view.out_of_reach, *full]
     down = [member for member in view.silent if member not in running]
@@ -127,13 +129,13 @@ def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
             "That is normal behind a port-forward or a load balancer. Otherwise check the firewall and the addresses "
             "that the members advertise (CLIENT_ADVERTISE)."
         )
-        level = WARNING if fix or view.client is None else NOTICE  # without a client, this program is a member
+        level = WARNING if fix or view.client is None else NOTICE  # without a client, a node runs these checks
         ids = sorted(member.id for member in (*relayed, *hidden))
         yield Finding.of("out_of_reach", f"this program {', and '.join(facts)}", fix or advice, ids, level=level)
 
 
 def _last_resort(view: ExaminedCluster) -> str:
-    """A member's directory is newer than any backup."""
+    """Return the advice for a lost majority. It prefers a surviving member's data, which is newer than any backup."""
     holders = [m.name for m in view.responding if m not in view.wiped and m.reply.last_log_index]
     if not holders:
         return "restore a backup"
@@ -141,7 +143,10 @@ def _last_resort(view: ExaminedCluster) -> str:
 
 
 def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str:
-    """What to do about members that do not respond. Only a cluster with a majority can replace one."""
+    """Return the advice for members that do not respond.
+
+    `if_gone` covers a permanent loss. Its default, to replace the member, suits only a cluster that has a majority.
+    """
     causes = {member.failure.kind for member in silent}
     if advice := next((member.failure.advice for member in silent if member.failure.advice), ""):
         return sentence(advice)
@@ -161,7 +166,7 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
         return
     voters = view.voters
     working = [member for member in view.responding if member.id in voters and member not in view.wiped]
-    working = [member for member in working if not member.is_stalled]  # `check_stalls` reports the others
+    working = [member for member in working if not member.is_stalled]  # `check_stalls` reports stalled members
     if (waiting := view.newest).reply.lease_wait_ms:
         yield Finding.of(
             "lease_wait",
@@ -181,7 +186,7 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_disks(view: ExaminedCluster) -> Iterator[Finding]:
-    """Members that have come back with another data directory."""
+    """Report members that have come back without their data."""
     is_repairable = 2 * len(view.wiped) < len(view.voters)
     for member in view.wiped:
         advice = (
@@ -201,7 +206,10 @@ def check_disks(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
-    """Members that were moved to their ports for clients. Their former addresses may work until the next restart."""
+    """Report members whose peer address was changed to their client port.
+
+    Their former addresses may keep working until the next restart.
+    """
     for member in view.responding:
         if port := _correct_port(view, member):
             address = member.reply.examination.deployment.member_address
@@ -218,7 +226,11 @@ def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> str:
-    """As in `Deployment`. A member of 1.4.0 reports none, and is at fault if the others have two addresses."""
+    """Return the port that the member's peer address should have, or an empty text if the address is right.
+
+    A member of 1.4.0 does not report `Deployment.correct_port`. Its address counts as wrong if it equals its client
+    address, while other members have a separate peer address with another port.
+    """
     own = member.reply.examination.deployment
     if own.HasField("correct_port") or not own.has_member_port or own.member_address != member.address:
         return str(own.correct_port or "")
@@ -275,7 +287,10 @@ def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_refused_versions(view: ExaminedCluster) -> Iterator[Finding]:
-    """It comes before the findings that it explains, such as a missing leader."""
+    """Report members that are too old to form a majority with the upgraded ones.
+
+    This finding is listed before those that it explains, such as a missing leader.
+    """
     if old := _refused_as_old(view):
         problem = f"the upgraded members form no majority with {_names(old)}"
         level = WARNING if view.leader or view.hidden_leader else CRITICAL
@@ -311,7 +326,7 @@ def check_settings(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_clock_speed(view: ExaminedCluster) -> Iterator[Finding]:
-    """Reads under the leader's lease are right only if no clock's speed is wrong by more than CLOCK_DRIFT."""
+    """Report clocks whose speed differs by more than CLOCK_DRIFT allows, which makes lease reads unsafe."""
     if all(member.settings.get("LEASES") == "off" for member in view.responding):
         return
     for member, usual, difference in _deviations(view, _speed):
@@ -342,8 +357,10 @@ def check_clock_times(view: ExaminedCluster) -> Iterator[Finding]:
 def _deviations(
     view: ExaminedCluster, measure: Callable[[ExaminedMember], tuple[float, float]]
 ) -> Iterator[tuple[ExaminedMember, ExaminedMember, float]]:
-    """Compare the clocks of all members with the median one. `measure` returns a value and by how much it may be wrong.
-    Yields each member, the member with the median value, and their difference, reduced by both possible errors."""
+    """Compare the clocks of all members with the median one. `measure` returns a value and its maximum error.
+
+    Yields each member, the member with the median value, and their difference, reduced by both errors.
+    """
     measured = sorted((measure(member), member.id, member) for member in view.responding)
     if measured:
         (median, its_error), _, usual = measured[(len(measured) - 1) // 2]
@@ -353,7 +370,7 @@ def _deviations(
 
 
 def _speed(member: ExaminedMember) -> tuple[float, float]:
-    """Seconds of the member's clock for each second of this program's."""
+    """Return the speed of the member's clock relative to this process's, and the maximum error of that ratio."""
     first, second = member.clocks
     seconds = second.responded - first.responded
     unknown = (first.responded - first.asked) + (second.responded - second.asked)
@@ -362,8 +379,10 @@ def _speed(member: ExaminedMember) -> tuple[float, float]:
 
 
 def _time(member: ExaminedMember) -> tuple[float, float]:
-    """The member's time minus this program's time.monotonic, whose zero is arbitrary: only the difference between two
-    members means something."""
+    """Return the offset of the member's wall clock from this process's monotonic clock, and its maximum error.
+
+    The zero of a monotonic clock is arbitrary, so only the difference between two members' offsets has a meaning.
+    """
     clock = member.clocks[-1]
     return clock.time - (clock.asked + clock.responded) / 2, (clock.responded - clock.asked) / 2
 

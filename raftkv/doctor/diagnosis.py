@@ -1,4 +1,4 @@
-"""Makes all checks of the command DOCTOR, and sorts the findings: the most important one first."""
+"""Runs all checks of the command DOCTOR, and sorts the findings: the most important one first."""
 
 from __future__ import annotations
 
@@ -21,17 +21,19 @@ from raftkv.doctor.report import Finding, Report
 from raftkv.doctor.view import ExaminedCluster, look
 
 if TYPE_CHECKING:
-    from raftkv.client.client import Client  # which a node does not need
+    from raftkv.client.client import Client  # a node uses this module, but does not need the client
 
 
 def _check_certificates(view: ExaminedCluster) -> Iterable[Finding]:
-    from raftkv.doctor.certificate_checks import check_certificates  # here, because other commands start without it
+    # Imported here, so that other commands start faster.
+    from raftkv.doctor.certificate_checks import check_certificates
 
     return check_certificates(view)
 
 
 def _check_folder(view: ExaminedCluster) -> Iterable[Finding]:
-    from raftkv.doctor.folder_checks import check_folder  # as above
+    # Imported here, so that other commands start faster.
+    from raftkv.doctor.folder_checks import check_folder
 
     return check_folder(view)
 
@@ -79,7 +81,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     speed_checks.check_lease,
     cluster_checks.check_clock_times,
 )
-"""The most important one first. Findings of the same level are in this order."""
+"""The checks, the most important one first. Findings of the same level are reported in this order."""
 
 
 def diagnose(client: Client, production: bool = False) -> Report:
@@ -87,7 +89,8 @@ def diagnose(client: Client, production: bool = False) -> Report:
 
 
 def production_report_on(view: ExaminedCluster) -> Report:
-    from raftkv.doctor.production_checks import check_production  # here, because other commands start without it
+    # Imported here, so that other commands start faster.
+    from raftkv.doctor.production_checks import check_production
 
     report = report_on(view)
     findings = [

@@ -32,7 +32,7 @@ class Row(NamedTuple):
     level: str
     exit: Exit
     meaning: str
-    """In Markdown, with links relative to docs/operating/."""
+    """What the finding means, in Markdown, with links relative to docs/operating/."""
     other_level: str = ""
     """If a check may choose another level: which one and when, as in "critical at the limit"."""
 

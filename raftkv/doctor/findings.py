@@ -1,4 +1,4 @@
-"""Makes the checks of the command DOCTOR for a node's page."""
+"""Runs the checks of the command DOCTOR inside a node, for the node's web page."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusRequest
 
 _TIMEOUT_S: Final = 6.0
-"""Enough for the three round trips of a call with TLS on any link that a cluster works on."""
+"""The timeout of a status call. It allows for three round trips, as TLS needs, on any link that a cluster works on."""
 
 CallStatus = Callable[[int, StatusRequest, Done], Callable[[], object]]
 """Calls `Status` of the member with this id, without waiting. Returns a function that cancels the call."""
 
 
 class Findings:
-    """Safe from any thread. It does nothing between requests."""
+    """Examines the cluster when the web page asks, and does nothing between requests. Safe from any thread."""
 
     def __init__(
         self, members: Callable[[], Mapping[int, str]], call: CallStatus, cluster_id: Callable[[], bytes]
@@ -38,8 +38,11 @@ class Findings:
         self._report: Future[dict[str, Any]] | None = None
 
     def report(self) -> Future[dict[str, Any]]:
-        """The report, as JSON, after a little more than a second. Callers share an examination that is in progress, so
-        many pages cost no more than one. Raises NotApplied if the system can't start a thread."""
+        """Return a future for the report as a JSON object, which takes a little more than a second.
+
+        Callers share an examination that is in progress, so many open pages cost no more than one. Raises NotApplied if
+        the system can't start a thread.
+        """
         with self._lock:
             if self._report is None or self._report.done():
                 self._report = start(self._diagnose)

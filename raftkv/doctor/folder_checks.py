@@ -33,7 +33,10 @@ def check_folder(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def peer_addresses(view: ExaminedCluster) -> dict[int, str]:
-    """Member -> its address for members, which a status for clients lacks; empty if the leader does not tell."""
+    """Return each member's peer address by id, or an empty text where the leader does not report it.
+
+    This needs a separate call, since the status that clients get has no peer addresses.
+    """
     told: dict[int, str] = {}
     if view.client is not None and view.leader is not None:
         with suppress(Error):
@@ -43,7 +46,10 @@ def peer_addresses(view: ExaminedCluster) -> dict[int, str]:
 
 
 def differences(description: Mapping[str, Any], members: Mapping[int, str]) -> Iterator[Finding]:
-    """`description` is as in cluster.json, and `members` as `peer_addresses` returns them."""
+    """Yield a finding for each difference between the folder's machines and the cluster's members.
+
+    `description` is the parsed cluster.json, and `members` is the result of `peer_addresses`.
+    """
     machines, removed = ({each["id"]: each for each in description[key]} for key in ("members", "removed"))
     valid = {each["holder"] for each in description.get("issued", ()) if not each["revoked_at"]}
     has_pods = description["form"] == KUBERNETES

@@ -16,7 +16,7 @@ from raftkv.protocol.shortages import describe_shortage, shortage_fix
 from raftkv.protocol.units import show_bytes
 
 _LEADER_CHANGES: Final = 5
-"""Fewer leader changes per hour, on average, are not reported: a rolling restart may cause them."""
+"""The average number of leader changes per hour that is reported. A rolling restart may cause fewer."""
 _GIB: Final = 1 << 30
 
 
@@ -46,7 +46,7 @@ def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_states(view: ExaminedCluster) -> Iterator[Finding]:
-    """What the members have found when they compared their states."""
+    """Report the differences that the members have found when they compared their states."""
     differing = {int(id) for member in view.members for id in member.labelled("raftkv_peer_state_differs", "peer")}
     for id in sorted(differing):
         yield Finding.of(
@@ -106,7 +106,10 @@ def check_files(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_history(view: ExaminedCluster) -> Iterator[Finding]:
-    """Ask only the leader: to a member that has just caught up, old revisions seem young."""
+    """Report a history that its size limit has cut short.
+
+    Only the leader is checked: to a member that has just caught up, old revisions seem recent.
+    """
     leader = view.leader
     if leader is not None and leader.metric("raftkv_history_cut_short"):
         seconds, size = leader.metric("raftkv_history_seconds"), leader.metric("raftkv_history_bytes")
@@ -123,8 +126,11 @@ def check_history(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
-    """The disk needs space for the growing log, for a new snapshot, and for one that the leader sends. Each of them
-    may be as large as the state with its history. A member whose limits follow its disk manages with less."""
+    """Report members that have too little free disk space.
+
+    A member needs space for the growing log, for a new snapshot, and for one that the leader sends. Each of them may be
+    as large as the state with its history. A member that derives its limits from its disk needs less.
+    """
     for member in view.responding:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
         free, needed = member.metric("raftkv_disk_free_bytes", math.inf), _GIB + 3 * size
@@ -143,13 +149,14 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_leader_changes(view: ExaminedCluster) -> Iterator[Finding]:
-    """Check only the member that has run for longest, because it has seen the most changes."""
+    """Report frequent leader changes, as counted by the member that has run for longest and so has seen the most."""
     started = [member for member in view.responding if member.metric("process_start_time_seconds")]
     for member in sorted(started, key=lambda member: member.metric("process_start_time_seconds"))[:1]:
         hours = (member.clocks[-1].time - member.metric("process_start_time_seconds")) / 3600
         period = f"{hours:.0f} hours" if hours >= 2 else f"{max(60 * hours, 1):.0f} minutes"
         changes = member.metric("etcd_server_leader_changes_seen_total") - 1  # its first leader is no change
-        changes -= max(each.metric("raftkv_operator_transfers_total") for each in started)  # it may not have voted
+        # Requested transfers do not count. A member counts only those in which it has voted, so take the maximum.
+        changes -= max(each.metric("raftkv_operator_transfers_total") for each in started)
         if changes >= _LEADER_CHANGES * max(hours, 1):
             yield Finding.of(
                 "leader_changes",

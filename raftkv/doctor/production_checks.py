@@ -1,6 +1,7 @@
 """The further checks of `DOCTOR --production`: whether a cluster follows docs/operating/checklist.md.
 
-A warning is a point that is not met, or whose check has failed. A notice is left to the operator's judgement.
+A warning is an item of the checklist that is not met, or whose check has failed. A notice is left to the operator's
+judgement.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from raftkv.protocol.units import show_bytes
 from raftkv.wire.raft_pb2 import Deployment
 
 _BACKUP_HOURS: Final = 25
-"""Daily backups pass."""
+"""The greatest acceptable age of the latest backup. It lets daily backups pass."""
 _EPHEMERAL_PORTS: Final = 32768
 _FOR_THE_OPERATOR: Final = {
     "the machines": (
@@ -168,7 +169,8 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     if not has_users:
         advice = 'Run `raftkv init`; or, without `raftkv setup`, see "Users and roles" in the manual.'
         yield Finding.of("no_users", "authentication is off, so every client may read and write all keys", advice)
-    elif view.newest.reply.certificates.is_denied:  # if it tried, the next DOCTOR would report it as a denied client
+    # Do not even try: the next DOCTOR would report this one as a denied client.
+    elif view.newest.reply.certificates.is_denied:
         yield _contents_not_checked("permission denied")
         return
     try:
@@ -185,8 +187,11 @@ def _contents_not_checked(reason: str) -> Finding:
 
 
 def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding]:
-    """A member forgets its backups when it restarts. So a cluster that `raftkv setup` has given a schedule gets only a
-    notice, until all members have run for long enough to know."""
+    """Report a cluster of which no member knows a recent backup.
+
+    A member forgets its backups when it restarts. So if `raftkv setup` has scheduled backups, this is only a notice
+    until all members have run for long enough to know.
+    """
     nodes = [(member, found, member.clocks[-1].time - _BACKUP_HOURS * 3600) for member, found in _deployments(view)]
     if not nodes or any(found.backup_time > since for _, found, since in nodes):
         return

@@ -1,4 +1,4 @@
-"""Compares the folder of `raftkv setup` with what the members use. DOCTOR has it if it runs with DIR/admin."""
+"""Compares the profiles in the folder of `raftkv setup` with the members' TLS files, if DOCTOR runs with DIR/admin."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def admin_folder(view: ExaminedCluster) -> Path | None:
 
 
 def other_profiles(view: ExaminedCluster) -> list[Path]:
-    """Those of the applications and the backups, without removed machines."""
+    """Return the profiles of the applications and of the machines' backups, except those of removed machines."""
     if (admin := admin_folder(view)) is None:
         return []
     machines = [KUBERNETES]

@@ -12,10 +12,11 @@ from raftkv.client.internal import cluster_of, settings_of
 from raftkv.protocol.shell import can_pass, quote_bytes
 
 if TYPE_CHECKING:
-    from raftkv.client.client import Client  # which a node does not need
+    from raftkv.client.client import Client  # a node uses this module, but does not need the client
 
 _route_options: Final[list[str]] = []
-"""No client knows these, since ssh tunnels apply to the whole process."""
+"""Options such as --ssh that every printed command needs. They are global, since ssh tunnels apply to the whole process
+and no client knows of them."""
 
 
 @contextmanager
@@ -33,7 +34,7 @@ def with_command(advice: str, client: Client | None, command: str, *names: bytes
     """End the advice with a line that runs `command` on the client's cluster, with its login but without a password.
 
     Applications choose the `names`, so these follow `--`, where they cannot become options."""
-    if not all(map(can_pass, names)):  # a shell would change the name, and so name something else
+    if not all(map(can_pass, names)):  # a shell would alter the name, and the command would hit another object
         obstacle = "zero byte" if any(b"\0" in name for name in names) else "characters"
         return f"{advice}. Pipe `{command}` and the name into raftkv, since a shell cannot pass the name's {obstacle}."
     connection = [] if client is None else [quote_bytes(os.fsencode(word)) for word in _connection_arguments(client)]

@@ -1,4 +1,4 @@
-"""What the command DOCTOR has found."""
+"""The findings and the report of the command DOCTOR."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Finding:
     """The kind of problem, such as `no_majority`: a key of `FINDINGS`."""
     problem: str
     mend: str
-    """What to do."""
+    """Advice on how to fix the problem."""
     members: Sequence[int] = ()
     """The ids of the members that have the problem; empty if the whole cluster has it."""
 

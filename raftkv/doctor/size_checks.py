@@ -11,11 +11,14 @@ from raftkv.protocol.shortages import describe_shortage
 from raftkv.protocol.units import show_bytes
 
 _USABLE_MEMORY: Final = 0.9
-"""A machine reports less than its nominal memory."""
+"""The share of the needed memory that counts as enough, since a machine reports less than its nominal memory."""
 
 
 def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
-    """Ask the leader, which also remembers the budget of a member that has run out of memory since."""
+    """Report members whose memory or disk is too small for the data.
+
+    This asks the leader, which also remembers the budget of a member that has since run out of memory.
+    """
     if view.leader is None:
         return
     size = view.leader.reply.state_bytes + view.leader.metric("raftkv_history_bytes")
@@ -30,14 +33,18 @@ def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_containers(view: ExaminedCluster) -> Iterator[Finding]:
-    """A machine may have swap space, and its data may never reach the limits. So only `check_capacities` reports it."""
+    """Report members whose configured limits do not fit into their container's memory.
+
+    Outside a container, only `check_capacities` reports this: a machine may have swap space, and the data may never
+    reach the limits.
+    """
     for member in view.responding:
         if member.reply.examination.deployment.is_in_container:
             yield from _check_set_limits(member)
 
 
 def _check_set_limits(member: ExaminedMember) -> Iterator[Finding]:
-    # Here, so that other commands of the client start without it.
+    # Imported here, so that other commands of the client start faster.
     from raftkv.config.memory import EXCESS_ADVICE, describe_excess
 
     memory = member.reply.examination.deployment.memory_bytes
@@ -81,8 +88,8 @@ def _check_lowered_limit(view: ExaminedCluster, leader: ExaminedMember) -> Itera
 
 
 def _check_memory(member: ExaminedMember) -> Iterator[Finding]:
-    """The sum is that of docs/operating/sizing.md."""
-    from raftkv.config.memory import memory_needed  # as above
+    """Report a member whose memory is too small for a full store, by the formula in docs/operating/sizing.md."""
+    from raftkv.config.memory import memory_needed  # imported here, as in `_check_set_limits`
 
     history, unsent = member.setting("MAX_HISTORY_BYTES"), member.setting("MAX_UNSENT_BYTES")
     needed = memory_needed(member.reply.quota_bytes, history, unsent)

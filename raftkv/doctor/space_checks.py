@@ -19,9 +19,9 @@ from raftkv.protocol.units import show_bytes
 _FULL: Final = 0.8
 _NAMED: Final = 3
 _DEPTH: Final = 3
-"""The most scans of the keys. It takes so many to get from `django/` to one of its caches."""
+"""The most USAGE scans that `_largest` makes. Three are needed to get from `django/` to one of its caches."""
 _TASK_DATA: Final = b"results/", b"pieces/", b"bindings/"
-"""What the adapters for Celery and Django keep beside `queues/`."""
+"""The prefixes under which the adapters for Celery and Django keep task data, beside `queues/`."""
 
 
 def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
@@ -44,7 +44,10 @@ def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
-    """An evicting prefix is meant to be full. So only the keys that it can't evict count."""
+    """Report prefixes that are close to their quota.
+
+    Only keys that cannot be evicted count, since a prefix with an evicting quota is meant to be full.
+    """
     for prefix, kept in sorted(view.newest.labelled("raftkv_quota_kept_bytes", "prefix").items()):
         limit = view.newest.metric("raftkv_quota_limit_bytes", prefix=prefix)
         if kept > _FULL * limit:
@@ -58,7 +61,10 @@ def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_task_data(view: ExaminedCluster) -> Iterator[Finding]:
-    """An adapter with a prefix of its own can be recognized only by the names of its queues, while they have jobs."""
+    """Report evicting quotas that cover the task data of Celery or Django.
+
+    An adapter with a custom prefix can be recognized only by the names of its queues, while they have jobs.
+    """
     if view.client is None or view.leader is None or not view.newest.metric("raftkv_quotas"):
         return
     with suppress(Error):  # other checks report a cluster that does not serve
@@ -79,7 +85,10 @@ def check_task_data(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _name_of(view: ExaminedCluster, label: str) -> str:
-    """With users, the label has only a position, in the list that a user with all rights gets."""
+    """Describe the prefix that a quota's metric label stands for.
+
+    With authentication, the label has only the quota's position in the list that a user with all rights gets.
+    """
     if not (position := re.fullmatch(r"\(quota (\d+)\)", label)):
         return f"the prefix {quoted(label.encode())}"
     with suppress(Error, IndexError):
@@ -94,7 +103,7 @@ def _largest(view: ExaminedCluster) -> str:
     if view.client is None or view.leader is None:
         return ""
     parts = []
-    with suppress(Error):  # the finding holds without the names
+    with suppress(Error):  # the finding is valid without the names
         parts = view.client.usage(b"").parts
         for _ in range(_DEPTH - 1):
             inner = view.client.usage(parts[0].name).parts if parts and parts[0].keys > 1 else []

@@ -1,8 +1,8 @@
-"""Names the slow part of a cluster: a member's processor, its disk, or a link.
+"""Finds the slow part of a cluster: a member's CPU, its disk, or a network link.
 
-A process that waits for the processor measures long syncs and long round trips too. So these count as slow only beyond
-the member's scheduling delay. A member that syncs does not process heartbeats, so a slow disk makes a link seem slow.
-Distance alone is no problem, and only appears among the figures.
+A process that is short of CPU time also measures long syncs and long round trips. So these count as slow only beyond
+the member's scheduling delay. A member does not process heartbeats while it syncs, so a slow disk makes a link seem
+slow. Distance alone is no problem, and only appears among the figures.
 """
 
 from __future__ import annotations
@@ -20,11 +20,12 @@ _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds"
 _HEARTBEATS: Final = "etcd_network_peer_round_trip_time_seconds"
 _DELAYS: Final = "raftkv_scheduling_delay_seconds"
 _MIN_DURATIONS: Final = 100
-"""With fewer durations, a single slow one would exceed the 1% that may be slow. Then half of them may be slow."""
+"""From this many samples on, 1% of them may be slow. With fewer, one slow sample would exceed 1%, so half may be
+slow."""
 _FEW_DURATIONS: Final = 8
-"""Fewer durations are not judged at all."""
+"""A histogram with fewer samples than this is not judged at all."""
 _STARVED_S: Final = 0.025
-"""A shorter scheduling delay is usual on a busy machine."""
+"""The scheduling delay above which a member may be short of CPU time. Shorter delays are usual on a busy machine."""
 _DISTANT_S: Final = 0.05
 
 
@@ -41,7 +42,7 @@ class _Histogram:
         self.usual_limit = max((le for le in self._buckets if le <= member.setting("ELECTION_TIMEOUT") / 5), default=0)
 
     def quantile(self, share: float) -> float:
-        """The limit of the first bucket that has this share of the durations; 0 if there are none."""
+        """Return the upper bound of the bucket that contains this quantile, or 0 if there are no samples."""
         limits = [le for le, count in self._buckets.items() if count >= share * self.count]
         return min(limits, default=max(self._buckets, default=0.0)) if self.count else 0.0
 
@@ -56,13 +57,13 @@ class _Histogram:
 
 
 def _stall_of(member: ExaminedMember) -> float:
-    """For how many seconds the member waits for the processor now and then; 0: no longer than usual."""
+    """Return the 99th percentile of the member's scheduling delay in seconds, or 0 if it is no longer than usual."""
     delay = _Histogram(member, _DELAYS).quantile(0.99)
     return delay if delay > _STARVED_S else 0.0
 
 
 def round_trip(member: ExaminedMember, peer: int) -> float:
-    """In seconds; 0: not measured."""
+    """Return the round-trip time from the member to a peer in seconds, or 0 if it was not measured."""
     return member.metric("raftkv_peer_round_trip_seconds", peer=peer)
 
 
@@ -72,7 +73,10 @@ def _has_long_syncs(member: ExaminedMember) -> bool:
 
 
 def _heartbeats(view: ExaminedCluster, member: ExaminedMember) -> tuple[str, str]:
-    """The slow part of the member's responses to the leader: beyond the distance, and beyond the stalls of both too."""
+    """Describe the member's slow responses to the leader's heartbeats, as `slow_part` does.
+
+    The first text allows for the network distance. The second also allows for the scheduling delays of both members.
+    """
     if (leader := view.leader) is None or _has_long_syncs(leader) or _has_long_syncs(member):
         return "", ""
     responses = _Histogram(leader, _HEARTBEATS, To=str(member.id))
@@ -84,8 +88,10 @@ def _heartbeats(view: ExaminedCluster, member: ExaminedMember) -> tuple[str, str
 
 
 def _is_starved(view: ExaminedCluster, member: ExaminedMember) -> bool:
-    """Whether the member waits for the processor often, or its stalls explain why its disk or its responses seem
-    slow."""
+    """Return whether the member is short of CPU time.
+
+    It is if its scheduling delay is often long, or explains why its disk or its responses seem slow.
+    """
     if not (stall := _stall_of(member)):
         return False
     delays, syncs = _Histogram(member, _DELAYS), _Histogram(member, _SYNCS)
@@ -120,7 +126,7 @@ def check_disk_speed(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_response_times(view: ExaminedCluster) -> Iterator[Finding]:
-    """How long members take to respond to the leader's heartbeats."""
+    """Report members that respond slowly to the leader's heartbeats."""
     for member in view.responding:
         if slow := _heartbeats(view, member)[1]:
             yield Finding.of(
@@ -133,7 +139,10 @@ def check_response_times(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_lease(view: ExaminedCluster) -> Iterator[Finding]:
-    """A lease begins when heartbeats leave, and has to last until a majority has responded to the next ones."""
+    """Report a leader lease that is too short for the round-trip time to a majority.
+
+    A lease begins when heartbeats are sent, and has to last until a majority has responded to the next ones.
+    """
     leader = view.leader
     if leader is None or leader.settings.get("LEASES") == "off":
         return
@@ -172,7 +181,10 @@ def _link(member: ExaminedMember, peer: int) -> str:
 
 
 def figures(view: ExaminedCluster) -> Iterator[str]:
-    """A line for each member that measures its links. The figures of a link to a silent member are out of date."""
+    """Yield a line with each member's sync time and link figures.
+
+    Links to members that do not respond are left out, since their figures are out of date.
+    """
     for member in view.responding:
         if links := [f"to {peer.id}: {link}" for peer in view.responding if (link := _link(member, peer.id))]:
             sync = "stalled" if member.is_stalled else _ms(_Histogram(member, _SYNCS).mean)

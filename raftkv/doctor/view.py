@@ -1,4 +1,4 @@
-"""Asks all members for their status and for everything that shows whether they are well."""
+"""Asks all members for their status, metrics, settings and clocks, which the checks of DOCTOR then examine."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 if TYPE_CHECKING:
-    from raftkv.client.client import Client  # which a node does not need
+    from raftkv.client.client import Client  # a node uses this module, but does not need the client
 
 PAUSE_S: Final = 1.0
 """The pause between two status calls to a member. The times in the two responses show how fast its clock runs."""
@@ -38,12 +38,12 @@ class ClockReading:
     """A member's clocks. The member has read them at some moment between `asked` and `responded`."""
 
     asked: float
-    """By this program's time.monotonic."""
+    """When the request was sent, by this process's monotonic clock."""
     responded: float
     time: float
-    """Seconds since 1970."""
+    """The member's wall clock, in seconds since 1970."""
     steady: float
-    """Seconds of the clock that leases rely on."""
+    """The member's clock for leases, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,16 +51,16 @@ class ExaminedMember:
     """A member, as this program sees it."""
 
     id: int
-    """0: not known, because no member has responded."""
+    """The member's id; 0 if it is not known, because no member has responded."""
     address: str
     reply: StatusReply = field(default_factory=StatusReply)
-    """Empty if the member does not respond."""
+    """The member's status; empty if it does not respond."""
     failure: MemberFailure = NO_FAILURE
-    """Why it does not."""
+    """Why the member does not respond."""
     clocks: Sequence[ClockReading] = ()
     """Two readings, if it responds."""
     relayed_by: str = ""
-    """As in `NodeStatus`."""
+    """The address of the member through which this leader has responded, if it cannot be reached directly."""
 
     @property
     def name(self) -> str:
@@ -73,7 +73,7 @@ class ExaminedMember:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether it has waited seconds for its disk, and still does."""
+        """Whether the member has been waiting for its disk for several seconds."""
         return bool(self.reply.disk.stalled_ms)
 
     def metric(self, name: str, default: float = 0.0, /, **labels: object) -> float:
@@ -84,19 +84,19 @@ class ExaminedMember:
         return self.metrics.get(f"{name}{{{listed}}}" if labels else name, default)
 
     def labelled(self, name: str, label: str) -> dict[str, float]:
-        """Value of `label` -> that of the metric `name`, unless it is 0. Raises LookupError like `metric`."""
+        """Return the nonzero values of a metric by the value of `label`. Raises LookupError like `metric`."""
         check_declared(name, [label])
         pattern = re.compile(rf'{name}{{{label}="(.*)"}}')
         return {found[1]: value for key, value in self.metrics.items() if value and (found := pattern.fullmatch(key))}
 
     def shortage(self, name: str) -> dict[int, str]:
-        """Member -> resource, from a metric with these two labels. Raises LookupError like `metric`."""
+        """Return the scarce resource by member id, from a metric's labels. Raises LookupError like `metric`."""
         check_declared(name, ["member", "resource"])
         pattern = re.compile(rf'{name}{{member="(\d+)",resource="(\w+)"}}')
         return {int(found[1]): found[2] for key in self.metrics if (found := pattern.fullmatch(key))}
 
     def derives(self, key: str) -> bool:
-        """Whether this size is not set, so that it follows the machines. That is never so up to 1.7.0."""
+        """Return whether this size limit is unset, and so derived from the machines' sizes. Never true up to 1.7.0."""
         return key in self.reply.examination.deployment.derived_settings
 
     @property
@@ -105,12 +105,12 @@ class ExaminedMember:
 
     @property
     def settings(self) -> Mapping[str, str]:
-        """The numbers and switches that do not have their default values."""
+        """The numeric and boolean settings that differ from their defaults."""
         return self.reply.examination.settings
 
     def setting(self, key: str) -> float:
-        """The value of any setting that is a number."""
-        from raftkv.config import NodeConfig  # here, so that other commands of the client start without it
+        """Return the value of a numeric setting, or its default."""
+        from raftkv.config import NodeConfig  # imported here, so that other commands start faster
 
         return float(self.settings.get(key) or getattr(NodeConfig(), key.lower()))
 
@@ -119,9 +119,10 @@ class ExaminedMember:
 class ExaminedCluster:
     members: Sequence[ExaminedMember]
     client: Client | None = None
-    """Reads the names of prefixes. The page of a node has none, since users with different rights share its report."""
+    """The client for checks that read data, such as the names of prefixes. A node's web page has none, since users with
+    different rights share its report."""
     only_removed: str = ""
-    """As in `Search`."""
+    """A text for people if only removed members respond; otherwise empty."""
 
     @property
     def responding(self) -> list[ExaminedMember]:
@@ -171,7 +172,7 @@ class ExaminedCluster:
 
 
 def look(client: Client) -> ExaminedCluster:
-    """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
+    """Examine all members. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
     members = ask_members(client, partial(examine, names_clients=True))
     view = ExaminedCluster(members, client, cluster_of(client).search.only_removed())
     if view.leader is not None and view.leader.is_stalled:
@@ -185,7 +186,7 @@ def ask_members(client: Client, ask: Callable[[int, str, CallStatus], ExaminedMe
     statuses = Administration(cluster).status_and_failures()
     rows = [row for row, _ in statuses]
     members = cluster.search.members
-    # A node that was started with a wrong id claims the id of another member, which is known by its address.
+    # A node that was started with a wrong id claims the id of another member. The node at the listed address wins.
     listed = {(row.id, row.address) for row in rows}
     responding = [(m.status.id, m) for m in members if m.status and not m.error]
     known = dict(sorted(responding, key=lambda each: (each[0], each[1].address) in listed))
@@ -208,7 +209,10 @@ def ask_members(client: Client, ask: Callable[[int, str, CallStatus], ExaminedMe
 
 
 def examine(id: int, address: str, call: CallStatus, names_clients: bool = False) -> ExaminedMember:
-    """`names_clients`: also ask for the certificates and the load, which depend on the caller's rights."""
+    """Call a member's `Status` twice, `PAUSE_S` apart, and return the result.
+
+    With `names_clients`, it also asks for the certificates and the load, which depend on the caller's rights.
+    """
     clocks: list[ClockReading] = []
     try:
         for pause in (0.0, PAUSE_S):
