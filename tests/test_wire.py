@@ -77,7 +77,7 @@ OLD_PICKLE = pickle.dumps(AsInRelease140())
 
 
 def example_with(name):
-    examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/operating/upgrading.md").read_text(), re.S)
+    examples = re.findall(r"```python\n(.*?)```", (ROOT / "CHANGELOG.md").read_text(), re.S)
     return next(example for example in examples if name in example)
 
 
