@@ -46,7 +46,7 @@ class Access:
         holds a lock or a lease. If they contain the password, it is kept up to date."""
         self.has_tls = tls is not None
         self.renewal: Renewal | None = None
-        """None: the client has no files for TLS."""
+        """Reads the client's TLS files again when they are renewed; None if the client has no such files."""
         self.login: Login | None = None
         stream = Stream if transport == BUILTIN else stream_type(transport)  # the simulator replaces `Stream` here
         self.open: OpenStream = partial(open_route, stream, tls=tls, metadata=metadata)
@@ -60,11 +60,12 @@ class Access:
 
     @property
     def profile(self) -> Path | None:
-        """As for `make_access`."""
+        """The profile from which the client has its addresses, or None."""
         return None if self.renewal is None else self.renewal.profile
 
     def successor(self) -> Access:
-        """For a forked or patched process, which can't use this one's locks."""
+        """Return a new `Access` with the same arguments, for a forked or patched process, which can't use this one's
+        locks."""
         inherited = None if self.renewal is None else self.renewal.tls
         return make_access(**self.arguments, profile=self.profile, inherited=inherited)
 
@@ -112,7 +113,7 @@ def make_access(
     inherited: ClientTls | None = None,
 ) -> Access:
     """Check the arguments of a client, which `Client` explains. `profile` is the one from which the client has its
-    addresses. `inherited` is that of the parent process. Raises WrongValue and WrongType."""
+    addresses. `inherited` is the `ClientTls` of the parent process. Raises WrongValue and WrongType."""
     chosen = transport or os.environ.get("RAFTKV_TRANSPORT", "").lower() or BUILTIN
     if chosen not in TRANSPORTS:
         source = "transport" if transport else "RAFTKV_TRANSPORT"

@@ -15,7 +15,8 @@ class Fixtures:
     active: list[str] = field(default_factory=list)
     """The URL of each fixture's cluster, with its CA and the login of root. RAFTKV_URL is the last one."""
     is_requested: bool = False
-    """The running test has a fixture. Other fixtures may be set up before that is active, and torn down after it."""
+    """Whether the running test has requested one of these fixtures. Its other fixtures may be set up before that one is
+    active, and torn down after it."""
     is_test_address: Callable[[str], bool] = field(default_factory=lambda: lambda _: False)
     """Whether an address is that of any test cluster that runs."""
     former_urls: set[str] = field(default_factory=set)

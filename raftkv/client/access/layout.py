@@ -30,17 +30,20 @@ BACKUP_USER: Final = "raftkv.backup"
 
 
 def member_holder(id: int) -> str:
-    """The name in a member's certificates. No application's name has a dot, so they log in as nobody."""
+    """Return the name in a member's certificates. It has a dot, which no application's name has, so these certificates
+    log in as no user."""
     return f"raftkv.member-{id}"
 
 
 def is_app_name(name: str) -> bool:
-    """The name becomes a certificate's common name, which has at most 64 characters."""
+    """Whether an application may have this name. It becomes a certificate's common name, so it has at most 64
+    characters."""
     return re.fullmatch("[a-z0-9-]{1,64}", name) is not None
 
 
 def is_profile(folder: Path) -> bool:
-    """A broken link counts as a certificate, so that the profile is reported or repaired, and not overlooked."""
+    """Whether the folder has a client certificate. A broken link counts too, so that the profile is reported or
+    repaired, and not overlooked."""
     return os.path.lexists(folder / PROFILE_CERT)
 
 

@@ -27,19 +27,22 @@ from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 _AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 _STATUS: Final = "/RaftNode/Status"
 _NO_TOKEN: Final = "none"
-"""An invalid token. Without any, a member would take the name in the client's certificate for the user."""
+"""An invalid token, sent while the client has none. If a stream had no token at all, the member would take the name in
+the client's certificate for the user."""
 _TOKEN_WAIT_S: Final = 0.3
-"""How long to wait for another refused stream to ask for a token."""
+"""How long a refused stream waits for the first refused stream to ask for a token."""
 _LOGIN_WAIT_S: Final = 3.0
-"""How long to wait for that token. Its member has just responded, so it is more likely busy than gone."""
+"""How long a refused stream waits for a token that has been asked for. The member that was asked has just responded, so
+it is more likely busy than down."""
 _PROXY_SILENCE_S: Final = 2.0
 """How long a login may take behind a proxy, where a hung member looks like a busy one. Each such failure doubles it."""
 _NEW_PASSWORD_S: Final = 120.0
-"""How long after a change of the password its file may follow. Kubernetes takes a minute or more to update a secret."""
+"""How long the password's file may lag behind a change of the password. Kubernetes takes a minute or more to update a
+secret."""
 
 
 class Login:
-    """Safe from any thread."""
+    """Opens streams with a user's token, and logs in when it needs a new one. Safe from any thread."""
 
     def __init__(self, user: str, password: Callable[[], str], open_stream: Callable[..., OpenedStream]) -> None:
         """`password` is called each time a token is needed, and may raise ValueError. `open_stream` is an `OpenStream`
@@ -48,7 +51,7 @@ class Login:
         self.password = password
         self._open = open_stream
         self._token: str | None = None
-        """None: not known. Empty: the cluster needs none."""
+        """The user's token. None if the client has to get one; empty if the cluster needs none."""
         self._status_token = ""
         """Takes the place of the token in status calls, if a member without a leader has checked the password."""
         self._refused: set[str] = set()
@@ -66,7 +69,7 @@ class Login:
 
     @property
     def has_just_changed(self) -> bool:
-        """Whether the password has worked, and has not for a short time."""
+        """Whether the password worked earlier, and began to fail less than `_NEW_PASSWORD_S` ago."""
         since = self._fails_since
         return self._has_logged_in and since is not None and monotonic() < since + _NEW_PASSWORD_S
 

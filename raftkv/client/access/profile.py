@@ -33,8 +33,10 @@ class Target(NamedTuple):
 
 
 def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) -> Target:
-    """Arguments go before variables. Among either, addresses and files go before those of the profile. Raises
-    WrongValue and WrongType."""
+    """Return the addresses and options that the client should use. Raises WrongValue and WrongType.
+
+    Arguments override environment variables. Among both, explicit addresses and files override those of a profile.
+    """
     addresses, in_url = ([], {}) if given is None else arguments.checked_addresses(given)
     options = options | in_url
     is_default = not addresses and options["profile"] in (None, False)
@@ -58,7 +60,7 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
 
 
 def addresses_in(profile: Path | None) -> list[str]:
-    """Empty if they can't be read, as while the profile is being copied."""
+    """Return the profile's addresses, or none if they can't be read, as while the profile is being copied."""
     try:
         return [] if profile is None else _read("profile", profile)[1]
     except WrongValue:
@@ -66,8 +68,12 @@ def addresses_in(profile: Path | None) -> list[str]:
 
 
 def _is_other_local_cluster(addresses: list[str], members: list[str]) -> bool:
-    """Such as that of a test, or of `raftkv serve`. Other machines always get TLS, since an address that the profile
-    lacks may be that of a new member or a load balancer."""
+    """Whether the addresses are those of a local cluster other than the profile's, such as that of a test or of
+    `raftkv serve`.
+
+    An address on another machine always gets the profile's TLS, even if the profile lacks it: it may be that of a new
+    member or a load balancer.
+    """
     are_local = bool(addresses) and all(map(is_loopback, addresses))
     return are_local and {*map(canonical, addresses)}.isdisjoint(map(canonical, members))
 

@@ -48,7 +48,8 @@ class Renewal:
         return addresses_in(self.profile)
 
     def present(self, leader: str, members: Iterable[str]) -> None:
-        """Show the certificate at these addresses, unless a leader has seen it."""
+        """Connect to the leader and these members, so that they see a renewed certificate. Does nothing once a leader
+        has seen it."""
         chain = self.tls.chain
         if chain == self._presented:
             return

@@ -59,8 +59,8 @@ async def discard_failed(store: RemoteStore, name: bytes, progress: Callable[[in
 
 
 async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> int:
-    """Delete the failed jobs with these ids, and return how many existed. Their prefix may cover the keys of other
-    queues, which stay."""
+    """Delete the failed jobs with these ids, and return how many existed. The prefix of the failed jobs may also cover
+    keys of other queues, which are left alone."""
 
     async def discard(ids: list[bytes]) -> int:
         count = await delete_jobs(ids)
@@ -120,14 +120,15 @@ async def _cancel_page(store: RemoteStore, name: bytes, jobs: _KeysById) -> int:
 
 
 async def _read_between(store: RemoteStore, prefix: bytes, first_id: bytes, last_id: bytes) -> _KeysById | None:
-    """Returns None if there are too many keys: in `.taken`, the priorities of all jobs may lie between two ids."""
+    """Return the keys with the prefix whose ids are in this range, or None if there are too many. That can happen in
+    `.taken`, where the priorities of all jobs may lie between two ids."""
     end = prefix + last_id + b"\0"
     found = await store.range(rpc.RangeRequest(key=prefix + first_id, range_end=end, keys_only=True, limit=2 * _PAGE))
     return None if found.more else _by_id(prefix, found.kvs)
 
 
 async def _try_group(store: RemoteStore, request: rpc.TxnRequest) -> bool:
-    """Returns False if a condition fails, or if the cluster's limits are too low for the transaction."""
+    """Apply a group's transaction. Returns False if a condition fails, or the cluster's limits are too low for it."""
     try:
         return (await store.transact(request)).succeeded
     except NotApplied as error:

@@ -36,11 +36,11 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S
 _MIN_GRACE_S: Final = 2
-"""Even a run that is on time begins a little after its due time."""
+"""The shortest grace period. Even a run that is on time begins a little after its due time."""
 _KEPT_CLAIMS: Final = 100
-"""Claims outlive the grace period by so many intervals, but by at least an hour and at most a day. That is the error of
-the clocks that the schedule tolerates. A day's claims of a frequent schedule would take the space that a full store
-keeps for locks."""
+"""How long a claim outlives the grace period, in intervals; but at least an hour and at most a day. This time is the
+clock error that the schedule tolerates. It is not always a day, because a frequent schedule's claims would then use up
+the space that a full store reserves for locks."""
 _PROGRESS: Final = b".start" + SCHEDULE_MARK
 _PROGRESS_TTL_S: Final = 366 * _DAY_S
 """How long the cluster remembers a schedule that no process runs any more."""
@@ -51,7 +51,8 @@ class _Progress(NamedTuple):
     """What the processes of a schedule remember besides the claims, in seconds since the epoch."""
 
     start: int
-    """The first start. It only ever moves back, so a correct clock overrules one that was ahead."""
+    """When the first process started the schedule. It only ever moves back, so a correct clock overrules one that was
+    ahead."""
     handled: int
     """The due times up to this one are claimed, or logged as skipped."""
 
@@ -102,7 +103,8 @@ class CronSchedule(Schedule):
             except Error as error:
                 if in_doubt is not None and self._is_stopped():
                     return False
-                if error.code != "NOT_FOUND":  # else, in old_nodes.py, the claim's lease has expired during a stall
+                # NOT_FOUND, from old_nodes.py: the claim's lease has expired during a stall. Then retry at once.
+                if error.code != "NOT_FOUND":
                     await self._store.outage.pause(error, backoff)
                 continue
             self._note_success()
@@ -145,7 +147,9 @@ class CronSchedule(Schedule):
         handled = start if stored is None else stored.handled
         due = self._times.latest_between(max(start, wall_time - self._grace), wall_time)
         if due is not None and due <= min(handled, wall_time - _HOUR_S) and handled <= wall_time:
-            due = None  # its claim may have expired, if the process that wrote it had a shorter grace period
+            # Skip it: it may have run, and its claim expired, if the process that claimed it had a shorter grace
+            # period.
+            due = None
         if due is not None and await self._read(_suffix_of(due)) is not None:
             due = None
 

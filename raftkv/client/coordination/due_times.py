@@ -15,7 +15,8 @@ _FIELDS: Final = 'expected minute, hour, day of month, month and day of week, as
 class DueTimes:
     def __init__(self, expression: str, timezone: str, now: float) -> None:
         """Raises WrongValue for a wrong expression, for one that never matches, and for an unknown zone."""
-        from cronsim import CronSim, CronSimError  # here, because a clone runs its nodes without this package
+        # Imported here, because nodes that run from a clone lack this package.
+        from cronsim import CronSim, CronSimError
 
         check_type("expression", expression, str)
         self.expression = expression
@@ -37,9 +38,11 @@ class DueTimes:
         raise WrongValue(f"the cron expression {self.expression!r} never matches")
 
     def latest_between(self, after: float, until: float) -> int | None:
-        """Return the last due time in this span, which includes only its end; None if there is none.
+        """Return the last due time that is later than `after` and not later than `until`; None if there is none.
 
-        This bisects with `next_after`. Iterating backwards, cronsim treats a change of the clocks differently."""
+        This bisects with `next_after`, since cronsim treats a change of the clocks differently when it iterates
+        backwards.
+        """
         latest = None
         end = until
         while after < end:

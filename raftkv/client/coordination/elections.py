@@ -32,7 +32,7 @@ async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyVa
         tickets = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)]
         if tickets or not found.more:
             return tickets[:1], found.header
-        request.limit *= 16  # the program has keys of its own under this name
+        request.limit *= 16  # there are keys other than tickets under this name, so read more
 
 
 class _Candidacy(LockTicket):
@@ -51,7 +51,7 @@ class AsyncElection(AsyncHolding):
     At the end of the block, the program resigns.
     """
 
-    _ignored = (NotApplied,)  # it does not lead, or the client is closed
+    _ignored = (NotApplied,)  # raised if the program does not lead, or the client is closed
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
         super().__init__(renewer, name, on_lost)
@@ -106,7 +106,7 @@ class AsyncElection(AsyncHolding):
                 yield tickets[0].value if tickets else None
             start, end = (tickets[0].key, b"") if tickets else bounds(self._name)
             change = partial(next_change, self._store, start, header.revision, end, cluster_id=header.cluster_id)
-            await self._store.outage.outlast(change)  # the member may be at its limit of watches
+            await self._store.outage.outlast(change)  # retry, since the member may be at its limit of watches
 
     @property
     def is_leader(self) -> bool:

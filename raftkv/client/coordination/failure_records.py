@@ -71,7 +71,8 @@ async def write_record(
 
 
 async def _find_failed(store: RemoteStore, key: bytes, taken_at: int, deadline: float) -> KeyValue | None:
-    """The cluster does not report the key to which it has moved a job. That has a suffix if the id was in use."""
+    """Find the key to which the cluster has moved a failed job, since the cluster does not report it. It is `key`, or
+    `key` with a suffix if the id was in use."""
     request = rpc.RangeRequest(key=key, keys_only=True, min_create_revision=taken_at)
     found = [*(await store.range(request, deadline)).kvs]
     if not found:
@@ -81,7 +82,7 @@ async def _find_failed(store: RemoteStore, key: bytes, taken_at: int, deadline: 
 
 
 async def read_record(store: RemoteStore, name: bytes, id: bytes) -> JobFailure | None:
-    """Returns None if there is no failed job with this id, or it has no record."""
+    """Return the record of the failed job with this id; None if there is no such job, or it has no record."""
     if not is_failed_job(name, name + FAILED + id):
         return None
     deadline = monotonic() + store.timeout
@@ -91,7 +92,7 @@ async def read_record(store: RemoteStore, name: bytes, id: bytes) -> JobFailure 
 
 
 def decode_record(value: bytes | None, create_revision: int) -> JobFailure | None:
-    """Returns None unless the value is the record of the failed job whose key was created at this revision."""
+    """Decode a record. Returns None unless it is that of the failed job whose key was created at this revision."""
     with suppress(ValueError, LookupError, TypeError, OverflowError, OSError, RecursionError):
         fields = json.loads(value or b"")
         if fields["revision"] == create_revision:
@@ -117,7 +118,7 @@ async def delete_records(store: RemoteStore, name: bytes, ids: Sequence[bytes]) 
 
 
 def _name_of(kind: type[BaseException]) -> str:
-    """As in a traceback."""
+    """Return the name of an exception's type as a traceback shows it."""
     return (
         kind.__qualname__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__qualname__}"
     )

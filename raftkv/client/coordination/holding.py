@@ -63,7 +63,7 @@ class AsyncHolding(AsyncReleasing):
     _is_reentrant = False
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
-        self._renewer = renewer  # first, so that pickling fails with its error
+        self._renewer = renewer  # set first, so that pickling fails with the renewer's error
         self._wait_queue, self._epoch = WaitQueue(1), renewer.epoch
         self.lost = cast(asyncio.Event, renewer.new_loss(self._wait_queue.has_run_out))
         """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
@@ -217,7 +217,7 @@ class AsyncHolding(AsyncReleasing):
 
 
 async def closing(ticket: Ticket, last_step: Coroutine[Any, Any, None]) -> None:
-    """Close the ticket after this step (interrupts.py, rule 3)."""
+    """Await `last_step`, and close the ticket however that ends (interrupts.py, rule 3)."""
     try:
         await last_step
         ticket.close()
@@ -232,8 +232,11 @@ H = TypeVar("H", bound=AsyncHolding)
 
 
 class Releasing(Blocking[R]):
-    """An interrupt may also come before a coroutine has begun, or after it has ended. So these methods count the
-    thread's holds first, and after an exception restore the number that the program expects."""
+    """The base of the blocking objects that are released at the end of a `with` block.
+
+    An interrupt may come before the twin's coroutine has begun, or after it has ended. So these methods count the
+    thread's holds first, and after an exception restore the number that the program expects.
+    """
 
     def _acquiring(self, acquire: Coroutine[Any, Any, T]) -> T:
         holds = self._twin._holds()

@@ -48,7 +48,8 @@ def checked_delay(delay: Seconds) -> int | None:
 
 
 def log_fields(name: bytes, job: TakenJob) -> dict[str, object]:
-    """The attributes of a log record about a job. `logging` refuses a name that a program's record factory has set."""
+    """Return the attributes of a log record about a job. They have a prefix, because `logging` refuses a name that the
+    program's record factory has already set."""
     return {
         "raftkv_queue": name.decode(errors="backslashreplace"),
         "raftkv_job_id": job.id.decode(errors="backslashreplace"),
@@ -80,11 +81,13 @@ class Jobs(Generic[V]):
         self.turns: Iterator[int] = itertools.repeat(0) if ordered else itertools.count(1)
         self.codec: Codec[V] = Codec(codec)
         self.seems_empty = False
-        """Then a worker asks the leader before it tries to take a job, so that an idle one adds nothing to the log."""
+        """Whether the queue was empty at the last attempt. If so, a worker asks the leader before it tries to take a
+        job, so that an idle worker adds nothing to the log."""
 
     @property
     def tolerant_codec(self) -> Functions[Any]:
-        """Gives the bytes of a job that can't be decoded, which may be why it has failed."""
+        """The codec for failed jobs. It returns the bytes of a job that can't be decoded, which may be why it
+        failed."""
 
         def decode(data: bytes) -> V | bytes:
             with suppress(WrongValue):
@@ -136,7 +139,7 @@ class _JobTicket(Ticket):
                     return False
 
     async def _has_job(self, waits: bool) -> bool:
-        """Ask the leader whether a take is worth a write, or wait until it is."""
+        """Ask the leader whether there may be a job to take. With `waits`, wait until there may be one."""
         if len(self._jobs.names) > 1 and self._store.state_version < DEADLINES_VERSION:
             if waits:
                 await self._wait_for_each()
@@ -147,7 +150,7 @@ class _JobTicket(Ticket):
         return True
 
     async def _wait_for_each(self) -> None:
-        """A leader of 1.1.0 needs a wait for each queue of a group."""
+        """Wait for a job in any queue of the group, with a separate wait for each, as a leader of 1.1.0 requires."""
         waits: list[tuple[int, list[int]]] = []
         try:
             for name in self._jobs.names:
@@ -166,20 +169,22 @@ class _JobTicket(Ticket):
         LOG.warning(text, repr(job.id)[2:-1], self._name, job.attempts, extra=log_fields(self._name, job))
 
     def is_sent(self) -> bool:
-        """Giving up now would take a job, only to return it."""
+        """Whether a request to take a job has been sent; an unsent one is withdrawn. An attempt that gave up after
+        sending would take a job, only to return it."""
         return self._call is not None and self._call.code != CALL and not self._call.withdraw()
 
     def conditions(self) -> list[rpc.Compare]:
-        """After a restore, another worker may have created the same key at the same revision."""
+        """Compare the key's lease too: after a restore, another worker may create the same key at the same revision."""
         return [*super().conditions(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
 
     async def _return_untried(self, lease: KeptLease) -> None:
-        """Return any job that the lease has got. The end of the lease alone would cost the job an attempt."""
+        """Return any job that was taken with the lease. If the lease simply ended, the job would lose an attempt."""
 
         async def return_to(name: bytes) -> None:
             await self._store.apply(*encode_arguments(ops.ReturnJob(name, lease.id)))
 
-        await self._store.gather(map(return_to, self._jobs.names))  # `close` has no time for a round trip for each
+        # All at once: `close` has no time for one round trip for each queue.
+        await self._store.gather(map(return_to, self._jobs.names))
 
     def mark_unstarted(self) -> None:
         """From now on, `close` returns the job without counting the attempt."""
@@ -195,7 +200,8 @@ class _JobTicket(Ticket):
         self.lease.has_finished_job = True
 
     async def _ack_after_close(self, identity: object) -> None:
-        """A restored cluster may have the same hold, but lack what the job has written. It has another `identity`."""
+        """Acknowledge the job in the background, unless the cluster's `identity` has changed. A restored cluster may
+        have the same hold, but lack what the job has written."""
         call = self._new_ack()
         call.is_void = lambda: self.lease.has_run_out() or self._store.cluster.search.identity != identity
         await self._store.finish(call)
@@ -207,7 +213,7 @@ class _JobTicket(Ticket):
         return call
 
     async def ack(self, follow_up: Callable[[], Awaitable[None]] | None = None) -> None:
-        """The first write of `follow_up` shares the request of the acknowledgement."""
+        """Acknowledge the job. The first write of `follow_up` is sent in the same request."""
         self.depth = 0
         if not self.lease.has_finished_job:
             self._undo = None
@@ -253,7 +259,8 @@ class _JobTicket(Ticket):
             self._log_set_aside(self.job)
 
     async def _leave_in_turn(self, operation: ops.ReturnJob) -> bool:
-        """Each member copies the job, so hundreds of these in one entry would stop all writes for seconds."""
+        """Like `_leave`, but after the client's previous return of a large job has ended. Each member copies the job,
+        so hundreds of these operations in one entry would stop all writes for seconds."""
         store, done = self._store, Signal()
         self._undo = partial(store.apply, *encode_arguments(operation))
         previous, store.last_return = store.last_return, done
@@ -332,7 +339,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
         return self._ticket
 
     def _own_tickets(self) -> list[Ticket]:
-        """Any thread may finish a job."""
+        """Return the job's ticket whatever thread asks, since any thread may finish a job."""
         return self._wait_queue.front()
 
 

@@ -60,14 +60,14 @@ _RENEWALS: Final = 3
 _MAX_SENDERS: Final = 16
 """The most requests with renewals in flight."""
 _TICK_S: Final = 0.1
-"""How often the background looks for new leases, since waking it for each would double the cost of a lock. It also
-reads the clock then, since no timer counts the time for which the machine was suspended."""
+"""How often the background thread looks for new leases. Waking it for each would double the cost of a lock. It also
+reads the clock at each tick, since no timer counts the time for which the machine was suspended."""
 _SPARE_S: Final = 5.0
 """A lease without keys is kept for the next lock or job for at most this time after its last renewal."""
 _AGAIN_S: Final = 0.2
 """The pause after a renewal or a revocation that has failed."""
 _CLOSE_S: Final = 1.0
-"""How long `close`, or a holder that is interrupted or cancelled, waits for the cluster, besides the network's time."""
+"""How long `close`, or a holder that is interrupted or cancelled, waits for the cluster, plus the network's latency."""
 _LOG: Final = logging.getLogger(__name__)
 _LOST: Final = "raftkv: a lock, job or lease with a ttl of %d s is lost after %.1f s; %s. Choose a longer ttl"
 
@@ -83,7 +83,7 @@ Undo = Callable[[], Awaitable[object]]
 
 
 class _Revocation(Signal):
-    """Is set when the revocation of a lease has ended."""
+    """A signal that is set when the revocation of a lease has ended."""
 
     def __init__(self, acknowledges_job: bool) -> None:
         super().__init__()
@@ -99,18 +99,20 @@ class KeptLease:
     """When the grant, or the last successful renewal, was sent."""
     renew_at = 0.0
     trusts_clock = True
-    """If not, the lease counts as alive until the cluster says that it has ended."""
+    """Whether the lease is lost when its time runs out here. If not, it is alive until the cluster says otherwise."""
     loop: asyncio.AbstractEventLoop | None = None
     """The holder's event loop; None for a thread."""
     _is_for_election = False
-    """Renewals tell the leader, which otherwise would report a lock that is held for too long."""
+    """Whether the lease is that of a candidate in an election. Its renewals say so, or the leader would report the key
+    as a lock that is held for too long."""
     _reporter: tuple[int, Reporter] | None = None
     """The token of the hold, and the source of the reports that its renewals carry."""
     has_finished_job = False
-    """The undo acknowledges a job, so the end of the client's block waits for it."""
+    """Whether the lease's `Undo` acknowledges a job. If so, the end of the client's `with` block waits for it."""
     _is_lost = False
     _is_in_doubt = False
-    """The lease is renewed, but may have ended before its grant was known. The program does not have it yet."""
+    """Whether the grant's response came so late that the lease may have ended. It is being renewed, and the program
+    does not have it yet."""
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
         self._renewer, self._ttl, self._epoch = renewer, ttl, renewer.epoch
@@ -149,7 +151,8 @@ class KeptLease:
         return self._is_lost
 
     def may_get_no_key(self) -> bool:
-        """Once the client is being closed, a write that is not sent yet could follow the undo that is meant for it."""
+        """Whether a write that would attach a key to the lease must not be sent. That is so if the lease is lost, or
+        the client is being closed: the write could then be applied after the `Undo` that is meant for it."""
         return self._renewer._is_closed or self.has_run_out()
 
     def _until(self) -> float:
@@ -158,7 +161,7 @@ class KeptLease:
     # ---- for the holder ----------------------------------------------------------------------------------------------
 
     def reserve(self, id: int, undo: Undo | None = None) -> None:
-        """The lease with this id, which may be new, may get a key that the program does not hold."""
+        """Record that the lease with this id, which may be new, may get a key before the program holds that key."""
         self._id, self._renewer.reserved[self] = id, undo
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
@@ -168,8 +171,11 @@ class KeptLease:
         self._renewer.keep(self)
 
     async def begin_granted(self, ttl: int, sent: float) -> None:
-        """If the response was so late that little time may be left, renew the lease first. The regular renewals do not
-        wait for that: on a slow cluster, two in a row take longer than the lease lasts."""
+        """Keep a newly granted lease alive. Raises NotApplied if it has ended already.
+
+        If the grant's response was so late that little time may be left, this first renews the lease. The regular
+        renewals do not wait for that renewal: on a slow cluster, two in a row take longer than the lease lasts.
+        """
         self._is_in_doubt = now() - sent > ttl / _RENEWALS
         self.begin(self._id, ttl, now() if self._is_in_doubt else sent)
         if self._is_in_doubt:
@@ -238,7 +244,7 @@ class KeptLease:
         return was_kept
 
     def lose(self) -> None:
-        """Report that the cluster has ended the lease, or may end it from now on, unless it has ended here before."""
+        """Report that the cluster has ended the lease, or may end it from now on. Does nothing after `end`."""
         if self in self._renewer.kept:
             self._is_lost, report = True, self.report_loss
             if self.end() and report is not None and not self._is_in_doubt:
@@ -265,7 +271,10 @@ class LeaseRenewer:
         store.at_start_over.append(self._lose_all)
 
     def reset(self) -> None:
-        """Begin without leases. Dicts stand in for sets, whose order would keep the simulator from repeating a run."""
+        """Begin a new epoch, without leases.
+
+        Dicts stand in for sets, because the order of a set would keep the simulator from repeating a run.
+        """
         self.epoch += 1
         self._is_closed = False
         # Any thread adds and removes items.
@@ -276,11 +285,12 @@ class LeaseRenewer:
         self.new: dict[KeptLease, None] = {}
         """The kept leases that are not in `_timers` yet."""
         self.has_changed = False
-        """Since the last tick, a lease has ended or become a spare one."""
+        """Whether a lease has ended or become a spare one since the last tick."""
         self.later: dict[Callable[[], Coroutine[Any, Any, None]], int] = {}
-        """Work that the background begins two ticks after this one, unless it is removed before."""
+        """A function -> the tick at which it was added. The background thread starts it two ticks later, unless it is
+        removed before."""
         self.sleepers: dict[Signal, None] = {}
-        """`close` sets these."""
+        """The signals of the tickets that wait. `close` sets them."""
         self.wait_queues: dict[object, Any] = {}
         """The `WaitQueue` of each lock or queue for which the client waits (tickets.py)."""
         self._spares: defaultdict[int, dict[int, float]] = defaultdict(dict)
@@ -288,7 +298,7 @@ class LeaseRenewer:
         does no harm if the client forgets one."""
         self._revocations: dict[int, _Revocation] = {}
         self._ran_at = self._warned_of = 0.0
-        """The time of the last tick, and of that before the last stall. They only serve a warning."""
+        """The time of the last tick, and that of the tick before the last reported stall. Only warnings use them."""
         # Only the background changes these.
         self._timers: list[tuple[float, int, int, KeptLease]] = []
         """A heap of the time of each lease's next event, a number that breaks ties, and the lease's id."""
@@ -355,9 +365,12 @@ class LeaseRenewer:
                 await done.wait(max(until - now(), 0.0))
 
     def release_timeout(self, seconds: float) -> float:
-        """Return how long a holder waits for its release, which usually is `seconds`. After an interrupt or a
-        cancellation, it soon leaves the rest to the background; almost at once if an earlier release is still stuck
-        there, so that the waits of nested blocks do not add up."""
+        """Return how long a holder waits for its release. That is usually `seconds`.
+
+        After an interrupt or a cancellation, the holder waits only briefly, and leaves the rest to the background. If
+        an earlier release is still stuck there, it hardly waits at all, so that the waits of nested blocks do not add
+        up.
+        """
         if not is_ending():
             return seconds
         oldest = next(iter(self._revocations.copy().values()), None)
@@ -418,7 +431,8 @@ class LeaseRenewer:
     # ---- in the background -------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        """It ends when there are no leases, so that a client that the program has dropped can be collected."""
+        """Run ticks while there are leases. The task then ends, so that a client that the program has dropped can be
+        garbage-collected."""
         while self._has_leases() and not self._is_running:  # a holder may add one just before `_is_running` is cleared
             self._is_running = True
             try:
@@ -444,7 +458,7 @@ class LeaseRenewer:
             await poll(partial(self._check, due_at), _TICK_S, due_at - at)
 
     def _check(self, due_at: float, has_work: Signal) -> None:
-        """Stands in for a tick that would have nothing to do."""
+        """Set `has_work` if a tick has something to do. Otherwise only count the tick, which is cheaper."""
         if (at := now()) >= due_at or self.has_changed or self.new or self.later or self._is_closed:
             has_work.set()
         else:
@@ -519,7 +533,8 @@ class LeaseRenewer:
         for (lease, id), ttl in zip(ids.items(), ttls, strict=True):
             if lease.id == id:  # else the program has revoked it, and granted it anew
                 lease.extend(ttl, sent)
-        if NOT_RENEWED in ttls:  # the right may return before the lease ends, but after its last regular renewal
+        # Retry soon: the user may get the missing right back before the lease ends, but after its last regular renewal.
+        if NOT_RENEWED in ttls:
             await sleep(_AGAIN_S)
             self._due.update({lease: None for lease, ttl in zip(ids, ttls, strict=True) if ttl == NOT_RENEWED})
 
@@ -530,8 +545,11 @@ class LeaseRenewer:
                     self.revoke(id)
 
     async def _revoke(self, id: int, undo: Undo | None, done: Signal) -> None:
-        """During an outage, try again until it is over: otherwise the lease's key could keep other clients from a lock
-        for the rest of its TTL, which does not run during the outage."""
+        """Run `undo`, revoke the lease, and set `done`.
+
+        During an outage, this retries until the outage is over. Otherwise the lease's key could keep other clients from
+        a lock for the rest of its TTL, which does not count down during the outage.
+        """
         try:
             while True:
                 try:
@@ -551,7 +569,8 @@ class LeaseRenewer:
             done.set()
 
     def _lose_all(self) -> None:
-        """A restored cluster may have a lease with other keys than it has now, so its renewal would prove nothing."""
+        """Report all leases as lost, because the cluster was restored. A restored lease may have other keys than it
+        had, so a renewal would prove nothing."""
         for lease in self.kept.copy():
             lease.lose()
         self._revoke_spares(float("inf"))

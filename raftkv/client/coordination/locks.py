@@ -26,7 +26,7 @@ from raftkv.wire.raft_pb2 import WaitRequest
 
 class LockTicket(Ticket):
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, value: bytes, is_shared: bool = False) -> None:
-        """`value` is that of the key; for a shared lock, a claim."""
+        """`value` is the value of the ticket's key; for a shared lock, an encoded `Claim`."""
         super().__init__(renewer, name, ttl, is_shared)
         self._value, self._is_shared = value, is_shared
 
@@ -106,8 +106,11 @@ class AsyncLock(AsyncHolding):
         return self.release()
 
     async def _end_block_of_other_thread(self) -> None:
-        """The owner will never release this level. The program still has to learn that the lock does not protect it:
-        meanwhile the owning thread may have entered the lock again for unrelated work."""
+        """End a block of a reentrant lock that another thread has entered: release one level, and raise NotHeld.
+
+        The owner would never release this level. The error tells the program that the lock did not protect the block:
+        meanwhile the owning thread may have entered the lock again for unrelated work.
+        """
         await self._release_level()
         raise NotHeld(
             "a block of a reentrant lock began on one thread and ended on another, as in a dependency of FastAPI; "

@@ -11,13 +11,13 @@ from raftkv.client.runtime.waiting import call_soon
 T = TypeVar("T")
 
 _LONGEST_INTERVAL_S: Final = 0.5
-"""Of a longer time between two checks, only this much counts: the whole process was paused, not just the loop."""
+"""The most time between two checks that counts as a stall. A longer gap is a pause of the whole process."""
 
 
 class LoopMonitor(Generic[T]):
     def __init__(self, loop: asyncio.AbstractEventLoop, at: float) -> None:
         self.leases: dict[T, None] = {}
-        """Those that depend on the loop."""
+        """The leases that are renewed only while this loop runs."""
         self.stalled_s = 0.0
         self._loop, self._checked_at = loop, at
         self._awaits_callback = Flag()

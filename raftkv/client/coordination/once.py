@@ -35,7 +35,7 @@ class Once:
         return not await self._is_done()
 
     async def complete(self) -> None:
-        """Write the key. No other process can begin while the lock is held, so wait that long for the cluster."""
+        """Write the key `<name>/done`. Retry while the lock is held, since no other process can begin until then."""
         while True:
             try:
                 await self._lock._mark(b"done", b"", self._keep)

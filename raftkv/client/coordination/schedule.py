@@ -36,12 +36,12 @@ from raftkv.wire.raft_pb2 import HoldReport
 
 LOG: Final = logging.getLogger(__name__)
 _CLAIM_S: Final = 0.5
-"""The least time that a claim may take. A slower one is repeated with more time."""
+"""The least time that a claim allows for its own write. A claim that takes longer is repeated with more time."""
 _DENIED_S: Final = 1.0
 _JITTER: Final = 0.1
 """A run that is late by less than this part of the interval does not shift the later ones."""
 _LONG_RUN: Final = 5
-"""A run gets a warning after so many intervals, but not before a second is over."""
+"""A run that takes this many intervals, and at least a second, is logged with a warning."""
 
 
 def _ends_schedule(failure: BaseException) -> bool:
@@ -53,7 +53,8 @@ def _ends_schedule(failure: BaseException) -> bool:
 
 
 class Schedule:
-    """The client calls `claim`, `run` and `report` in a loop, and finally `end`. A subclass decides when to run."""
+    """The base of `every` and `cron`. The client calls `claim`, `run` and `report` in a loop, and finally `end`. A
+    subclass decides when to run."""
 
     def __init__(
         self, renewer: LeaseRenewer, lock: AsyncLock, name: bytes, function: Callable[[], object], stop: Stop | None
@@ -69,8 +70,9 @@ class Schedule:
         self._run_ended = Signal()
         self._running_since: float | None = None
         self._established_at = now() + self._store.timeout
-        """A right that is missing from the start is a mistake, and raises. A schedule that has run, or has stood by
-        until this time, waits for the right to return: otherwise it would end in all processes at once."""
+        """Until this time, PERMISSION_DENIED is raised, since a right that is missing from the start is a mistake.
+        Later, or after the first claim, the schedule waits for the right to return: otherwise it would end in all
+        processes at once."""
 
     async def claim(self) -> bool:
         """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
@@ -103,7 +105,8 @@ class Schedule:
                 raise interrupt
 
     def log_end(self, error: Error) -> None:
-        """The error is raised too, but a program may never look at the result of a task or a future."""
+        """Log the error that ends the schedule. It is raised too, but a program may never look at the result of a task
+        or a future."""
         LOG.error("raftkv: the schedule %r ends in this process: %s", self._name, error)
 
     async def end(self) -> None:
@@ -156,9 +159,10 @@ class IntervalSchedule(Schedule):
         self._begin_by = -math.inf
         """The latest time at which the claimed run may begin."""
         self._claim_id = uuid4().hex.encode()
-        """The value of the key in the claims for the next run. A key with this value stands for no run so far."""
+        """The value that this process writes to the marker when it claims its next run. If the marker has this value,
+        the claimed run has not begun, so there is no need to wait for it."""
         self._is_successor = True
-        """Another process may have held the lock since this one has last looked at the key."""
+        """Whether another process may have held the lock since this one last read the marker."""
 
     async def _claim(self) -> bool:
         backoff = Backoff()
@@ -169,12 +173,13 @@ class IntervalSchedule(Schedule):
             except NotHeld:
                 continue
             except Error as error:
-                if error.code != "NOT_FOUND":  # else, in old_nodes.py, the claim's lease has expired during a stall
+                # NOT_FOUND, from old_nodes.py: the claim's lease has expired during a stall. Then retry at once.
+                if error.code != "NOT_FOUND":
                     await self._store.outage.pause(error, backoff)
                 continue
             self._note_success()
             self._begin_by = sent + ttl - self._interval
-            # In steps: after a stall of an hour, the next claim must not keep a successor waiting for two.
+            # Grow in steps: after a stall of an hour, the next claim must not keep a successor waiting for two hours.
             self._claim_s = max(_CLAIM_S, min(2 * (now() - sent), 4 * self._claim_s))
             self._watch_run(self._interval)
             return True

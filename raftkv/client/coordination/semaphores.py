@@ -65,9 +65,10 @@ class AsyncSemaphore(AsyncReleasing):
         count, self._name, ttl = checked_number("count", count), checked_name(name), checked_ttl(ttl)
         self._new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
         self._permits: dict[AsyncLock, _Owner] = {}
-        """The oldest first. Removing an item is atomic."""
+        """The held permits and their owners, oldest first. Removing an item is atomic."""
         self._deferred: list[set[AsyncLock]] = []
-        """For each block that has ended without a known permit, all permits at that time. One of them was its own."""
+        """For each block that has ended without a known permit: all permits that were held then. One was the
+        block's."""
         self._renewer = renewer
 
     def __repr__(self) -> str:
@@ -87,10 +88,11 @@ class AsyncSemaphore(AsyncReleasing):
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
         caller, permits = self._caller(), self._permits.copy()
         own = [permit for permit, owner in permits.items() if owner.caller == caller]
-        await self._release_first([*reversed(own), *permits])  # without its own, the oldest
+        await self._release_first([*reversed(own), *permits])  # a caller that has no permit releases the oldest
 
     async def _end_block(self, has_failed: bool) -> None:
-        """Release the block's permit. If that is unknown, a guess could take the permit of a block that is open."""
+        """Release the block's permit. If it is unknown which one that is, defer the release: a guess could take the
+        permit of a block that is still open."""
         if own := self._own_permits():
             return await self._release_first([*reversed(own), *self._permits.copy()])
         self._renewer.store.renew()

@@ -36,8 +36,8 @@ MAX_WAITERS: Final = 500
 _RESPONSE_S: Final = 1.0
 """The minimum wait for the cluster's response, even with a shorter timeout."""
 _SLOW_RESPONSE_S: Final = 9.0
-"""The same while the leader responds to other requests, so that slow disks cause no error. A client's first attempt
-takes three requests, each of which may take 3 s."""
+"""The minimum wait for the cluster's response while the leader responds to other requests, so that slow disks cause no
+error. A client's first attempt takes three requests, each of which may take 3 s."""
 _IN_FLIGHT_GRACE_S: Final = 5.0
 """How long an attempt may exceed its timeout while its request is in flight (`Ticket.is_sent`)."""
 _WITHDRAWAL_S: Final = 0.05
@@ -114,7 +114,8 @@ class Ticket:
     """The recursion count, as in a reentrant lock. It is 0 before the acquisition, and once the release has begun."""
     report_loss: Callable[[], None] | None = None
     on_refusal: Callable[[Error], bool] | None = None
-    """For the adapters: is told if the last write of a job lacks a login or a right. Returns whether to repeat it."""
+    """A hook for the adapters. It gets the error if the write that settles a job is refused for lack of a login or a
+    right, and returns whether to repeat the write."""
     _first_refused_at = math.inf
     waits_in: WaitQueue | None = None
     _has_key = False
@@ -440,7 +441,8 @@ class Ticket:
         """Return True, after a pause, if the write that has failed should be repeated (`on_refusal`)."""
         if self.on_refusal is None or StatusCode[error.code] not in REFUSALS or self.is_void():
             return False
-        # A client without a login never learns of its lease's end. And after an outage, `remaining` is too low.
+        # Retry for at most a ttl after the first refusal, or while time remains. The limit is needed, since a client
+        # without a login never learns of its lease's end. And `remaining` alone is too low after an outage.
         self._first_refused_at = min(self._first_refused_at, now())
         may_last = self.lease.remaining or now() < self._first_refused_at + self.lease.ttl
         if not (may_last and self.on_refusal(error)):

@@ -34,7 +34,7 @@ V = TypeVar("V")
 _RETRY_DELAYS_S: Final = (1, 2, 4, 8, 16, 32, 60)
 """The delay after each failed attempt. The last one also applies to all further attempts."""
 _CLEANUP_S: Final = 1.0
-"""How long a loop that ends waits for the background thread to settle its jobs, besides the time of the network."""
+"""How long a loop that ends waits for the background thread to settle its jobs, plus the network's latency."""
 _AWAITABLE: Final = (
     "the handler returns an awaitable, which a blocking queue cannot run: pass a plain function, or use AsyncClient"
 )
@@ -50,12 +50,13 @@ class _LoopJob(AsyncJob[V]):
     _is_cancelled = False
 
     def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> Coroutine[Any, Any, None]:
-        """This is no coroutine function, so that it notices a call that the handler forgets to await."""
+        """Note the call, and return the coroutine of the release. A plain function notices the call even if the handler
+        forgets to await it."""
         self._has_release_call = True
         return super().release(delay, count_attempt=count_attempt)
 
     async def _end_block(self, has_failed: bool) -> None:
-        """A handler's own `with job` must not bypass the delay, nor acknowledge a cancelled job."""
+        """End a handler's own `with job` block, without bypassing the retry delay or acknowledging a cancelled job."""
         if has_failed:
             await self.retry_later()
         elif not self._is_cancelled:
@@ -116,7 +117,8 @@ class WorkLoop(Generic[V]):
         """The job that is being taken, or has been taken and not started."""
 
     def run_blocking(self, handler: Callable[[Job[V]], object], portal: Portal) -> None:
-        """The handler runs outside the portal, so that it has its caller's context variables, and may use asyncio."""
+        """Run the loop on the calling thread. The handler runs outside the portal, so that it has its caller's context
+        variables, and may use asyncio."""
         _check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             raise WrongType(_AWAITABLE)
@@ -222,7 +224,8 @@ class WorkLoop(Generic[V]):
             await write_record(self._store, job.queue, job._job, job._ticket.revision, failure)
 
     def _should_take_next(self) -> bool:
-        is_emulated = self._store.state_version < DEADLINES_VERSION  # by old_nodes.py, in several requests
+        # Old_nodes.py then needs several requests for a take.
+        is_emulated = self._store.state_version < DEADLINES_VERSION
         return not (self._jobs.seems_empty or is_emulated or self._is_stopped())
 
     def _close_tickets(self) -> None:
@@ -246,7 +249,8 @@ def _check_handler(handler: Callable[..., object]) -> None:
 
 
 def _raise_hidden_interrupt(job: AsyncJob[Any], failure: Exception, callers_error: BaseException | None) -> None:
-    """A handler whose cleanup fails after Ctrl-C or `sys.exit()` must not keep the loop running."""
+    """Raise the interrupt that `failure` hides, if there is one. A handler whose cleanup fails after Ctrl-C or
+    `sys.exit()` must not keep the loop running."""
     if (interrupt := hidden_interrupt(failure, callers_error)) is not None:
         _log_failure(job, failure)
         raise interrupt

@@ -26,7 +26,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply
 
 _LOOK_S: Final = 0.1
-"""How often a thread checks whether it waits in vain: for a login, or for the caller of a client that is closed."""
+"""How often a waiting thread checks whether to give up, for example because the client was closed."""
 _GRACE_S: Final = 0.2
 """At the deadline, the client's thread reports that it has found no leader. A caller waits this long for the report."""
 _MAX_MESSAGES: Final = 16
@@ -34,8 +34,11 @@ _MAX_MESSAGES: Final = 16
 
 
 class Cluster:
-    """Safe from any thread. But the client's own threads, which also run the callbacks of its futures, must not call
-    methods that wait. Deadlines are in seconds of `time.monotonic`."""
+    """Finds the leader, and calls gRPC methods of single members.
+
+    Safe from any thread. But the client's own threads, which also run the callbacks of its futures, must not call
+    methods that wait. Deadlines are in seconds of `time.monotonic`.
+    """
 
     def __init__(
         self, addresses: Iterable[str], timeout: float, access: Access = PLAIN, before: Cluster | None = None
@@ -98,12 +101,12 @@ class Cluster:
 
     def listen(self, member: KnownMember, method: str, request: Any, silence_s: float) -> Generator[bytes, None, None]:
         """Call a server-streaming gRPC method of a member, and yield its messages. Raises RpcError; its code is
-        DEADLINE_EXCEEDED if nothing arrives for `silence_s`, and three times as long as the last message took."""
+        DEADLINE_EXCEEDED if nothing arrives for `silence_s` plus three times the wait for the last message."""
         events = Mailbox[bytes | RpcError | None]()
         taken, is_over = Wakeup(), False
 
         def received(message: bytes) -> None:
-            """Block the connection's thread while many messages wait, so that the member stops sending."""
+            """Queue a message. Blocks the connection's thread while many wait, so that the member stops sending."""
             while not (is_over or self.worker.is_closed or len(events.items) < _MAX_MESSAGES):
                 taken.wait(_LOOK_S)
             events.put(message)

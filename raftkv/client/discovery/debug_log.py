@@ -22,7 +22,7 @@ _LOG: Final = logging.getLogger("raftkv.client.connection")
 
 
 class DebugLog:
-    """Safe from any thread."""
+    """Queues log lines, which the worker's thread passes to `logging`. Safe from any thread."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker

@@ -18,7 +18,7 @@ member behind it is silent for two round trips."""
 STATUS_MARGIN_S: Final = 1.0
 """How much longer than usual a caller waits for a member's status."""
 _FARTHEST_S: Final = 1.0
-"""Distance alone hardly makes a status take longer."""
+"""The longest time that distance alone is assumed to add to a status call. The rest is taken for load."""
 _BACKOFF_RATIO: Final = 4
 _MAX_BACKOFF_S: Final = 4.0
 
@@ -43,9 +43,9 @@ class KnownMember:
     def __init__(self, address: str, member_id: int = 0) -> None:
         self.address = address
         self.id = member_id
-        """0: not known yet."""
+        """The member's id; 0 if it is not known yet."""
         self.is_given = not member_id
-        """The user gave its address. Otherwise another member did."""
+        """Whether the user gave its address. Otherwise another member listed it."""
         self.status: StatusReply | None = None
         """The status in its last response."""
         self.call: MemberCall | None = None
@@ -64,21 +64,23 @@ class KnownMember:
         self.responded_at = 0.0
         self._fastest_s = _FARTHEST_S
         self.backoff_s = 0.0
-        """For so long after its response, it is asked again only if the search can't go on without that."""
+        """For this long after its response, the member is asked again only if the search cannot go on without it."""
         self.is_crowded = False
-        """It was down or overloaded at the last call, so other clients' TLS handshakes may be ahead of the next one."""
+        """Whether it was down or overloaded at the last call. The next call may then have to wait behind the TLS
+        handshakes of other clients."""
         self.silence_s = _FIRST_SILENCE_S
-        """For its next call in a search."""
+        """How long the member may be silent in its next status call of a search."""
         self.asked_at = 0.0
         """When `call` began."""
         self.is_shared = False
-        """Several members have responded at this address, so it is probably that of a load balancer."""
+        """Whether several members have responded at this address. It is then probably that of a load balancer."""
         self.is_proxied = False
-        """An HTTP proxy has accepted the last call of a search."""
+        """Whether an HTTP proxy accepted the last status call of a search."""
         self.may_be_shared = False
-        """The client reaches the leader through this address, and cannot rule out a load balancer there."""
+        """Whether the client reaches the leader through this address, and cannot rule out a load balancer there."""
         self.route = Route.DIRECT
-        """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
+        """The route that this object stands for. Unless it is DIRECT, the object is the `relay` of a member, and is not
+        in `Search.members`."""
         self.relay: KnownMember | None = None
         """The leader as it is reached through this address."""
         self.via = self
@@ -108,7 +110,8 @@ class KnownMember:
         self.responded_at = now
 
     def estimate_load(self, response_s: float) -> None:
-        """Call this after a response. The time by which it was slower than the fastest was spent in queues."""
+        """Update `backoff_s` and `is_crowded` after a response. The time by which the response was slower than the
+        fastest one is assumed to have been spent in queues."""
         self._fastest_s = min(self._fastest_s, response_s)
         self.backoff_s = min(_BACKOFF_RATIO * (response_s - self._fastest_s), _MAX_BACKOFF_S)
         self.is_crowded = self.backoff_s > STATUS_MARGIN_S
@@ -117,7 +120,7 @@ class KnownMember:
         return not self.error and now < self.responded_at + self.backoff_s
 
     def relay_to(self, leader_id: int) -> KnownMember:
-        """Return `relay`. Each leader has an object of its own, by which the supervisor notices a change."""
+        """Return the `relay` to this leader. Each leader gets a new object, so the supervisor notices a change."""
         if self.relay is None or self.relay.id != leader_id:
             if self.relay is not None and self.relay.call is not None:
                 self.relay.call.cancel()

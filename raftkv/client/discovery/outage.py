@@ -32,7 +32,7 @@ STALL: Final = (
 
 
 class Outage:
-    """All waiting calls of a client share this, so that an outage is logged once."""
+    """Retries calls during an outage. All waiting calls of a client share one, so that an outage is logged once."""
 
     def __init__(self, cluster: Cluster, start_over: Callable[[], None]) -> None:
         self.start_over = start_over
@@ -66,7 +66,7 @@ class Outage:
         return is_transient and self._cluster.worker.refusal() is None
 
     def follow_restore(self) -> None:
-        """Raises NotApplied if a foreign cluster has taken the place of the client's."""
+        """Start over if a restored copy has replaced the client's cluster. Raises NotApplied if a foreign one has."""
         members = self._cluster.search.members
         others = [member for member in members if member.failure.kind is Cause.OTHER_CLUSTER and member.other_origin]
         if 2 * len(others) <= len(members) or not all(member.error for member in members):

@@ -15,7 +15,7 @@ from raftkv.protocol.member_call import CONNECT_S
 MAX_CANDIDATES: Final = 6
 """The most connections that are open at once. A further one replaces the oldest."""
 _HEAD_START_S: Final = 0.15
-"""How long the first connection may be silent before the second is opened, besides the time of the network."""
+"""How long the first connection may be silent before the second is opened, in addition to the network's latency."""
 _GROWTH: Final = 1.2
 """Each head start is longer than the last by this factor, so that handshakes do not fill a thin link."""
 _LONGEST_HEAD_START_S: Final = 3.0
@@ -46,8 +46,8 @@ class ConnectionRace:
 
     @property
     def expires_at(self) -> float:
-        """When to end the race if no call needs it any more. It outlasts a call's timeout, since a renewal is retried
-        at once, and would otherwise begin the handshakes anew each time."""
+        """When to end the race if no call needs it any more. A race outlasts a call's timeout, since a renewal is
+        retried at once, and would otherwise begin the handshakes anew each time."""
         return self.next_at + CONNECT_S
 
     def on_open(self, response_s: float, now: float) -> None:

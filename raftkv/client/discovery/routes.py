@@ -19,9 +19,9 @@ from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply
 
 _HEAD_START_S: Final = 0.25
-"""How long the leader's own address may be silent before a relay is tried, besides twice the follower's time."""
+"""How long the leader's own address may be silent before a relay is tried, plus twice the follower's `response_s`."""
 _CROWDED_HEAD_START_S: Final = 1.0
-"""The head start of a leader that was reachable, and may be busy with TLS handshakes, to which a relay would add."""
+"""A longer head start for a leader that was reachable, and may be busy with TLS handshakes. A relay would add more."""
 _BYPASS_S: Final = 3.0
 """The least time between two attempts at an address that `is_bypassed`."""
 ATTEMPTS_PER_MEMBER: Final = 8
@@ -31,7 +31,7 @@ LEADER_CHANGED: Final = MemberFailure(Cause.OTHER, "the leader has changed")
 
 
 def route_to(member: KnownMember, status: StatusReply) -> Route:
-    """The route by an address at which the leader has responded with this status."""
+    """Return the kind of route that this address provides, given that the leader has responded there with `status`."""
     if not status.HasField("reachability"):
         return Route.DIRECT
     if member.is_shared:
@@ -71,7 +71,8 @@ def _may_reach_leader(member: KnownMember, follower: StatusReply, distance_s: fl
 
 
 def may_ask(member: KnownMember) -> bool:
-    """Whether a round may begin a status call. Behind a load balancer, one member that hangs must not delay it."""
+    """Whether a round may begin a status call to the member. Usually the last call has to end first. But behind a load
+    balancer that call may have reached a member that hangs, which must not delay the search."""
     if member.call is None:
         return True
     waited_s = monotonic() - member.asked_at
@@ -89,8 +90,9 @@ def search_address(member: KnownMember, last_leader: KnownMember | None) -> str:
 
 
 def is_bypassed(member: KnownMember, last_leader: KnownMember | None) -> bool:
-    """Whether a round leaves out an address that has never worked and has just failed again, since another leads to
-    the cluster. Behind a proxy, such attempts would take much of the CPU time that a client needs to reconnect."""
+    """Whether a round skips this member's address: it has never worked, has just failed again, and another address
+    leads to the cluster. Behind a proxy, attempts at it would take much of the CPU time that a client needs to
+    reconnect."""
     if last_leader is None or not last_leader.may_be_shared or last_leader.error:
         return False
     is_useless = member.failure.has_occurred and not (member.is_given or member.responded_at)
@@ -98,8 +100,11 @@ def is_bypassed(member: KnownMember, last_leader: KnownMember | None) -> bool:
 
 
 def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> KnownMember | None:
-    """The relay to ask for the leader's status; None if none is needed or possible. It is only one, since all clients
-    ask at once when a leader fails: the one in use while it works, and otherwise each in turn."""
+    """Return the relay to ask for the leader's status; None if none is needed or possible.
+
+    It is the relay in use while that works, and otherwise each in turn. A round asks only one, since all clients search
+    at once when a leader fails.
+    """
     relays = [m.relay_to(each.leader_id) for m, each in cut_off_from_leader(members) if each.HasField("reachability")]
     idle = [relay for relay in relays if may_ask(relay)]
     idle.sort(key=lambda relay: (relay is not in_use or bool(relay.error), relay.asked_at))

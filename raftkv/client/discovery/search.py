@@ -67,11 +67,12 @@ LONGEST_ROUND_S: Final = 1.0
 _PROBE_INTERVAL_S: Final = 0.1
 """The pause between rounds while a leader is known, but may have been replaced."""
 _SAME_SEARCH_S: Final = 3.0
-"""Within this time a new call continues the pauses of the last one. In an outage, a renewal begins every second."""
+"""A round that begins within this time of the last one belongs to the same search, so the pauses keep growing. In an
+outage, a renewal begins every second."""
 _TRUST_S: Final = 1.0
 """How long a leader is trusted after its last response."""
 _ROUTE_TRUST_S: Final = 6.0
-"""How long a load balancer is trusted to lead to the client's leader. A connection there has to prove that anyway."""
+"""How long a load balancer is trusted to lead to the client's leader. Each new connection checks that anyway."""
 _SILENCE_S: Final = 1.5
 """If a member is silent for this long, it is asked again on a new connection: its host name may have a new address.
 Each such failure in a search doubles the time, up to CONNECT_S, in case the member is only slow."""
@@ -126,7 +127,7 @@ class Search:
         self._access = access
         self.log = DebugLog(worker)
         self.members = tuple(KnownMember(address) for address in dict.fromkeys(addresses))
-        """It is never changed in place, but replaced by another tuple, so any thread can read it."""
+        """The known members. The tuple is replaced whenever they change, so any thread can read it."""
         self.identity: StatusReply | None = None
         """The status of the first leader found. It identifies the client's cluster: responses from any other cluster
         are ignored. A follower's status is not used, because the follower may be a stray node of another cluster. Such
@@ -134,7 +135,8 @@ class Search:
         another cluster by mistake. So if the leader's address comes from such a list, its status is used only if a
         member whose address the user gave belongs to the same cluster."""
         self.origin = b""
-        """That of the first `identity` (protocol/cluster_ids.py). The client follows no cluster of another origin."""
+        """The origin of the first `identity` (protocol/cluster_ids.py). The client follows no cluster of another
+        one."""
         self.leader: KnownMember | None = None
         """The leader that was found last; None after `suspect`."""
         self._last_leader: KnownMember | None = None
@@ -146,7 +148,7 @@ class Search:
         self._round: _Round | None = None
         self._next_round = 0.0
         self.has_found_none = False
-        """The last round has found no leader. `leader` may still be that of an earlier round."""
+        """Whether the last round found no leader. `leader` may still be that of an earlier round."""
         self._round_s = FIRST_ROUND_S
         self._backoff = Backoff()
         self._files_read_at = NEVER if access.renewal is None else monotonic() - _FILES_IN_OUTAGE_S
@@ -209,8 +211,11 @@ class Search:
             self._refresh_files(_FILES_S, now)
 
     def limit_distance(self, leader: KnownMember, call_s: float, now: float) -> None:
-        """Limit `response_s` by the duration of a call through a load balancer. There a status may be slow because the
-        balancer has tried a hung member first. Taken for distance, that would delay each step away from this member."""
+        """Cap the leader's `response_s`, given that a call through a load balancer has taken `call_s`.
+
+        A status may be slow only because the balancer has tried a hung member first. If the client took that time for
+        distance, its timeouts would grow, and it would be slow to leave this member when it fails.
+        """
         if now < leader.responded_at + _SAME_SEARCH_S:
             return  # other clients may still be reconnecting, and then handshakes are slow although calls are not
         leader.via.max_response_s = limit_s = max(_ROUND_TRIPS * call_s, DISTANT_S)
@@ -223,7 +228,7 @@ class Search:
         return identity is not None and etcd_id_of(identity.cluster_id) == etcd_id
 
     def suspect(self, member: KnownMember) -> None:
-        """The member may have failed, or no longer lead. If it was the leader, search again before sending more."""
+        """Report that the member may have failed, or no longer lead. If it was the leader, a new search is needed."""
         if member is self.leader:
             self.leader = None
             self.has_found_none = False
@@ -241,7 +246,7 @@ class Search:
         """Whether a search is pointless: the members that can be reached do not accept this client, or it does not
         accept them."""
         if any(member.failure.kind is Cause.CLOCK_BEHIND for member in self.members):
-            return False  # after a boot, that lasts only until the clock is set
+            return False  # after a boot, this failure lasts only until the clock is set
         # A round may still wait for a relay. If it ended after `reset`, the next call would fail without a new attempt.
         has_all_responses = self._round is None and all(member.call is None for member in self.members)
         return self.has_found_none and has_all_responses and self._refusing() is not None
@@ -260,7 +265,7 @@ class Search:
         return "UNAVAILABLE", gave_up(self._why_none_leads(), waited)
 
     def only_removed(self) -> str:
-        """A text for people if only removed members respond, which know nothing of the cluster's state; else empty."""
+        """Return a message if only removed members respond, and otherwise "". They do not know the cluster's state."""
         statuses = routes.current_statuses(self.members)
         if not statuses or not all(status.is_removed for status in statuses.values()):
             return ""
@@ -344,7 +349,8 @@ class Search:
                 if routes.is_bypassed(member, self._last_leader):
                     continue
                 if member.may_be_shared and member.relay is not None and not routes.may_ask(member.relay):
-                    self._round.waiting.add(member.relay)  # its response makes a call to the same address needless
+                    # The relay's call in progress makes another to the same address needless.
+                    self._round.waiting.add(member.relay)
                 elif not (member.is_backing_off(now) and self._awaits_leader_of(member)):
                     self._ask_in_round(self._round, member)
             if self.has_found_none:  # a distant follower may have responded between two rounds
@@ -411,8 +417,8 @@ class Search:
             member.status = reply
             member.on_response(member.via.response_s, member.via.responded_at)
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
-        # supervisor would take this for a change of leader, and close the connection if a response is slow.
-        # A failed call is no reason either while the leader's disk is stalled, since that has delayed all routes.
+        # supervisor would take this for a change of leader, and close the connection if a response is slow. Do not
+        # switch after a failed call either if the leader's disk is stalled, since the stall delays all routes.
         old = self.leader
         if old is None or old.id != member.id or member.route < old.route or (old.error and not reply.disk.stalled_ms):
             self.leader = self._last_leader = member
@@ -422,7 +428,7 @@ class Search:
         self.identity = self.identity or reply
         self.origin = origin_of(self.identity.cluster_id)
         self.reset()
-        # The handshakes of further rounds must not fill a thin link.
+        # Pause longer after a slow response, so that the handshakes of further rounds do not saturate a slow link.
         self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, STATUS_MARGIN_S)
         self._round = None
         self._backoff = Backoff()
@@ -435,8 +441,11 @@ class Search:
             self._file_reader.try_wake()
 
     def _read_files(self) -> float:
-        """Present a renewed certificate. While there is no leader, replace the addresses that the user gave instead.
-        The cluster's identity stays, and the former addresses are asked until its leader lists others."""
+        """Read the client's files again (access/renewal.py). If a leader is known, present a renewed certificate to it.
+
+        While there is no leader, take the addresses in the files as those that the user gave. The cluster's identity
+        stays, and the former addresses are still asked until its leader lists others.
+        """
         assert self._access.renewal is not None
         addresses = self._access.renewal.read()
         if (leader := self.leader) is None and addresses:
@@ -458,10 +467,11 @@ class Search:
         asked_at = monotonic()
         is_search = bool(silence_s)
         address = routes.search_address(member, self._last_leader) if is_search else member.address
-        # A new member may be as far away.
+        # A member that has never responded may be as far away as the farthest one.
         expected_s = member.response_s or max(other.response_s for other in self.members)
         silence_s = max(silence_s, _SILENCE_S, min(expected_s, CONNECT_S))
-        # The member's system accepts a connection however busy the member is, so only the rest needs more time.
+        # The member's kernel accepts a connection however busy the member is. So a crowded member gets more time to
+        # respond, but not to connect.
         longest_s = 2 * CONNECT_S if is_search and member.is_crowded else silence_s
 
         def ended(data: bytes, status: RpcError) -> None:
@@ -488,7 +498,7 @@ class Search:
         return self._access.call(address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)
 
     def _record_status(self, member: KnownMember, address: str, reply: StatusReply, asked_at: float) -> None:
-        """Use a member's response. It counts as a failure if it comes from another node than the route should reach."""
+        """Record a member's status. It counts as a failure if it comes from a node that the route should not reach."""
         now = monotonic()
         seconds = now - asked_at
         member.refusals = 0
@@ -516,7 +526,7 @@ class Search:
         member.refusals = count_refusals(status.code, status.details, self._access.login is not None, member.refusals)
         if self.identity is not None and status.code is StatusCode.PERMISSION_DENIED:
             member.refusals = 0  # usually a TLS error, but TLS has worked: perhaps certificates are being replaced
-        # The user's name in a failed login may be a misplaced password.
+        # Log only the code of a failed login: its text names the user, and that name may be a misplaced password.
         reason = status.code.name if status.code is StatusCode.UNAUTHENTICATED else member.failure.reason
         self.log.add("%s: no status: %s", address, reason)
 
@@ -524,7 +534,7 @@ class Search:
         member.failure = failure
         if member.relay is not None:
             member.relay.failure = failure
-        # Behind a proxy, a long wait would be one for a hung member, and not for a handshake.
+        # Behind a proxy, a longer timeout would be spent on a hung member, and not on a handshake.
         member.is_crowded = self._access.has_tls and not (member.call and member.call.is_proxied)
 
     def _may_identify_cluster(self, leader: KnownMember, reply: StatusReply) -> bool:

@@ -18,7 +18,8 @@ _NAMED: Final[dict[str, Functions[Any]]] = {
     "text": (str.encode, bytes.decode),
     "json": (json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode, json.loads),
 }
-"""There is no codec for pickle: with it, every client that may write a key could run code in all readers."""
+"""The codecs that can be chosen by name. There is none for pickle: with it, every client that may write a key could run
+code in all readers."""
 _FOR_OTHER_VALUES: Final = "; for values that JSON lacks, pass codec=(encode, decode)"
 
 

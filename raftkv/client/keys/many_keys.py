@@ -24,7 +24,7 @@ from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _STEP_KEYS: Final = 10_000
-"""The default of MAX_BATCH_OPERATIONS."""
+"""The most keys in a step: the default of the nodes' MAX_BATCH_OPERATIONS."""
 _STEP_BYTES: Final = 512 << 10
 """The most bytes of keys in a step. Every node accepts a message of twice this size."""
 
@@ -41,7 +41,10 @@ def fits_one_request(call: ManyKeysCall) -> bool:
 
 
 async def read_at_one_revision(store: RemoteStore, call: ManyKeysCall) -> _Values:
-    """A transaction would do too, but it is written to the log, and has at most MAX_TXN_OPS operations."""
+    """Return the values of the call's keys, all at one revision.
+
+    A transaction would do that too, but it is written to the log, and has at most MAX_TXN_OPS operations.
+    """
     try:
         return await _read_twice(partial(_read_together, store, call.deadline), call)
     except NotApplied as error:
@@ -53,7 +56,8 @@ async def read_at_one_revision(store: RemoteStore, call: ManyKeysCall) -> _Value
 
 
 async def _try_one_request(store: RemoteStore, call: ManyKeysCall) -> _Values | None:
-    """An old leader may accept more than `fits_one_request`. That is much faster than a call for each key."""
+    """Try to read all keys in one request, and return None if that fails. An old leader may accept more than
+    `fits_one_request` allows, and one request is much faster than a call for each key."""
     try:
         return await store.get_in_one_request(call)
     except NotApplied as error:
@@ -63,7 +67,8 @@ async def _try_one_request(store: RemoteStore, call: ManyKeysCall) -> _Values | 
 
 
 async def _has_get_many(store: RemoteStore, deadline: float) -> bool:
-    """Tell a leader of 1.7.0 or earlier from one that has denied a key. A request without keys needs no right."""
+    """Whether the leader has the method GetMany, which 1.7.0 lacks. A request without keys needs no right, so its
+    failure cannot mean that a key was denied."""
     try:
         await store.get_many(wire.GetManyRequest(), deadline)
     except NotApplied as error:
@@ -98,7 +103,8 @@ async def _read_in_steps(step: _Step, keys: list[bytes], revision: int) -> _Read
         found, read_at = await step(some[: max(fitting, 1)], revision)
         values += found
         revisions += read_at
-        count = min(2 * len(found), _STEP_KEYS)  # if the values are large, most keys would be sent many times
+        # With large values a response holds few keys. Ask for fewer then, or most keys would be sent many times.
+        count = min(2 * len(found), _STEP_KEYS)
     return values, revisions
 
 

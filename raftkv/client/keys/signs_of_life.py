@@ -39,8 +39,8 @@ async def has_lease(store: RemoteStore, name: str, ttl: float) -> bool:
 
 
 async def end_lease(store: RemoteStore, name: str, ttl: float, keys: set[bytes]) -> None:
-    """Revoke the lease of `touch_lease` unless it has other keys than these. Without keys, it would count towards the
-    cluster's limit for the rest of its time."""
+    """Revoke the lease of `touch_lease`, unless it has other keys than these. A lease that is left without keys would
+    count towards the cluster's limit until it expires."""
     id = _lease_id(name, checked_ttl(ttl))
     if keys.issuperset(await store.keys_of_lease(id)):
         await store.revoke(id)

@@ -21,12 +21,14 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 _LOG: Final = logging.getLogger(__name__)
 
 UNKNOWN_CALL: Final = "UNIMPLEMENTED", "PERMISSION_DENIED"
-"""The codes with which a node refuses a method that it lacks: it first demands the role root."""
+"""The codes with which a node refuses a method that it lacks. A user without the role root gets PERMISSION_DENIED,
+since the node checks the role first."""
 MIN_QUOTA_BYTES, _MAX_BYTES = 1 << 10, 1 << 40
-"""A lower quota is most likely a number of megabytes without its unit, and would evict everything."""
+"""The range of a quota. A lower one is most likely a number of megabytes without its unit, and would evict
+everything."""
 _POLL_S: Final = 0.02
 _STEP_KEYS: Final = 1000
-"""A member deletes so many keys in a few milliseconds."""
+"""The most keys that `delete_in_steps` deletes in one step. That takes a member a few milliseconds."""
 
 
 class Quota(NamedTuple):
@@ -132,9 +134,12 @@ async def delete_in_steps(
     report: Callable[[bytes, wire.BeforeDeletionResponse], None] = _log_deletion,
     progress: Callable[[int], None] = lambda _: None,
 ) -> int:
-    """Each key is deleted by its name. For a range, a follower might first have to search all its unsorted keys.
-    `report` is called before the first one, since a user who notices a mistake interrupts the call.
-    `progress` gets the number of keys that are deleted so far."""
+    """Delete all keys with the prefix, a page at a time, and return their number.
+
+    Each key is deleted by its name: to delete a range, a follower might first have to search all its unsorted keys.
+    `report` is called before the first deletion, since a user who notices a mistake interrupts the call. `progress`
+    gets the number of keys that are deleted so far.
+    """
     scan = KeyScan(prefix, _STEP_KEYS)
     deleted = 0
     try:

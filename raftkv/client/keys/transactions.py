@@ -212,8 +212,8 @@ def _comparisons(part: Any) -> list[Compare]:
 
 
 def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], Callable[[], bool] | None]:
-    """Return the conditions, and the `PendingCall.is_void` of the locks and jobs among them. One that is lost already
-    just makes its condition false."""
+    """Return the conditions as a list, and a function for `PendingCall.is_void` that tells whether a lock or job among
+    them has been lost. A lock or job that is lost already is left out: it just makes its condition false."""
     conditions = _each("when", when, "compare")
     tickets = [part._as_condition() for part in conditions if hasattr(part, "_as_condition")]
     held = [ticket for ticket in tickets if not ticket.is_void()]
@@ -225,7 +225,7 @@ def _puts_of(part: Operation) -> list[Put]:
 
 
 def puts_in(operations: Iterable[RequestOp]) -> Iterator[PutRequest]:
-    """The puts among operations, and within those that are jobs."""
+    """Yield the puts among the operations, including those in the nested transaction of a `PutJob`."""
     for op in operations:
         yield from [op.request_put] if op.HasField("request_put") else puts_in(op.request_txn.success)
 

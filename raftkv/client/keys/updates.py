@@ -43,8 +43,8 @@ class Update:
     def __init__(
         self, store: RemoteStore, key: Text, change: object, may_skip_turn: bool = False, ttl: Seconds | None = None
     ) -> None:
-        """`may_skip_turn`: whether the first attempt does without a turn if no other caller has one. A thread's
-        function may be slow, or update the same key, and would then delay other updates for no reason."""
+        """`may_skip_turn`: whether the first attempt goes ahead without taking a turn, if no other caller has one. With
+        a turn, a thread's function that is slow or updates the same key would delay other updates for no reason."""
         if not callable(change):
             raise WrongType(f"change must be a function of the value, not {type(change).__name__}")
         if inspect.iscoroutinefunction(change):
@@ -59,7 +59,7 @@ class Update:
         self._conflicts = 0
         self._may_skip_turn = may_skip_turn
         self._waiters: list[Update] = []
-        """The updates of the key that this one has joined. The first has the turn."""
+        """The queue of updates of this key, once this update has joined it. The first in the queue has the turn."""
         self._turn_ends_at = self._deadline
         self._has_turn = Signal()
 

@@ -27,7 +27,7 @@ V = TypeVar("V")
 T = TypeVar("T")
 _NO_DEFAULT: Final[Any] = object()
 _FIRST_KEYS: Final = 16
-"""`popitem` reads so many keys at once, since other clients may take the first ones."""
+"""How many keys `popitem` reads at once. It reads several, since other clients may take the first ones."""
 
 Filter = Callable[[bytes], bool]
 """Whether a key with the prefix of a view belongs to it."""
@@ -36,7 +36,7 @@ Filter = Callable[[bytes], bool]
 class _Prefix(Generic[V]):
     """Converts keys and values. Bytes of a key that are not UTF-8 become surrogates, as in file names."""
 
-    _filter: Filter | None = None  # for a view that 1.0.0 has pickled
+    _filter: Filter | None = None  # the default for a view that was pickled by 1.0.0
 
     def __init__(self, prefix: str | bytes, codec: Choice, filter: Filter | None) -> None:
         self.prefix = as_bytes("prefix", prefix)

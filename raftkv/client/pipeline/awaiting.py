@@ -19,7 +19,7 @@ from raftkv.rpc.stream import Stream
 
 
 class LoopDriver(Driver):
-    _callers_read = sys.platform != "win32"  # its default event loop can't watch a socket
+    _callers_read = sys.platform != "win32"  # the default event loop on Windows can't watch a socket
 
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         super().__init__(cluster, fails_fast)
@@ -27,8 +27,9 @@ class LoopDriver(Driver):
         self._ended_together = 0
         """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
         self._has_new_holder = False
-        """The latest step has passed a lock to a task, and leaves sending to the next step. If the task releases the
-        lock at once, that would otherwise wait for a whole commit of other calls, and so would all later holders."""
+        """Whether the latest step has passed a lock to a task. Sending is then left to the next step. Otherwise a task
+        that releases the lock at once would first have to wait for a whole commit of other calls, and so would all
+        later holders."""
 
     async def finish(self, call: PendingCall) -> Any:
         if RUNNER.get() is not EVENT_LOOP:
@@ -70,7 +71,7 @@ class LoopDriver(Driver):
             reader.plan_steps()
 
     def _try_exchange(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> bool:
-        """Returns whether the call has been sent. The loop's reader ends the exchange."""
+        """Try to send the call in an exchange, and return whether it was sent. `_LoopReader` ends the exchange."""
         reader = self._readers.get(loop)
         stream = self._readable
         if reader is None or stream is None or reader.has_scheduled_step or call.is_submitted or self.worker.loss():
@@ -111,8 +112,8 @@ class LoopDriver(Driver):
 
 
 class _LoopReader:
-    """Runs an I/O step when the socket has data, and regularly while something is expected and the driver is not
-    quiet."""
+    """Runs I/O steps in one event loop: when the socket has data, and on a timer while a response or a `Wakeup` is
+    expected and the driver is not quiet."""
 
     def __init__(self, driver: LoopDriver, loop: asyncio.AbstractEventLoop) -> None:
         self.stream: Stream | None = None
@@ -120,7 +121,8 @@ class _LoopReader:
         """Set while a step is scheduled for the next iteration of the loop."""
         self._driver, self._loop = driver, loop
         self._socket: socket.socket | None = None
-        """A duplicate. Another thread may close the original, and the program could get its descriptor again."""
+        """A duplicate of the stream's socket, for the loop to watch. Another thread may close the original, and the
+        system could then reuse its descriptor for another file of the program."""
         self._timer: asyncio.TimerHandle | None = None
         self._tick_at = NEVER
 

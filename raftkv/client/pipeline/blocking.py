@@ -31,10 +31,12 @@ from raftkv.rpc.stream import Stream
 
 _FEW_CALLERS: Final = 3
 _SERVED_AT: Final[dict[tuple[str, int], float]] = {}
-"""While a leader serves any client of the process, none searches for another. A search starts threads, and those of
-hundreds of clients compete for the GIL until all responses are late, and leases end."""
+"""`Supervisor.served_at`, shared by all blocking clients of the process. While a leader serves any of them, none
+searches for another. A search starts threads, and those of hundreds of clients would compete for the GIL until all
+responses are late, and leases expire."""
 _WAITING: Final[set[int]] = set()
-"""The ids of the drivers whose callers have run a step in vain. Their ticks compete for the GIL too."""
+"""The ids of the drivers whose callers have already waited a tick without a response. The more there are, the longer
+the ticks become, since ticks compete for the GIL too."""
 _TICK_SPACING_S: Final = 0.005
 
 
@@ -43,14 +45,14 @@ class BlockingDriver(Driver):
         super().__init__(cluster, fails_fast)
         self._supervisor.served_at = _SERVED_AT
         self._callers: dict[PendingCall, Wakeup | None] = {}
-        """The calls whose threads are ready to read. A thread that sleeps has a wakeup."""
+        """The calls whose threads can take the reader's role -> the wakeup of the thread, if it sleeps."""
         self._reader = Role()
-        """Its holder is the reader's `PendingCall` or `LoneCall`, or the reader thread."""
+        """The reader's role. Its holder is the reader's `PendingCall` or `LoneCall`, or the reader thread."""
         self._futures = Futures(self.worker, cluster.timeout)
         self._reader_thread = self._new_reader_thread()
         self._spare: BlockingDriver | None = None
         self._diverted: set[int] = set()
-        """The threads that may have futures at the spare driver. Their calls follow these, to stay in order."""
+        """The threads that may have futures at the spare driver. Their later calls go there too, to stay in order."""
         self.worker.steps.append(self._check_reader_thread)
 
     # ---- calls that wait ---------------------------------------------------------------------------------------------
@@ -85,7 +87,8 @@ class BlockingDriver(Driver):
         return result
 
     def _leave_exchange(self, lone: LoneCall) -> PendingCall:
-        """Become an ordinary caller. This needs no lock: the next step adopts the call, unless one has done so."""
+        """Turn the caller of an exchange into an ordinary caller, and return its call. This needs no lock: the next
+        step adopts the call, unless an earlier step has."""
         call = lone.as_pending()
         if self._session.exchange is lone:
             call.claim()
@@ -136,7 +139,7 @@ class BlockingDriver(Driver):
         return self._attend(call, seconds)
 
     def _attend(self, call: PendingCall, seconds: float) -> bool:
-        """`_wait` on the general path, for a caller that may run steps."""
+        """Like `_wait`, but without an exchange: the caller runs I/O steps, or sleeps while another thread reads."""
         try:
             self._callers[call] = None
             if self.enqueue(call):
@@ -166,8 +169,8 @@ class BlockingDriver(Driver):
         return call.outcome is not PENDING
 
     def _await_data(self, stream: Stream, call: PendingCall, seconds: float, tick_s: float) -> bool:
-        """Returns False if the time is over first, or a step is due."""
-        stream.ends_wait = False  # before anything is read that other threads change
+        """Wait for data on the stream. Returns False if the time is over first, or a step is due."""
+        stream.ends_wait = False  # reset before reading any state that other threads change
         return call.outcome is not PENDING or stream.wait(min(max(self._quiet_s(), tick_s), seconds), tick_s)
 
     def _spaced(self, tick_s: float) -> float:
@@ -247,7 +250,7 @@ class BlockingDriver(Driver):
         return thread
 
     def _read_in_background(self, thread: Worker) -> float:
-        is_over = self.worker.is_over  # first: all calls have ended before it is set
+        is_over = self.worker.is_over  # read before completing futures: once it is set, all calls have ended
         self._futures.complete_ended(thread)
         if is_over:
             thread.end()

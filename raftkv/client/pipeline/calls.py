@@ -1,4 +1,4 @@
-"""A call of the client, from its submission to its outcome, and the way to wait for that.
+"""A call of the client, from its submission to its outcome, and the ways to wait for the outcome.
 
 A call has no lock (interrupts.py). Two rules replace it:
 
@@ -59,12 +59,15 @@ class Applied(NamedTuple):
 
     is_done: bool
     revision: int
-    """As etcd counts them; 0: the operation has changed nothing."""
+    """The revision of the change, as etcd counts revisions; 0 if the operation has changed nothing."""
     value: bytes = b""
 
 
 class PendingCall:
-    """It has the attributes of an `Operation` (protocol/operations.py), so that it can be encoded like one."""
+    """A call, from its submission to its outcome.
+
+    It has the attributes of an `Operation` (protocol/operations.py), so that it can be encoded like one.
+    """
 
     __slots__ = (
         *("code", "key", "value", "expected", "deadline", "kind", "size"),
@@ -84,7 +87,7 @@ class PendingCall:
         self.outcome: Any = PENDING
         """Once the call has ended: its result, an Error, or CANCELLED."""
         self.callbacks: list[Callable[[], object]] = []
-        """They wake waiters, under the client's lock. They may be called twice."""
+        """Functions that wake the call's waiters. They run under the client's lock, and may be called twice."""
         self.future: asyncio.Future[None] | None = None
         """Wakes the task that waits for the call."""
         self.order = 0
@@ -96,15 +99,16 @@ class PendingCall:
         """The number of attempts that may have had an effect. An attempt counts from when it is sent, until a response
         proves that it had none."""
         self._claims: list[bool] = []
-        """The first item decides; True is the session's. Appending is atomic, and may be repeated."""
+        """The claims to the call: True for the session, False for the caller. The first one wins. Appending is atomic,
+        and may be repeated."""
         self.is_submitted = False
         self.needs_worker = False
-        """No caller runs I/O steps for it."""
+        """Whether the worker has to run the I/O steps for this call, because no caller does."""
         self.is_void: Callable[[], bool] | None = None
-        """Whether the lock or job in whose name the call is made is lost. It is checked before each attempt."""
+        """Returns whether the lock or job on whose behalf the call is made is lost. Checked before each attempt."""
 
     def as_lone(self) -> LoneCall:
-        """Return the form in which this call may take an exchange."""
+        """Return the call as a `LoneCall`, so that it can be sent in an exchange."""
         return LoneCall(self.code, self.key, self.value, self.expected, self.deadline, PendingCall, [self])
 
     def claim(self) -> bool:
@@ -149,14 +153,14 @@ class PendingCall:
 
 
 class UnattendedCall(PendingCall):
-    """The call of a future. No caller waits for it who could fall back on old_nodes.py. So if the cluster seems to lack
-    its operation, the session waits for a new status before it fails the call."""
+    """The call of a future. No caller waits for it, so none can fall back on old_nodes.py. Therefore, if the cluster
+    seems to lack the operation, the session waits for a new status before it fails the call."""
 
     __slots__ = ()
 
 
 class ManyKeysCall(PendingCall):
-    """Reads keys at one moment. The result has their values, or is None if one response could not hold them."""
+    """Reads several keys atomically. The result has their values, or is None if one response could not hold them."""
 
     __slots__ = ("keys",)
 
@@ -167,8 +171,8 @@ class ManyKeysCall(PendingCall):
 
 @dataclass(slots=True, eq=False)
 class LoneCall:
-    """A call that may take an exchange (driver.py). It has only what that needs, so it is much cheaper to create and to
-    finish than a `PendingCall`. It becomes one if the exchange cannot begin, or gets no plain response."""
+    """A minimal form of a call, for an exchange (driver.py). It is much cheaper to create and to finish than a
+    `PendingCall`. It becomes a `PendingCall` if the exchange cannot begin, or gets no plain response."""
 
     code: int
     key: bytes

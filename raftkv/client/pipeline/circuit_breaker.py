@@ -8,7 +8,7 @@ from typing import Final
 _PAUSE_S: Final = 1.0
 """If a step is late by this time, the process has been frozen, as a serverless function is between two requests."""
 _TRIAL_S: Final = 1.0
-"""How long the process has to run after a pause, until its probes show again that the cluster is down."""
+"""How long the process has to run after a pause before its probes count as evidence of an outage again."""
 
 
 @dataclass(slots=True)
@@ -24,13 +24,15 @@ class CircuitBreaker:
     _trial_until: float = 0.0
 
     def on_timeout(self, text: str, now: float) -> None:
-        # Some calls, such as repeated renewals, have a deadline that an election outlasts.
+        # Open only after about a whole timeout without a response. Some calls, such as repeated renewals, have a
+        # shorter deadline, which an ordinary election outlasts.
         if self.is_enabled and now - self.waiting_since >= 0.9 * self.timeout:
             self.why_open = f"the cluster is down (fail_fast): {text}"
             self._probed_at = now
 
     def on_step(self, now: float, tick_s: float) -> None:
-        """Call this at each step while the breaker is open. `tick_s` is the usual time between two steps."""
+        """Detect a pause of the process. Call this at each step while the breaker is open. `tick_s` is the usual time
+        between two steps."""
         if now > self._probed_at + tick_s + _PAUSE_S:
             self._trial_until = now + _TRIAL_S
         self._probed_at = now

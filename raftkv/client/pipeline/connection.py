@@ -24,10 +24,10 @@ class Connection:
     opened_at: float
     needs_greeting: bool = False
     is_misrouted: bool = False
-    """The response to the greeting or to a ping did not come from the current leader."""
+    """Whether the response to the greeting or to a ping came from a node other than the current leader."""
     silent_since: float = NEVER
-    """Since when a ping is unanswered. On the direct route, that counts only once the leader has responded on another
-    connection."""
+    """Since when a ping has had no response. On the direct route, the time counts only once the leader has responded on
+    another connection."""
     stream: OpenedStream = field(init=False)
     _progress: int = 0
     """`Stream.progress` at the last ping."""
@@ -42,10 +42,10 @@ class Connection:
 
         A slow leader still responds to a ping, and a slow link still carries bytes. grpcio shows neither."""
         stream = self.transport
-        # A proxy on the direct route does not count: there the search's status calls reach this very member.
+        # On the direct route, a proxy needs no special ping: there the search's status calls reach this very member.
         if self.leader.route is Route.DIRECT or not getattr(stream, "is_proxied", False):
             return bool(stream.ping()) if hasattr(stream, "ping") else session.is_probing()
-        # A proxy responds to the transport's pings itself, so this one is a request.
+        # A proxy responds to the transport's pings itself, so ping the member with a request.
         if session.ping_id is None and now - responded_at > _PING_INTERVAL_S:
             stream.send(session.ping(now))
         before = self._progress

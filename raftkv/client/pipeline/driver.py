@@ -56,7 +56,7 @@ Work = Callable[[], object]
 
 PATH: Final = "/RaftNode/ServeClientStream"
 _PROBE_INTERVAL_S: Final = 2.0
-"""How often a client that only waits checks that its stream still leads to the leader."""
+"""How often a client that only waits for locks and jobs checks that its stream still leads to the leader."""
 TICK_S: Final = 0.02
 """The time between steps while there are calls and nothing arrives, unless the driver is quiet."""
 QUIET_S: Final = SLOW_S + TICK_S / 2
@@ -66,17 +66,18 @@ LONG_TICK_S: Final = SLOW_S / 2
 IDLE_TICK_S: Final = 1.0
 """The time between steps while there are only waits for locks and jobs."""
 _FRESH_S: Final = 0.001
-"""After a longer pause a step reads before it sends. A write to a closed connection would be in doubt for no reason."""
+"""If the last response is older than this, a step reads before it sends, to notice a closed connection. A write that is
+sent on a closed connection would be in doubt for no reason."""
 CLOSE_S: Final = 0.5
-"""How long closing the session may take, besides the time of the network."""
+"""How long closing the session may take, in addition to the network's latency."""
 _CLOSE_TICK_S: Final = 0.002
 GRACE_S: Final = (0.1,) * 4
-"""How long after its deadline a caller still waits for a step that ends the call. A pause of the whole process uses up
-only one of these waits."""
+"""The waits after a call's deadline, in which its caller still expects a step to end the call. There are several, so
+that a pause of the whole process uses up only one."""
 _OUTAGE_S: Final = 10.0
 """A client without a timeout assumes an outage after this time without a response."""
 _REPORT_S: Final = SLOW_S / 6
-"""How often exchanges tell the supervisor that the leader serves. It trusts that for much longer."""
+"""How often exchanges tell the supervisor that the leader serves. The supervisor trusts a report much longer."""
 _BATCHED_KINDS: Final = {code: (READ,) if kind == READ else () for code, kind in KINDS.items()}
 """The code of a lone call -> `_responses_due` during its exchange, unless it is a write."""
 _WRITES: Final = (WRITE,)
@@ -91,7 +92,7 @@ class _Notice(PendingCall):
 
 class Driver(ABC):
     _callers_read = True
-    """If not, each stream keeps its thread."""
+    """Whether callers read the socket themselves. If not, each stream keeps its own thread for reading."""
 
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         self.cluster = cluster
@@ -114,17 +115,17 @@ class Driver(ABC):
         self._responses_due: Container[int] = ()
         """The kinds of calls that need no step of their own: they are sent after the next response."""
         self._batches_until = 0.0
-        """From this time on, new calls no longer wait for that response."""
+        """The time from which new calls no longer wait for the next response (`_responses_due`)."""
         self._quiet_until = 0.0
         self.waits: dict[int, Callable[[int], None]] = {}
         """Token -> the function that gets the revision of the `Wakeup` (raft.proto), or 0 if the stream ends. It must
         not block. Any thread may add and remove items."""
         self.tentative_waits: set[int] = set()
-        """Tokens that need no reader before `confirm_wait`. Most locks are free, so no `Wakeup` follows."""
+        """The tokens in `waits` that need no reader until `confirm_wait`. Most locks are free, so no `Wakeup` comes."""
         self._is_busy = False
-        """After the last step, the session had calls or awaited a response."""
+        """Whether the session had calls or awaited a response at the end of the last step."""
         self._is_supervised = False
-        """The worker makes ticks."""
+        """Whether the worker runs a step at every tick, and so need not be woken."""
         self._closes_when_idle = False
         self._report_at = 0.0
         self.worker.steps.append(self._tick)
@@ -153,7 +154,7 @@ class Driver(ABC):
         """Whether callers run I/O steps when these are due."""
 
     def _spaced(self, tick_s: float) -> float:
-        """The time until a tick at which there is probably nothing to do."""
+        """Return the time until a tick that will probably find nothing to do. A subclass may lengthen `tick_s`."""
         return tick_s
 
     @property
@@ -162,7 +163,7 @@ class Driver(ABC):
         return False
 
     def for_caller(self) -> Driver:
-        """The driver for which the calling thread can wait."""
+        """Return the driver that the calling thread can use without waiting for itself: this one, or a spare."""
         return self
 
     # ---- for callers: from any thread, at any moment -----------------------------------------------------------------
@@ -174,7 +175,7 @@ class Driver(ABC):
 
     @property
     def is_connecting(self) -> bool:
-        """Whether calls wait for a search or a race."""
+        """Whether calls have to wait for a search for the leader, or for a race of connections (discovery/race.py)."""
         return self._search.leader is None or (self._supervisor.race is not None and not self.io.is_suspended)
 
     @property
@@ -182,7 +183,7 @@ class Driver(ABC):
         return self._supervisor.is_leader_reachable(monotonic())
 
     def _quiet_s(self) -> float:
-        """For how much longer only a response or a new call needs a step."""
+        """Return how much longer the driver stays quiet, so that only a response or a new call needs a step."""
         return max(self._quiet_until - monotonic(), 0.0) if self._is_busy and not self._inbox else 0.0
 
     def enqueue(self, call: PendingCall) -> bool:
@@ -213,7 +214,7 @@ class Driver(ABC):
                     raise call.error("RESOURCE_EXHAUSTED", str(error)) from None
 
     async def _finish_in_background(self, call: PendingCall) -> Any:
-        """`finish` for the background thread, which relies on no caller and no event loop."""
+        """Like `finish`, but for a task of the background thread. The worker runs the I/O steps."""
         try:
             self.submit(call)
             for seconds in call.deadline - monotonic(), *GRACE_S:
@@ -231,7 +232,7 @@ class Driver(ABC):
         raise copy.error("DEADLINE_EXCEEDED", "no response in time: overload or a signal handler holds up the client")
 
     def abandon(self, call: PendingCall) -> bool:
-        """Let the session give the call up. Returns True if it has not been sent, and never will be."""
+        """Tell the session that nobody waits for the call. Returns True if it has not been sent, and never will be."""
         if not call.is_submitted:
             return True
         is_unsent = call.withdraw()
@@ -245,7 +246,7 @@ class Driver(ABC):
         self._find_reader()
 
     def end_wait(self, token: int) -> None:
-        """Tell the leader that a wait is given up, so that it is offered no job."""
+        """Tell the leader that the client has given up this wait, so that the leader offers it no job."""
         with suppress(NotApplied):  # the client is closed
             self.submit(_Notice(WaitRequest(ended=[token]), monotonic() + self._timeout))
 
@@ -285,7 +286,7 @@ class Driver(ABC):
         return is_open
 
     def is_nested(self) -> bool:
-        """Whether the calling thread would wait for itself."""
+        """Whether the calling thread belongs to the client or is inside an I/O step, and so would wait for itself."""
         return self.worker.is_own_thread() or threading.get_ident() in self.io.owners
 
     def _close(self) -> None:
@@ -307,7 +308,7 @@ class Driver(ABC):
         self._locked(self._step, reads, work, seconds)
 
     def _locked(self, step: Callable[[A, B], Any], first: A, second: B, seconds: float) -> Any:
-        """Run a step with these two arguments, and return its result; PENDING if it has not got the lock."""
+        """Call `step(first, second)` under the lock. Returns its result, or PENDING if the lock was not acquired."""
         thread = threading.get_ident()
         lock = self.worker.lock
         owners = self.io.owners
@@ -357,7 +358,8 @@ class Driver(ABC):
         self._complete_step(now, work)
 
     def _complete_step(self, now: float, work: Work | None = None) -> None:
-        self._responses_due = ()  # first: a call that is not in the inbox yet needs another step
+        # Reset before the inbox is read, so that a call that arrives later asks for another step.
+        self._responses_due = ()
         self._quiet_until = 0.0
         if self._breaker.why_open:
             self._breaker.on_step(now, self._spaced(LONG_TICK_S))
@@ -404,7 +406,7 @@ class Driver(ABC):
         return request is not None
 
     def _end_exchange(self, lone: LoneCall, stream: Stream) -> Any:
-        """A step that reads. It returns the call's result, or PENDING if the call has become an ordinary one."""
+        """A step that reads the response. Returns the result, or PENDING if the call has become an ordinary one."""
         io = self.io
         session = self._session
         connection = self._connection
@@ -482,7 +484,7 @@ class Driver(ABC):
         if self._connection is not None:
             requests = session.next_requests(now)
             kinds, waited = session.awaited(now)
-            if waited < TICK_S:  # before sending, which lets other threads run
+            if waited < TICK_S:  # set these before sending, since sending lets other threads run
                 self._batches_until = now - waited + TICK_S
                 self._responses_due = kinds
             if not session.has_unsent():
@@ -558,7 +560,8 @@ class Driver(ABC):
         return min(poll_at, self._search.poll()) if supervisor.needs_search else poll_at
 
     def _check_outage(self, now: float) -> None:
-        """Without a timeout no call fails, so no waiting call can notice an outage or a restore by itself."""
+        """For a client without a timeout: log an outage, and follow a restored cluster. Its calls never time out, so
+        they cannot notice either by themselves."""
         call = next(self._session.calls(), None)
         if call is not None and now > self._breaker.waiting_since + _OUTAGE_S:
             self._breaker.waiting_since = now
@@ -585,7 +588,8 @@ class Driver(ABC):
             stream.hand_over(partial(self._run_own_step, partial(self._take_over, connection, stream)))
 
     def _ended(self, connection: Connection, status: RpcError) -> None:
-        """The worker does the rest: if the stream ends while it is being opened, this thread is in a step."""
+        """Pass the end of a stream to the worker. This thread may be in a step already, if the stream ends while it is
+        being opened."""
         self.worker.post(partial(self._run_own_step, partial(self._handle_end, connection, status)))
 
     # ---- in an I/O step ----------------------------------------------------------------------------------------------
@@ -595,7 +599,7 @@ class Driver(ABC):
         stream.ended = partial(self._handle_end, connection)
         if connection is self._connection:
             connection.stream = self._readable = stream
-            self.worker.try_wake()  # so that it ends
+            self.worker.try_wake()  # so that the worker's thread ends if nothing is left to do
         else:
             stream.finish()
 

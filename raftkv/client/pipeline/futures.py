@@ -30,8 +30,11 @@ _all: Final = WeakSet["Futures"]()
 
 
 class _LazyCondition(_thread.RLock):  # type: ignore[misc]
-    """What a `Future` uses of a `threading.Condition`. Creating and notifying a real one costs about as much as the
-    rest of a call, and of many futures a thread waits for only a few. Both methods need the lock."""
+    """The part of `threading.Condition` that a `Future` uses. It creates a real condition only when a thread waits.
+
+    Creating and notifying a real one costs about as much as the rest of a call, and a thread with many futures waits
+    for only a few. The caller of either method must hold the lock.
+    """
 
     _real: threading.Condition | None = None
 
@@ -42,14 +45,15 @@ class _LazyCondition(_thread.RLock):  # type: ignore[misc]
     def notify_all(self) -> None:
         if self._real is not None:
             self._real.notify_all()
-            vars(self).clear()  # a reference cycle, and the program may have disabled the garbage collector
+            vars(self).clear()  # break the reference cycle: the program may have disabled the garbage collector
 
 
 class CallFuture(Future[Any]):
-    """It can be cancelled until its call is sent. A cancelled call is never carried out."""
+    """The future of a call. It can be cancelled until the call is sent. A cancelled call is never carried out."""
 
     def __init__(self, call: PendingCall, futures: Futures) -> None:
-        # As `Future.__init__`, but for the condition. A lock of the system does not tell greenlets apart.
+        # The same as `Future.__init__`, except for the condition. `_LazyCondition` is a native lock, which does not
+        # tell greenlets apart.
         self._condition: Any = threading.Condition() if has_green_threads() else _LazyCondition()
         self._state, self._result, self._exception = "PENDING", None, None
         self._waiters = []
@@ -66,7 +70,7 @@ class CallFuture(Future[Any]):
 
     def result(self, timeout: float | None = None) -> Any:
         if self._has_result:
-            return self._call.outcome  # without the lock, which takes longer than the rest
+            return self._call.outcome  # skip the lock, which would take most of this method's time
         self._futures.prepare_wait(self._call)
         try:
             return Future.result(self, timeout)
@@ -92,7 +96,8 @@ class Futures:
         self._current = 0
         """The `id` of the call whose future the thread is completing."""
         self._completing: CallFuture | None = None
-        """That future. It leaves `pending` before it is done, so the child of a fork would miss it."""
+        """The future that is being completed. It leaves `pending` before it is done, so the child of a fork needs this
+        attribute to find it."""
         self._runs_callback = False
         self._seen = (0, False), 0.0
         _all.add(self)

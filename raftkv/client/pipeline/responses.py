@@ -45,7 +45,7 @@ _OLD_REFUSALS: Final[dict[object, CodeName]] = {
     FailureKind.OUTDATED_MEMBER: "FAILED_PRECONDITION",
     FailureKind.DENIED: "PERMISSION_DENIED",
 }
-"""A node of 1.1.0 sends only the text."""
+"""The status code for each kind of refusal by a node of 1.1.0, which sends only the text."""
 _STATUSES: Final = frozenset([*Status, REFUSED])
 _FOUND: Final = frozenset([MISSING, FOUND, ASK_AGAIN, REFUSED])
 _IS_DONE: Final = {bytes([Status.DONE]): True, bytes([Status.NOT_DONE]): False}

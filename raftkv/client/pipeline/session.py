@@ -81,17 +81,18 @@ MAX_CALLS: Final = 500
 MAX_BYTES: Final = 1 << 20
 """The most bytes of keys and values in a request, unless it has a single call."""
 MIN_BYTES: Final = 32 << 10
-"""The limit on these bytes until the link has proved fast. On a thin link, all calls of a large request would time out
-together."""
+"""The initial limit on a request's bytes, until the link has proved fast. On a slow link, all calls of a large request
+would time out together."""
 MAX_REQUESTS: Final = 2
 """The most requests with writes, and the most with reads, in flight. A higher limit would only make them smaller."""
 MAX_FULL_REQUESTS: Final = 16
-"""The same for writes while the waiting ones fill a request. Two would leave a long link idle."""
+"""The most requests with writes in flight while enough writes wait to fill a request. With only two, a link with high
+latency would be idle."""
 MIN_CALLS: Final = 300
 """A request with fewer calls waits for the response to the one before it, so that more calls can join it. With 180 or
 450, the slowest calls take a sixth longer at half the highest rate. A timer of 1 or 2 ms makes them 40% slower."""
 _BATCH_DELAY_S: Final = 0.02
-"""The longest time that a request waits for that response."""
+"""The longest time that a request with fewer than MIN_CALLS calls waits for the response to the one before it."""
 MAX_METHODS: Final = 32
 """The most calls of etcd's methods in flight. A server processes up to 64 requests of a stream at once, so reads and
 writes still get through."""
@@ -105,8 +106,8 @@ MAX_WAITING_BYTES: Final = 256 << 20
 SMALL_BYTES: Final = MAX_WAITING_BYTES // MAX_WAITING
 """Calls up to this size do not count towards MAX_WAITING_BYTES: MAX_WAITING already limits their memory."""
 HEALTH_CHECK_INTERVAL_S: Final = 10.0
-"""After this time without a response, writes wait for that to a probe. A proxy may have dropped the connection
-silently, and a write that enters it would be in doubt."""
+"""After this time without a response, the client sends a probe, and writes wait for its response. A proxy may have
+dropped the connection silently, and a write that is sent on it would be in doubt."""
 _SLOWEST_REQUEST_S: Final = 10.0
 """The longest time that a link is assumed to need for a full request."""
 _SCAN_INTERVAL_S: Final = 0.02
@@ -125,7 +126,8 @@ _NO_VERSION: Final = (
     "a member of the cluster is of an earlier release, or has been down since the cluster was founded or upgraded, "
     "so this operation is not available: upgrade it, or start it"
 )
-"""A status does not tell these apart: a leader records a version only once each member has reported it."""
+"""The text names both causes, since a status does not tell them apart: a leader records a version only once each member
+has reported it."""
 _NEW_STATUS_S: Final = 1.0
 """How long an `UnattendedCall` waits for a status with its version. An idle client's status may predate an upgrade."""
 _IF_DONE: Final[dict[int, Any]] = {
@@ -167,12 +169,13 @@ class _Stream:
     is_draining: bool = False
     """Nothing more is sent. The stream ends when all responses have arrived."""
     max_accepted_span: int = 1
-    """The servers may refuse the last writes of a request with a larger span. No write may follow such a request before
-    its response: the servers might accept the later write and refuse the earlier one."""
+    """The largest span (see MAX_SPAN) that the servers have accepted on this stream. They may refuse the last writes of
+    a request with a larger span. So no write may follow that request before its response: the servers might accept the
+    later write and refuse the earlier one."""
     link_bytes: int = MIN_BYTES
     """The size of a request that the link is known to carry well within the timeout."""
     window_bytes: int = 0
-    """The same for all requests in flight together."""
+    """Like `link_bytes`, but for all requests in flight together."""
     reads_backoff: Backoff = field(default_factory=Backoff)
     reads_paused_until: float = 0.0
 
@@ -191,10 +194,10 @@ class ClientSession:
         self.finished: list[PendingCall] = []
         """The driver takes these calls, and notifies their waiters."""
         self.etcd_api_enabled = False
-        """The leader's status has said that all members can apply requests of etcd's API. In a new cluster that takes a
-        moment. Until then such calls wait, and so do the writes behind them."""
+        """Whether the leader's status has said that all members can apply requests of etcd's API. In a new cluster that
+        takes a moment. Until then calls of that API wait, and so do the writes behind them."""
         self.state_version = 0
-        """By the leader's status. A call that needs a later version fails without being sent."""
+        """The state machine's version, by the leader's status. A call that needs a later one fails unsent."""
         self.failure: tuple[CodeName, str] | None = None
         """If the last attempt has failed: the name of a gRPC status, and the reason."""
         self.retry_at = 0.0
@@ -211,16 +214,17 @@ class ClientSession:
         self._queues = deque[PendingCall](), deque[PendingCall](), deque[PendingCall]()
         """The calls to send, by kind, each in the order of submission. Some of them may have ended."""
         self._moving: list[PendingCall] = []
-        """Calls that are out of their queue for a moment."""
+        """Holds calls while a queue is being rebuilt, so that `repair` finds them after an interrupt."""
         self._waiting_bytes = 0
         self._submitted = 0
         self._next_sequence = 1
         self._abandoned: set[int] = set()
         """The numbers of writes that have ended, but may still arrive."""
         self._max_calls, self._max_bytes, self._max_span = MAX_CALLS, MAX_BYTES, MAX_SPAN
-        """Lowered when the servers refuse a request because it exceeds their limits."""
+        """The limits of a request. They are lowered when the servers refuse a request that exceeds their own."""
         self._suspect_kind: int | None = None
-        """After `stream_was_cut`, a stream carries only one request of this kind until its first response."""
+        """After `stream_was_cut`: the kind of the request that may have been too large. A new stream carries only one
+        request of this kind until its first response."""
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 
@@ -277,7 +281,7 @@ class ClientSession:
         """Whether the session may send or end the call. If not, its caller has cancelled it."""
         if call.was_sent or call.claim():
             return True
-        self._finish(call, CANCELLED)  # an exception may have kept the caller from that
+        self._finish(call, CANCELLED)  # the caller may have been interrupted before it could do this
         return False
 
     def _first(self, kind: int) -> PendingCall | None:
@@ -346,13 +350,14 @@ class ClientSession:
         self._stream = None
 
     def back_off(self, code: CodeName, text: str, now: float) -> None:
-        """An attempt has failed. The pause before the next stream grows with each failure in a row."""
+        """Record a failed attempt, and set `retry_at`. The pause grows with each failure in a row."""
         if self.failure is None:
             self._backoff = Backoff()
         self.failure, self.retry_at = (code, text), now + self._backoff.next_seconds()
 
     def request_was_too_large(self, text: str) -> None:
-        """The server has ended the stream because of the size of a request."""
+        """Handle a stream that the server has ended because a request was too large. If the largest request has a
+        single call, fail that call. Otherwise send smaller requests."""
         if self._stream and self._stream.in_flight:
             largest = max(self._stream.in_flight.values(), key=lambda request: request.size)
             if len(largest.calls) == 1:
@@ -364,8 +369,11 @@ class ClientSession:
                 self._max_bytes = largest.size // 2
 
     def stream_was_cut(self, refusal: str = "") -> None:
-        """A proxy may have ended the stream because of its total size. `refusal` is set if it has said so, which it
-        can only before the first response. Any request may have passed it, so all stay in doubt."""
+        """Handle a stream that a proxy may have ended because of its total size.
+
+        `refusal` is set if the proxy has given that reason, which it can do only before the first response. Any request
+        may have got past the proxy, so all calls stay in doubt.
+        """
         if (stream := self._stream) is None or not (sent := [each for each in stream.in_flight.values() if each.calls]):
             return
         largest = max(sent, key=lambda request: request.size)
@@ -392,8 +400,8 @@ class ClientSession:
         return self._stream is not None and self._stream.is_draining and not self._stream.in_flight
 
     def awaited(self, now: float) -> tuple[list[int], float]:
-        """Return the kinds of calls that wait for a response in order to share a request, and `waited`. That is
-        infinite if no request is in flight."""
+        """Return the kinds of calls that are held until the next response, to be batched, and how long the oldest
+        request in flight has waited. The time is infinite if no request is in flight."""
         kinds, since = [], inf
         for request in self._stream.in_flight.values() if self._stream else ():
             if request.waiting_since < since:
@@ -411,7 +419,8 @@ class ClientSession:
         return self._stream is not None and self._stream.probe_id in self._stream.in_flight
 
     def ping(self, now: float) -> bytes:
-        """Return a request to which even a slow leader responds at once. A probe is a read, which may need a quorum."""
+        """Return a ping: a request to which even a slow leader responds at once. A probe, in contrast, is a read, which
+        may need a quorum."""
         stream = self._stream
         assert stream is not None
         stream.ping_id = stream.last_id = stream.last_id + 1
@@ -598,7 +607,8 @@ class ClientSession:
         queue, calls, is_write = self._queues[request.kind], request.calls, request.kind == WRITE
         max_bytes = min(self._max_bytes, stream.link_bytes)
         stream.last_id += 1
-        stream.in_flight[stream.last_id] = request  # first: if memory runs out, `fail_all` has to find its calls
+        # Before any call moves: if memory runs out, `fail_all` must find them.
+        stream.in_flight[stream.last_id] = request
         count = 0
         while queue and count < self._max_calls:
             call = queue[0]
@@ -616,7 +626,8 @@ class ClientSession:
                     break
                 if call.code in _VERSIONS and self.state_version < _VERSIONS[call.code] and not call.in_doubt:
                     waited = request.waiting_since - (call.deadline - self._timeout)
-                    # A quota has no fallback either, and a new cluster records its version within a moment.
+                    # SET_QUOTA has no fallback for old nodes, like the call of a future. So it waits too if the version
+                    # is unknown: a new cluster records its version within a moment.
                     is_early = call.code == Code.SET_QUOTA and not self.state_version
                     if (is_early or type(call) is UnattendedCall) and waited < min(_NEW_STATUS_S, self._timeout / 2):
                         break
@@ -650,7 +661,7 @@ class ClientSession:
         self._suspect_kind = None
         if reply.id == stream.ping_id:
             del stream.in_flight[reply.id]
-            return True  # it has overtaken other requests, so it is no measure of their time
+            return True  # a ping overtakes other requests, so its time says nothing about theirs
         if reply.id == stream.probe_id:
             pass  # even a refusal proves the connection
         elif reply.code:
@@ -806,7 +817,7 @@ class ClientSession:
             if 0 < reply.number < len(keys_of(calls)):
                 self._max_calls = reply.number
             else:
-                self._max_bytes = (request.size - 1) // 2  # less even if the calls have no bytes
+                self._max_bytes = (request.size - 1) // 2  # lower than before even if the calls are empty
             stream.is_draining = True
         elif not stream.is_draining:  # only the first failure on a stream counts
             self.back_off(code, text, now)

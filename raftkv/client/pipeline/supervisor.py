@@ -33,19 +33,21 @@ from raftkv.wire.raft_pb2 import ClientReply
 SLOW_S: Final = 0.3
 """A response is late if it takes this much longer than the last one. The client then asks which member leads."""
 _SERVING_S: Final = SLOW_S
-"""The client does not ask for this long after a successful response of the leader."""
+"""For this long after a successful response of the leader, the client does not ask which member leads."""
 _SILENCE_S: Final = 2.0
 """How long a connection may be silent before the client looks for another; at most a fifth of the timeout."""
 _BALANCED_STATUS_INTERVAL_S: Final = 0.4
 """The pause between status calls through a load balancer while a response is late. Each call may reach a former leader
-that hangs, so it takes many within a lock's ttl. Slow statuses lengthen the pause, since handshakes add to the load."""
+that hangs, so many calls have to fit into a lock's ttl. Slow statuses lengthen the pause, since handshakes add to the
+load."""
 _MEMBERS_INTERVAL_S: Final = 30.0
 """How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
 members on the stream."""
 _UPGRADE_INTERVAL_S: Final = 0.5
-"""How often it asks while the cluster lacks operations. A new cluster has them after a moment."""
+"""How often the client asks for the status while the cluster's version is below QUEUES_VERSION. A new cluster records
+its version after a moment."""
 _OLD_RELEASE_INTERVAL_S: Final = 5.0
-"""How often it asks a cluster of an earlier release, which may not be upgraded for months."""
+"""How often the client asks a cluster of an earlier release for its status. An upgrade may take months to come."""
 _ROUTE_RETRIES: Final = 3
 """How often the client connects to its load balancer again before it searches for the leader. The greeting identifies
 the cluster and its leader, so this saves the search's TLS handshakes when all clients reconnect at once."""
@@ -55,12 +57,12 @@ _NOT_LEADER: Final = "the node that responds is not known to lead the client's c
 class Supervisor:
     def __init__(self, session: ClientSession, search: Search, timeout: float) -> None:
         self.connections: list[Connection] = []
-        """Those that should be open: the active one, or the candidates of the race, or one to the presumed leader."""
+        """The connections that should be open: the active one, a race's candidates, or one to the presumed leader."""
         self.active: Connection | None = None
         """The connection that the session uses. The others carry at most the greeting."""
         self.race: ConnectionRace | None = None
         self.needs_search = False
-        """The last `poll` asks the driver to poll the search too."""
+        """Whether the driver should poll the search too. `poll` sets this."""
         self.responded_at = self.status_due_at = 0.0
         self.served_at: dict[tuple[str, int], float] = {}
         """Address and id of a leader -> the time of its last success for any client that shares this dict."""
@@ -70,14 +72,18 @@ class Supervisor:
         self._silence_s = min(_SILENCE_S, timeout / 5)
         self._backoff = TimeoutBackoff()
         self._presumed_leader: KnownMember | None = None
-        """The member to which the client has connected during the search. If that fails, it is not repeated."""
+        """The member to which the client has connected ahead of the search's result. A failed attempt is not
+        repeated."""
         self._route_retries_left = 0
         """How many more races may fail before a search begins. Silence or a refusal uses up all of them."""
         self._has_hung = False
-        """The last connection was given up because it did not respond."""
+        """Whether the last connection was given up because it did not respond."""
 
     def poll(self, now: float, is_silent: bool = False) -> float:
-        """`is_silent` is the result of `Connection.ping`, which the driver calls while a response is late."""
+        """Choose a connection, or check the active one. Returns when to poll again.
+
+        `is_silent` is the result of `Connection.ping`, which the driver calls while a response is late.
+        """
         self.needs_search = False
         if self.active is None:
             return self._connect(now)
@@ -93,8 +99,9 @@ class Supervisor:
         return late_at if late_at > now else NEVER
 
     def is_leader_reachable(self, now: float) -> bool:
-        """Whether the leader has responded recently. Safe from any thread. The client asks for a status later after a
-        slow response, and not at all while the leader serves other clients of the process."""
+        """Whether the leader has responded recently. Safe from any thread. This allows for two reasons why the last
+        status may be old: the client asks later after a slow response, and not at all while the leader serves other
+        clients of the process."""
         if (leader := self._search.leader) is None:
             return False
         has_served = now - self.served_at.get((leader.address, leader.id), -NEVER) < 2 * _SERVING_S
@@ -162,7 +169,7 @@ class Supervisor:
             self._keep_only([])
             self.race = ConnectionRace(route.address)
         if now >= self.race.next_at:
-            if self.connections:  # they are silent
+            if self.connections:  # the earlier candidates are still silent
                 self._route_retries_left = 0
             self._search.log.add("%s: checking whether a new connection leads to a member that responds", route.address)
             self.connections.append(Connection(route, now, needs_greeting=True))
@@ -175,18 +182,21 @@ class Supervisor:
         return self.race.next_at
 
     def _on_greeting(self, connection: Connection, reply: ClientReply, now: float) -> None:
-        """A candidate wins its race only if it leads to the current leader of the client's cluster."""
+        """Process the response to a greeting. A candidate wins its race only if it leads to the current leader of the
+        client's cluster."""
         if reply.HasField("status"):
             leader = self._search.follow_status(connection.leader, reply.status, connection.opened_at, now)
         else:  # from a node of 1.5.0 or earlier, whose cluster only a search can identify
             leader = connection.leader if self._search.is_route_confirmed(connection.leader, now) else None
         connection.leader = leader or connection.leader
-        if connection is self.active:  # it stays open, since a refusal proves that its calls had no effect
+        # Keep it open even if it is misrouted: a refusal will prove that its calls had no effect.
+        if connection is self.active:
             connection.is_misrouted = leader is None
         elif leader is not None:
             self._activate(connection)
         else:
-            if not reply.status.disk.is_deposed:  # else the next connection probably leads to its successor
+            # After a deposed leader, the next connection probably reaches its successor.
+            if not reply.status.disk.is_deposed:
                 self._route_retries_left = 0
             self.on_end(connection, RpcError(StatusCode.UNAVAILABLE, _NOT_LEADER), now)
 
@@ -202,7 +212,8 @@ class Supervisor:
     def _learn_features(self, leader: KnownMember) -> None:
         """Tell the session which operations the cluster serves, and decide when to ask for that again."""
         session = self._session
-        status = (self._search.leader or leader).status  # the search renews no status of a route that it has left
+        # The search stops updating the status of a route that it has left.
+        status = (self._search.leader or leader).status
         if status is not None and status.serves_requests:
             session.state_version = status.state_version
             session.etcd_api_enabled = True
@@ -226,7 +237,7 @@ class Supervisor:
             self._search.log.add("%s: request %d has failed with %s", connection.leader.address, reply.id, code)
         self.responded_at = now
         connection.silent_since = NEVER
-        is_ping = reply.id == self._session.ping_id  # it proves only that the member's process lives
+        is_ping = reply.id == self._session.ping_id  # a ping's response proves only that the member's process is alive
         if is_ping:
             connection.is_misrouted |= reply.status.disk.is_deposed
         else:
@@ -238,7 +249,7 @@ class Supervisor:
         return not (is_ping or reply.code)
 
     def on_response(self, connection: Connection, now: float, *, is_success: bool) -> None:
-        """Record a response to a call. Exchanges, which bypass `receive`, report some of theirs here."""
+        """Record a response to a call. Exchanges bypass `receive`, and call this for only some of their responses."""
         leader = connection.leader
         self._backoff.reset()
         self._search.heard_from(leader, now)
@@ -253,7 +264,7 @@ class Supervisor:
         return now - self._session.waited(now) + SLOW_S + min(usual_s, self._timeout / 4)
 
     def _check_late(self, connection: Connection, is_silent: bool, now: float) -> None:
-        """A response is late. Give the connection up, or ask for the members' status, or keep waiting."""
+        """Handle a late response: give the connection up, or ask for the members' status, or keep waiting."""
         leader = connection.leader
         waited_s = self._session.waited(now)
         late_since = now - waited_s + SLOW_S
@@ -289,7 +300,7 @@ class Supervisor:
         self.reconnect(reason)
 
     def on_end(self, connection: Connection, status: RpcError, now: float) -> None:
-        """Process the end of a connection that should be open. That of one candidate ends the race."""
+        """Process the end of a connection that should be open. If it is a candidate, the whole race ends."""
         is_candidate = self.race is not None
         if not (is_candidate or self.active):  # the search finds out why the presumed leader has failed
             self.connections = []

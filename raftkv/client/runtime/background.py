@@ -24,7 +24,7 @@ _END_S: Final = 1.0
 
 class Background:
     def __init__(self, worker: Worker) -> None:
-        """`worker` is that of the client's cluster. When it ends, the coroutines are cancelled."""
+        """`worker` is the worker of the client's `Cluster`. When it ends, the coroutines are cancelled."""
         self._worker = worker
         self.thread = worker.dependent = Worker(worker)
         self.thread.steps.append(self._step)
@@ -33,17 +33,18 @@ class Background:
         """The tasks to resume, and whether to cancel them. A task that is resumed too early waits again."""
         self._timers: list[tuple[float, int]] = []
         self._sleepers: dict[int, Task] = {}
-        """By the number of their timer. A timer whose wait has ended is missing here."""
+        """The number of a timer -> the task that waits for it. The timer of a wait that has ended has no item here."""
         self._numbers = itertools.count()
         self._current: Task
         self._ends_at = NEVER
-        # Only then have all calls ended, with errors that say whether they may have been applied.
+        # Cancel the coroutines only when the worker ends. By then all calls have ended, with errors that say whether
+        # they may have been applied.
         worker.at_end.append(self._end)
         if worker.is_over:
             self._end()
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None:
-        """Safe from any thread. Raises NotApplied."""
+        """Start the coroutine as this task. Safe from any thread. Raises NotApplied."""
         task.cancel = partial(self._resume, task, True)
         try:
             if not self.thread.is_running:
@@ -61,7 +62,7 @@ class Background:
     def _discard(self, task: Task) -> None:
         if (coroutine := self._tasks.pop(task, None)) is not None:
             task.end(None, CancelledError())
-            with suppress(RuntimeError):  # it has awaited something in a `finally` block
+            with suppress(RuntimeError):  # the coroutine has awaited something in a `finally` block
                 coroutine.close()
 
     def call_soon(self, function: Callable[[], object]) -> None:
@@ -129,7 +130,7 @@ class Background:
         except BaseException as error:
             task.end(None, error)
         finally:
-            del self._current  # its result may refer to the client
+            del self._current  # the task's result may refer to the client, and keep it alive
         del self._tasks[task]
 
     def join(self) -> None:

@@ -11,9 +11,10 @@ from raftkv.protocol import clock
 from raftkv.rpc.clock import monotonic
 
 _read: Final = clock.now if hasattr(time, "clock_gettime") else monotonic
-"""On Windows, a program's tests could freeze `clock.now`. There `monotonic` runs during suspend too."""
+"""The underlying clock. On Windows it is `monotonic`, which runs during suspend there, because a program's tests could
+freeze `clock.now`."""
 _LONG_S: Final = 1e10
-"""The jump at a fork. It ends all leases from before, because no thread renews them in the new process."""
+"""How far the clock jumps at a fork. The jump ends all earlier leases, since no thread renews them in the child."""
 
 
 def now() -> float:

@@ -27,7 +27,11 @@ def is_ending() -> bool:
 
 
 def _may_be_cancelled() -> bool:
-    """If a cancelled task's cleanup times out, the TimeoutError shows no trace of the task's own cancellation."""
+    """Whether the current task may have been cancelled.
+
+    The task itself has to be asked: if a cancelled task's cleanup times out, the TimeoutError shows no trace of the
+    cancellation.
+    """
     task = asyncio.current_task() if asyncio._get_running_loop() else None
     cancelling = getattr(task, "cancelling", None)  # Python 3.10 lacks it
     return task is not None and (cancelling is None or cancelling() > 0)
@@ -36,10 +40,12 @@ def _may_be_cancelled() -> bool:
 def hidden_interrupt(
     error: BaseException | None, callers_error: BaseException | None
 ) -> KeyboardInterrupt | SystemExit | None:
-    """Return the interrupt during whose handling the error was raised, as by a `finally` block that has failed.
+    """Return the KeyboardInterrupt or SystemExit that was being handled when `error` was raised, as by a `finally`
+    block that has failed.
 
-    The chain of contexts continues with the error that the client's caller is handling, which does not count. Nor does
-    a SystemExit that the program has converted with `raise ... from`, such as that of argparse."""
+    The search of the error's contexts stops at `callers_error`, which the client's caller was already handling. It
+    skips a SystemExit that the program has converted with `raise ... from`, such as that of argparse.
+    """
     is_converted = False
     for each in _with_contexts(error, callers_error):
         if isinstance(each, KeyboardInterrupt) or (isinstance(each, SystemExit) and not is_converted):
@@ -94,7 +100,8 @@ class _CancelRelay(asyncio.Future[None]):
     """A future that is done when a task is, and cancels that task at the moment when its own waiter is cancelled.
 
     At its end, `asyncio.run` cancels both tasks. asyncio merges the cancellations that a task gets before it runs
-    again. If the waiter passed its own on only after waking up, that would abort the task's cleanup."""
+    again. If the waiter passed its cancellation on only after waking up, that would abort the task's cleanup.
+    """
 
     def __init__(self, task: asyncio.Task[Any], on_cancel: Callable[[], object]) -> None:
         super().__init__(loop=task.get_loop())

@@ -53,17 +53,21 @@ class IoState:
     step: Literal["running", "complete"] = "complete"
     """A step that is still "running" when the next one begins was interrupted."""
     is_suspended: bool = False
-    """Since the latest step began, an owner has been seen to run a signal handler or a finalizer."""
+    """Whether an owner has been seen to run a signal handler or a finalizer since the latest step began."""
     bug: BaseException | None = None
     """An unexpected exception in one of the client's own threads, such as MemoryError. Another attempt would probably
     fail too, so the next step fails all calls, and begins a new session."""
     _last_bug: BaseException | None = None
 
     def is_blocked_by_caller(self, own_threads: set[int]) -> bool:
-        """The client's own threads run no signal handlers. If they are late, a spare connection only adds load."""
+        """Whether a caller's thread is suspended in an I/O step, so that a spare connection would help.
+
+        The client's own threads do not count. They run no signal handlers, so if they are late, a spare connection only
+        adds load.
+        """
         return self.is_suspended and self.holder not in own_threads and not self.owners <= own_threads
 
     def report(self, bug: BaseException) -> None:
-        """An exception counts once, although both the step and its thread report it."""
+        """Store the exception in `bug`. It counts only once, although both the step and its thread report it."""
         if bug is not self._last_bug:
             self.bug = self._last_bug = bug

@@ -37,7 +37,7 @@ class Scheduler(Protocol):
     def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None: ...
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Safe from any thread."""
+        """Let the scheduler call the function. Safe from any thread."""
 
     def is_closed(self) -> bool: ...
 
@@ -48,7 +48,8 @@ class Signal:
     def __init__(self) -> None:
         self.value: Any = None
         self.wakers: dict[Callable[[], object], None] = {}
-        """A waiter first adds its function and then checks `is_set`, so that it misses no `set`."""
+        """The functions that `set` calls. A waiter adds its function before it checks `is_set`, so it misses no
+        `set`."""
         self._is_set = False
 
     def is_set(self) -> bool:
@@ -71,7 +72,8 @@ class Signal:
         return self._is_set
 
     def wait_blocking(self, seconds: float) -> bool:
-        """`wait` without a coroutine, of which Python would warn if an interrupt came before its first step."""
+        """Like `wait`, but not a coroutine. If an interrupt came before a coroutine's first step, Python would warn
+        that it was never awaited."""
         woken = Mailbox[None]()
         self.wakers[wake := partial(woken.put, None)] = None
         try:
@@ -112,7 +114,7 @@ class Task:
 
 
 def current_scheduler() -> Scheduler:
-    """Where the current coroutine runs, which must not be a caller's thread."""
+    """Return the scheduler of the current coroutine. Do not call this in a coroutine on a caller's thread."""
     runner = RUNNER.get()
     return _LoopScheduler(asyncio_loop()) if runner is EVENT_LOOP else cast(Scheduler, runner)
 
@@ -169,8 +171,8 @@ def asyncio_loop() -> asyncio.AbstractEventLoop:
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
-    """The event loop that is certain to be running the caller. Under gevent, one that sleeps counts as running in all
-    greenlets."""
+    """Return the event loop that is certain to be running the caller, or None. Under gevent it is always None, since a
+    loop that sleeps counts as running in all greenlets."""
     return None if has_greenlets() else asyncio._get_running_loop()
 
 
@@ -211,7 +213,8 @@ RUNNER: Final[ContextVar[Runner]] = ContextVar("raftkv_runner", default=EVENT_LO
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine on the calling thread. It never yields, since each of its waits blocks."""
-    context = copy_context()  # unlike a `finally` block, the return from `run` can't be interrupted
+    # A copy of the context restores `RUNNER`: unlike a `finally` block, the return from `run` can't be interrupted.
+    context = copy_context()
     context.run(RUNNER.set, CALLERS_THREAD)
     try:
         context.run(coroutine.send, None)

@@ -14,7 +14,8 @@ T = TypeVar("T")
 
 
 def why_own_thread(otherwise: str) -> str:
-    """Explain why one of the client's own threads has made a call that waits: a finalizer, or else `otherwise`."""
+    """Return the error text for a call that would wait on one of the client's own threads. The text blames a finalizer
+    if one is on the stack, and is `otherwise` if not."""
     for frame, _ in traceback.walk_stack(None):
         if frame.f_code.co_name == "__del__" or frame.f_globals.get("__name__") == "weakref":
             return (

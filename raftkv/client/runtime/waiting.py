@@ -20,14 +20,14 @@ from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import green_library, thread_has_hub
 
 if TYPE_CHECKING:
-    import asyncio  # which a node that only looks for its cluster does not need
+    import asyncio  # only for types: a node that only looks for its cluster does not need asyncio
 
 T = TypeVar("T")
 
 NEVER: Final = float("inf")
 _SIGNALS_S: Final = 1.0
-"""A signal that arrives just before a thread begins to wait does not wake it, so Ctrl-C would have no effect. So the
-thread wakes up this often."""
+"""The longest time that a waiting thread sleeps at once. A signal that arrives just before a thread begins to wait does
+not wake it, so without this limit Ctrl-C would have no effect."""
 _POLL_S: Final = 0.005
 
 
@@ -48,7 +48,7 @@ class Wakeup:
                 self._lock.release()
 
     def wait(self, seconds: float) -> bool:
-        """Returns False if the time is over first."""
+        """Wait until the wakeup is set, and clear it. Returns False if the time is over first."""
         return self._lock.acquire(timeout=seconds)
 
 
@@ -70,7 +70,7 @@ class _GeventWakeup(Wakeup):
 
 
 class _EventletWakeup(Wakeup):
-    """Another thread can't wake eventlet's hub, so the waiter polls."""
+    """A wakeup whose waiter polls, because another thread can't wake eventlet's hub."""
 
     def wait(self, seconds: float) -> bool:
         until = monotonic() + seconds
@@ -80,7 +80,10 @@ class _EventletWakeup(Wakeup):
 
 
 def callers_wakeup() -> Wakeup:
-    """If a program patches sockets but not threads, a wait for a lock would block all greenlets of the thread."""
+    """Return a wakeup on which the calling thread can wait, even if it runs greenlets.
+
+    If a program patches sockets but not threads, a plain `Wakeup` would block all greenlets of the thread.
+    """
     if not (library := green_library()) or not thread_has_hub(library):
         return Wakeup()
     return _GeventWakeup() if library == "gevent" else _EventletWakeup()

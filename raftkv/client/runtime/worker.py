@@ -35,9 +35,12 @@ _LOG: Final = logging.getLogger("raftkv.client.worker")
 
 
 class Worker:
-    """The thread calls all `steps` after each `wake`, and at the earliest time (time.monotonic) that one of them has
+    """Runs steps and jobs in a thread that starts on demand.
+
+    The thread calls all `steps` after each `wake`, and at the earliest time (time.monotonic) that one of them has
     returned. If all return NEVER, it ends until the next `wake`. It has no reference to the client, so that a client
-    that the program no longer uses can be garbage-collected."""
+    that the program no longer uses can be garbage-collected.
+    """
 
     def __init__(self, sibling: Worker | None = None) -> None:
         """`sibling` is the first worker of the same client."""
@@ -51,16 +54,18 @@ class Worker:
         self.at_end: deque[Callable[[], object]] = deque()
         """Functions for `end` to call. They must not block."""
         self.threads: set[int] = sibling.threads if sibling else set()
-        """The client's own threads. They must not wait for it."""
+        """The ids of the client's own threads. They must not wait for a call of the client."""
         self.is_persistent = sibling is not None
-        """It has had work for which no caller waits, so more is likely to come."""
+        """Whether the thread waits IDLE_TIMEOUT_S for more work before it ends. Set once it has had work for which no
+        caller waits, since more is then likely to come."""
         self.dependent: Worker | None = None
-        """While that thread runs, this one does not end: the system may be unable to start it again."""
+        """A worker that relies on this one. While its thread runs, this thread does not end, because the system may be
+        unable to start it again."""
         self.is_closed = False
-        """No more calls are accepted."""
+        """Whether the client refuses new calls."""
         self.is_over = self.is_running = False
         self.is_used = False
-        """`wake` has been called, so there may be a thread and connections to close."""
+        """Whether `wake` has been called, so that there may be a thread and connections to close."""
         self._jobs: deque[Callable[[], object]] = deque()
         self._wakeup = Wakeup()
         self._runner = Role()
@@ -69,7 +74,7 @@ class Worker:
         """Set until the last thread that was started has begun."""
         self._forks = forks()
         self._make_lock = threading.Lock
-        """gevent and eventlet replace it when they patch the program."""
+        """`threading.Lock` as it was at the start. If it differs later, gevent or eventlet has patched the program."""
 
     def is_inherited(self) -> bool:
         """Whether the process has forked since this object was made, or has replaced its threads by greenlets. Then
@@ -93,7 +98,8 @@ class Worker:
         return ("CANCELLED", "the interpreter is ending") if sys.is_finalizing() else None
 
     def wake(self) -> None:
-        """Any thread may call this at any time. Raises RuntimeError if the system cannot start a thread."""
+        """Let the thread run its jobs and steps, and start it if necessary. Any thread may call this at any time.
+        Raises RuntimeError if the system cannot start a thread."""
         self.is_used = True
         self._wakeup.set()
         if not (self.is_running or self._is_starting or self.is_over or self.is_inherited()):
@@ -159,7 +165,8 @@ class Worker:
                 seconds = 0.0
 
     def _sleep(self, seconds: float) -> bool:
-        """Returns whether there is more to do."""
+        """Wait for `wake`, at most for this time, and call the `checks` meanwhile. Returns False if the thread should
+        end."""
         if seconds == NEVER and not self.checks:
             is_woken = self._wakeup.wait(IDLE_TIMEOUT_S if self.is_persistent else _SHORT_IDLE_TIMEOUT_S)
             return is_woken or (self.dependent is not None and self.dependent.is_running)
@@ -173,7 +180,7 @@ class Worker:
         return True
 
     def _work(self) -> float:
-        """Returns after how many seconds to call this again."""
+        """Run the checks, jobs and steps. Returns after how many seconds to call this again."""
         for check in self.checks:  # the thread may be woken more often than they are due
             check()
         while self._jobs:

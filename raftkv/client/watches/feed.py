@@ -60,8 +60,8 @@ class Feed(RemoteWatcher):
         self.worker = hub.worker
         self._hub = hub
         self._first = revision or 0
-        """Earlier events are dropped. A member reports no progress on a connection with a watch of a future revision,
-        so such a watch begins at the present one."""
+        """The first revision to deliver. A watch of a future revision begins at the present one and drops the earlier
+        events, because a member reports no progress on a connection that has a watch of a future revision."""
         self._with_state = with_state
         self._bytes = 0
         """The size of `events`."""
@@ -76,7 +76,7 @@ class Feed(RemoteWatcher):
 
     @property
     def age(self) -> float:
-        """The reader can have all changes that were acknowledged at least this many seconds ago."""
+        """How old the feed may be, in seconds: it has received all changes acknowledged at least that long ago."""
         return now() - self.confirmed_at
 
     async def begun(self) -> None:
@@ -186,7 +186,8 @@ def feed_opener(
     """Return a function that begins a watch. The hub's `Scheduler` has to call it."""
     if revision is not None:
         checked_number("revision", revision)
-    return partial(_open_feed, store, keys, revision, previous, state)  # pickling then fails with the store's error
+    # A partial, not a closure: pickling a watch then fails with the store's error.
+    return partial(_open_feed, store, keys, revision, previous, state)
 
 
 def _open_feed(

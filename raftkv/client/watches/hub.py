@@ -44,10 +44,12 @@ _STEPS: Final = 8
 progress, it switches to another member. It counts requests instead of time, because the event loop may have been
 blocked meanwhile."""
 _MAX_SKIPS: Final = 12
-"""A load balancer may choose the member that has just failed a check. If it still lags, the hub connects again at once,
-but only so often until it has reached another member: there may be no other."""
+"""The most times that the hub reconnects at once because a load balancer has again chosen a member that failed a check
+and still lags. The count begins anew when the hub reaches another member. It is limited because there may be no other
+member."""
 _RETRIES_PER_STEP: Final = 32
-"""So many watches that wait at a member's limit are asked for again in each step."""
+"""The most watches that the hub tries to create again in each step, of those that a member has refused because of its
+limit."""
 _IDLE_S: Final = 30.0
 """How long the connection stays open without watches."""
 _FIRST_KEY: Final = b"\0"
@@ -59,7 +61,7 @@ _PROGRESS: Final = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
 
 
 class Replaced(NotApplied):
-    """The revisions that a watcher has seen are not those of the cluster any more: it was restored, or rolled back."""
+    """The cluster was restored or rolled back, so the revisions that a watcher has seen are no longer valid."""
 
 
 class RemoteWatcher:
@@ -78,11 +80,13 @@ class RemoteWatcher:
         self.cluster_id = 0
         """The cluster to which `next_revision` belongs; 0: the hub's present one."""
         self.is_created = False
-        """The member has confirmed the watch."""
+        """Whether the member on the current connection has confirmed the watch."""
         self.was_created = False
-        """Some member has. Then the watch waits at a limit of watches, or each reconnection could end it."""
+        """Whether any member has confirmed the watch. If so, the watch waits when a member is at its limit of watches.
+        Otherwise each reconnection could end it."""
         self.needs_leader = False
-        """A follower has refused the watch. It may lack the latest change of users or roles, so the leader decides."""
+        """Whether a follower has refused the watch. The follower may lack the latest change of users or roles, so the
+        hub asks the leader."""
         self.confirmed_at = float("-inf")
         """The watcher has received all changes that were acknowledged before this time (clock.now)."""
         self._with_previous = with_previous
@@ -132,7 +136,7 @@ class RemoteWatchHub:
         self.cluster_id = 0
         """The cluster's id in etcd's API; 0: not known yet."""
         self._backoff = TimeoutBackoff()
-        """It multiplies `_STEPS`, because a member may need long to search its history."""
+        """Its factor multiplies `_STEPS`, because a member may need a long time to search its history."""
         self._is_heard = False
         """The member has responded since this was last set to False."""
         self._has_moved = False
@@ -215,7 +219,7 @@ class RemoteWatchHub:
         await sleep(_PAUSE_S)
 
     def _any_key(self) -> bytes:
-        """A watched key, because the client may read it; any key if none is watched."""
+        """Return a key that the client may read: a watched one, or an arbitrary key if none is watched."""
         return next((watcher.key for watcher in self._watchers.values()), _FIRST_KEY)
 
     def _client_ended(self) -> None:
@@ -225,7 +229,7 @@ class RemoteWatchHub:
             self._stream.cancel()
 
     def discard(self) -> None:
-        """Free what the hub of a closed event loop has left."""
+        """Free the resources of a hub whose event loop has been closed."""
         with suppress(ValueError):  # the client has been closed
             self.worker.at_end.remove(self._at_end)
         self._client_ended()
@@ -264,7 +268,8 @@ class RemoteWatchHub:
                 if self._store.cluster.access.login is not None and not has_served:
                     await self._check_login()
                 elif self._watchers and (needs_leader or may_be_relayed(search.members, search.leader)):
-                    # This waits for a leader, and logs an outage. If all clients reconnect, their renewals go first.
+                    # This waits for a leader, and logs an outage. If all clients reconnect at once, it also lets their
+                    # renewals go before their watches.
                     await self._revision_now()
                 await sleep(pauses.next_seconds())
         except NotApplied as refusal:

@@ -26,7 +26,10 @@ OnChange = Callable[[bytes, bytes | None], object]
 
 
 class _Copy(Mapping[bytes, bytes]):
-    """Any thread may read it at any time. All changes of a transaction become visible together."""
+    """A local copy of keys that a watch keeps current: the base class of both mirrors.
+
+    Any thread may read it at any time. All changes of a transaction become visible together.
+    """
 
     def __init__(self, begin: Callable[[], Feed], on_change: OnChange | None, max_age: Seconds | None = None) -> None:
         if on_change is not None:
@@ -36,8 +39,8 @@ class _Copy(Mapping[bytes, bytes]):
         self._begin = begin
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
-        """It is changed in place only by single atomic operations, and otherwise replaced: so other threads never see a
-        part of a transaction."""
+        """The keys and values. The dict is either changed by a single atomic operation or replaced as a whole, so other
+        threads never see a part of a transaction."""
         self._feed: Feed | None = None
         self._error: Error | None = None
         """Why the cluster has refused to send more changes. All reads raise it."""
@@ -46,7 +49,7 @@ class _Copy(Mapping[bytes, bytes]):
         """Changed keys for which `on_change` has not been called yet, each with its value before these changes."""
         self._has_pending = Signal()
         self._next_feed: Feed | None = None
-        """Replaces `_feed` when it has all keys."""
+        """The feed that is being opened. It replaces `_feed` once it has read all keys."""
 
     @property
     def age(self) -> float:
@@ -250,7 +253,7 @@ class Mirror(_Copy):
         self._portal = portal
         try:
             portal.run(self._open())
-        except BaseException:  # after Ctrl-C it may be open all the same
+        except BaseException:  # after Ctrl-C, the mirror may have opened all the same
             self.close()
             raise
         if self._on_change is not None:

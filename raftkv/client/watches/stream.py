@@ -25,7 +25,7 @@ _CHECK_INTERVAL_S: Final = 1.0
 
 
 class StreamEnded(Exception):
-    """The text is the reason, in a form that may be logged."""
+    """The stream has ended. The exception's text is the reason, in a form that may be logged."""
 
 
 class MemberStream:
@@ -97,7 +97,9 @@ class MemberStream:
 async def race_streams(address: str, open_stream: OpenStream, response_s: float, key: bytes) -> MemberStream:
     """Return a stream through a load balancer on which a member has responded (race.py). Raises StreamEnded.
 
-    `key` is one that the client watches. The member would report a key that the user may not read as a denial."""
+    The first request names `key`, which should be a watched key: the member would report a denial if the user may not
+    read it.
+    """
     # A member refuses a negative revision at once. It would ignore a progress request on a stream without watches.
     ping = WatchRequest(create_request=WatchCreateRequest(key=key, start_revision=-1))
     news = Signal()
