@@ -1,4 +1,4 @@
-"""A cluster without a clock. Only steps make things happen, and any list of steps can be played on any solution."""
+"""A simulated cluster without a clock. Only steps change it, and any list of steps can be played on any solution."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ ELECTIONS, LOG, CRASHES, READS = 1, 2, 3, 4
 STAGES: Final = {ELECTIONS: "elections", LOG: "the log", CRASHES: "crashes", READS: "reads"}
 MESSAGES: Final = ("request_vote", "vote_reply", "append_entries", "append_reply")
 EVENTS: Final = ("election_timeout", "heartbeat_timeout", "write", "read", "crash", "stop", "heal")
-"""After "stop" a node takes no further step. "heal" is a run's last step: it ends the faults, and demands progress."""
+"""The kinds of steps that deliver no message. After "stop", a node takes no further step. "heal" is a run's last step:
+it ends the faults, and demands progress."""
 
 
 class Step(NamedTuple):
@@ -33,7 +34,7 @@ class Step(NamedTuple):
     peer: int = 0
     """The sender of a message."""
     age: int = 0
-    """How many later messages of this kind `peer` has sent to `node`."""
+    """Which message of this kind from `peer` to `node` arrives: 0 is the latest, 1 the one before it, and so on."""
     limit: int | None = None
     """How many entries of an AppendEntries arrive; None for all."""
 
@@ -43,7 +44,7 @@ class Message(NamedTuple):
     recipient: int
     sender: int
     number: int
-    """Counts the messages that agree in the fields above."""
+    """The message's sequence number among those with the same kind, recipient and sender, from 1."""
     request: Request
     reply: Reply | None
 
@@ -63,11 +64,11 @@ class Cluster:
         self.sent: list[Message] = []
         self._links: dict[tuple[str, int, int], list[Message]] = {}
         self.writes: dict[int, list[str]] = {id: [] for id in self.ids}
-        """Those that each leader has got since it was elected."""
+        """For each node, the writes that it has received since it was last elected."""
         self.reads: dict[int, set[int]] = {id: set() for id in self.ids}
-        """The same for reads, without the answered ones."""
+        """For each node, the unanswered reads that it has received since it was last elected."""
         self.work = 0
-        """Stands for the time that the run has taken, in steps, and is the same on each machine."""
+        """The cost of the run so far, in steps. It replaces the elapsed time, which would differ between machines."""
 
     def start(self) -> None:
         for id in self.ids:
@@ -88,7 +89,7 @@ class Cluster:
         return Step(*link, len(self._links[link]) - message.number, limit)
 
     def message(self, step: Step) -> Message:
-        """The message as it arrives."""
+        """Return the message that a step delivers, with its entries cut to the step's limit."""
         sent = self._links[step[:3]]
         message = sent[max(0, len(sent) - 1 - step.age)]
         if step.limit is not None and message.reply is None and isinstance(request := message.request, AppendEntries):
@@ -107,7 +108,7 @@ class Cluster:
         return (self.states[step.node].role == LEADER) != (step.kind == "election_timeout")
 
     def take(self, step: Step) -> None:
-        """Raises Violation."""
+        """Take a step, and check the resulting state. Raises Violation."""
         if step.kind == "stop":
             self.stopped.add(step.node)
         elif step.kind == "crash":

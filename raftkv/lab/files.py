@@ -16,7 +16,7 @@ def read_text(file: Path) -> str:
         raise WrongUsage(f"can't read {file}: {error.strerror}") from None
     except NotText as error:
         raise WrongUsage(f"{file} {error}") from None
-    # Which legacy encoding a comment or a string has does not change the verdict.
+    # Text that is not UTF-8 is read as Latin-1: the encoding of a comment or a string does not change the verdict.
     return text.encode(errors="surrogateescape").decode("latin-1") if has_foreign_bytes(text) else text
 
 

@@ -139,7 +139,7 @@ class Effects:
         self.has_reset_timer = False
 
     def send(self, peer: int, request: object) -> None:
-        """Checks the types here, so that the error names the learner's line."""
+        """Check a request's types, and queue it. The check is here so that the error names the learner's line."""
         if not isinstance(request, (RequestVote, AppendEntries)):
             raise TypeError(f"send takes a RequestVote or an AppendEntries, not {request!r}")
         commit = request.leader_commit if isinstance(request, AppendEntries) else 0

@@ -1,4 +1,4 @@
-"""Looks for steps that break a solution, and shrinks them. It counts steps, not seconds, so all machines agree."""
+"""Searches for a run that breaks a solution, and shrinks it. Its limits count steps, so all machines agree."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftkv.lab.scenarios import Scenarios, schedule
 _SEARCH_WORK: Final = {ELECTIONS: 12_000, LOG: 62_000, CRASHES: 17_000, READS: 42_000}
 _SHRINK_WORK: Final = 50_000
 _FINDINGS: Final = 4
-"""At most so many failures are shrunk, and the shortest is told."""
+"""The most failing runs that the judge shrinks. It reports the shortest."""
 _SHORT_ENOUGH: Final = 6
 
 
@@ -35,7 +35,7 @@ def play(cluster: Cluster, steps: Iterable[Step]) -> Finding | None:
     """Play those of the steps that are possible, up to the first violation."""
     taken = []
     cluster.program.on_run()
-    random.seed(0)  # a solution that draws numbers has to draw the same ones in a replay
+    random.seed(0)  # a solution that uses random numbers has to get the same ones in a replay
     try:
         cluster.start()
         for step in steps:
@@ -50,7 +50,7 @@ def play(cluster: Cluster, steps: Iterable[Step]) -> Finding | None:
 
 
 def judge(program: Program, last_stage: int = READS, seed: int = 0) -> tuple[Finding | None, dict[str, str]]:
-    """A finding of the first stage that fails, if any, and the hints."""
+    """Run the stages in order. Returns the shortest finding of the first stage that fails, or None, and the hints."""
     hints: dict[str, str] = {}
     for stage in range(1, last_stage + 1):
         findings, work, source = [], 0, random.Random(seed * 10 + stage)
@@ -69,7 +69,8 @@ def judge(program: Program, last_stage: int = READS, seed: int = 0) -> tuple[Fin
 
 
 def _length(finding: Finding) -> int:
-    """A story also tells some of the steps that follow "heal"."""
+    """Estimate the length of a finding's story. "heal" counts as several steps, since the story shows what follows
+    it."""
     return sum(8 if step.kind == "heal" else 1 for step in finding.run.steps)
 
 
@@ -96,7 +97,7 @@ def _shrink(program: Program, best: Finding) -> Finding:
 
 
 def _simpler(run: Run) -> Iterator[Run]:
-    """The run with three nodes, with a message that is neither late nor cut short, or without two of its steps."""
+    """Yield simpler variants of a run: with three nodes, with one message not late or not cut, or without two steps."""
     steps = run.steps
     for kept in combinations(range(1, run.size + 1), 3) if run.size > 3 else ():
         ids = {old: new for new, old in enumerate((0, *kept))}

@@ -9,7 +9,7 @@ from raftkv.lab.notation import own_attributes, show_value
 
 
 class Leftovers:
-    """Follows one node from its start to its crash."""
+    """Tracks the attributes of one node, from its start to its crash."""
 
     def __init__(self) -> None:
         self._term = 0
@@ -17,9 +17,12 @@ class Leftovers:
         self._latest: dict[str, tuple[object, str]] = {}
 
     def observe_leader(self, node: Server) -> list[str]:
-        """Call this after each step that leaves the node a leader. If the step has elected it, return the collections
-        and flags that it changed during its last leadership, and has neither replaced nor changed since. Numbers are
-        left out, since a counter of heartbeats may well continue."""
+        """Record the node's attributes. Call this after each step that leaves the node a leader.
+
+        If the step has elected the node, this returns the names of the collections and flags that it changed during its
+        last leadership, and has neither replaced nor changed since. Numbers are left out, since a counter of heartbeats
+        may rightly continue.
+        """
         before = self._latest
         self._latest = {name: (value, show_value(value)) for name, value in own_attributes(node)}
         if node.current_term == self._term:

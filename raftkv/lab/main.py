@@ -1,4 +1,4 @@
-"""The command `raftkv lab`. Exit status 1 is for a mistake in the solution, so a problem with a file gives 2."""
+"""The command `raftkv lab`. Exit status 1 means a mistake in the solution, so a problem with a file gives 2."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ _STORY_START: Final = re.compile(r'{"format": \d+, "stage": ')
 
 
 def main(argv: Sequence[str]) -> int:
-    """Returns the exit status."""
+    """Run `raftkv lab`, and return its exit status."""
     program = f"{program_name()} lab"
 
     def run() -> int:
         if argv and argv[0] == "run":
-            from raftkv.lab.runner.main import run as run_node  # here, since the judge needs no gRPC
+            from raftkv.lab.runner.main import run as run_node  # imported here, since the judge needs no gRPC
 
             run_node(f"{program} run", argv[1:])
         options = _parse_arguments(program, argv)
@@ -108,7 +108,8 @@ def _check(program: str, options: argparse.Namespace) -> int:
             if (old := read_text(output)) and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
                 raise WrongUsage(f"{output} exists, and is no story of the lab; choose another name")
     replay, seed = options.replay and _read_story(options.replay), options.seed or 0
-    with redirect_stdout(sys.stderr if options.json else sys.stdout):  # a solution may use pprint, for example
+    # Keep the solution's output, such as that of pprint, out of the JSON.
+    with redirect_stdout(sys.stderr if options.json else sys.stdout):
         verdict = check(source, options.stage or READS, replay, seed=seed)
     text = _as_json(verdict, seed) if options.json else verdict.text
     if not options.json and verdict.passed_stages == READS:

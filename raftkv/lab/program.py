@@ -34,11 +34,11 @@ from raftkv.lab.interface import (
 _FILE: Final = "<your node>"
 _MODULE: Final = "raftkv_lab_solution"
 _MAX_ITERATIONS: Final = 20_000
-"""Of all loops in one handler."""
+"""The most iterations that all loops of one handler call may take together."""
 _MAX_REAL_ITERATIONS: Final = 20_000_000
-"""The same in a real process, whose log is much longer."""
+"""The limit of iterations in a real process, whose log is much longer."""
 _MAX_RELOADS: Final = 20
-"""A module that has changed so often keeps state, and is not watched any longer."""
+"""After this many loads, the solution is assumed to keep global state, and its module is reloaded at every start."""
 _ENDLESS_ITERATORS: Final = (itertools.count, itertools.cycle, itertools.repeat, type(iter(int, 1)))
 _HANDLERS: Final = {
     *("on_election_timeout", "on_heartbeat_timeout", "on_write", "on_read"),
@@ -59,7 +59,7 @@ class SolutionError(Exception):
 
 
 class EndlessLoop(BaseException):
-    """A learner's `except Exception` does not catch it."""
+    """A loop has exceeded its limit of iterations. It is no Exception, so a learner's `except Exception` misses it."""
 
 
 class _CountIterations(ast.NodeTransformer):
@@ -105,8 +105,11 @@ class _Watch:
 
 class Program:
     def __init__(self, source: str, on_run: Callable[[], object] = lambda: None, is_simulated: bool = True) -> None:
-        """Raises SolutionError. `on_run` is called before each run of a cluster, as a sign of life. Unless the program
-        `is_simulated`, its `print` works as usual, and its loops may be much longer."""
+        """Compile a solution. Raises SolutionError.
+
+        `on_run` is called before each run of a cluster, as a sign of life. If `is_simulated` is false, the solution's
+        `print` works as usual, and its loops may be much longer.
+        """
         self._limit = _MAX_ITERATIONS if is_simulated else _MAX_REAL_ITERATIONS
         self._hooks: dict[str, object] = {"__count__": self._count, "__counted__": self._counted}
         if is_simulated:
@@ -144,7 +147,7 @@ class Program:
         return node
 
     def call(self, node: Server, name: str, *arguments: object) -> tuple[Any, Effects]:
-        """Call a handler. Return its result, and what it has asked for. Raises SolutionError."""
+        """Call a handler, and return its result and its effects. Raises SolutionError."""
         effects, handler = node._lab_effects, None
         effects.clear()
         self.iterations = 0
@@ -164,13 +167,16 @@ class Program:
         return result, effects
 
     def quote(self, error: str) -> list[str]:
-        """Return the line of the source that an error names, or no line."""
+        """Return a list with the source line that an error names, or an empty list."""
         number = int(found[1]) if (found := re.match(r"Line (\d+): ", error)) else 0
         return [f"{number} | {line.strip():.200}" for line in self._lines[number - 1 : number]]
 
     def _fresh_module(self, id: int) -> ModuleType:
-        """Nodes share no globals, and a crash loses them. But an unchanged module is used again: to define a few
-        dataclasses at each start would take longer than all the rest."""
+        """Return the solution's module for a starting node. Nodes share no globals, and a crash loses them.
+
+        A module whose globals are unchanged is reused, since defining a few dataclasses at each start would take longer
+        than the rest of the run.
+        """
         module, watch = self._modules.get(id, (None, None))
         if module and watch and watch.is_unchanged():
             return module
@@ -189,7 +195,7 @@ class Program:
         return True
 
     def _counted(self, value: Any) -> Any:
-        """Ends a loop that runs in C, such as `list(itertools.count())`."""
+        """Count the items of an endless iterator, so that a loop in C, such as `list(itertools.count())`, ends too."""
         if type(value) in _ENDLESS_ITERATORS:
             return (each for each in value if self._count(2 * self._limit))
         return value
@@ -265,6 +271,6 @@ def explain(error: BaseException) -> str:
 
 
 def _line_of(function: object) -> str:
-    """`Line 7: ` for a function of the learner."""
+    """Return a prefix such as `Line 7: ` if the function is the learner's, and otherwise an empty text."""
     code = getattr(function, "__code__", None)
     return f"Line {code.co_firstlineno}: " if code and code.co_filename == _FILE else ""

@@ -1,8 +1,9 @@
 """Ends the faults, and demands progress of the nodes that still run.
 
-What is pending has to finish before a client sends anything new, and a read comes before a write, because a new entry
-hides many a stall. The limits are generous: a node may send one entry for each heartbeat, retry only after several,
-ignore candidates until its own timer has run out (diss. 4.2.3), or step down for the faults before (diss. 6.2).
+Pending requests have to finish before a client sends a new one, and a read comes before a write, because a new entry
+often hides a stall. The limits are generous. A node may send one entry per heartbeat, retry only after several
+heartbeats, ignore candidates until its own timer has run out (diss. 4.2.3), or step down because of the earlier faults
+(diss. 6.2).
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ class _SteppedDown(Exception):
 
 
 def demand_progress(cluster: Cluster) -> None:
-    """Raises Violation."""
+    """Run the cluster without faults, and raise Violation unless it elects a stable leader that serves requests."""
     for _ in range(_MAX_LEADERS):
         try:
             return _HealedCluster(cluster).serve()
@@ -49,7 +50,7 @@ class _HealedCluster:
             if self._cluster.stage >= stage:
                 self._lead(kind)
                 self._wait()
-        for _ in range(2):  # the first heartbeats may still have news to carry
+        for _ in range(2):  # twice, since the first heartbeats may still carry updates
             self._idle()
 
     def _settle(self, kind: str, id: int) -> bool:

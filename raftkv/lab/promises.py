@@ -1,7 +1,7 @@
 """Checks that a node keeps what its messages promise, so that a story ends at the mistake and not at its later harm.
 
-A violation here is a step that no correct node may take. Any other departure from figure 2 is only a hint: if it does
-harm, properties.py or progress.py finds that.
+A violation here is a step that no correct node may take. Any other departure from figure 2 is only a hint. If that
+departure does harm, properties.py or progress.py finds the harm.
 """
 
 from __future__ import annotations
@@ -34,14 +34,15 @@ class Promises:
         self._states = states
         self._properties = properties
         self._votes: dict[tuple[int, int], int] = {}
-        """(voter, term) -> candidate. A node's vote for itself binds it only once it leads: nobody else counts it."""
+        """(voter, term) -> candidate. A node's vote for itself is recorded only once it leads, since no other node
+        counts that vote."""
         self._candidacies: set[tuple[int, int]] = set()
         self._acknowledged: dict[tuple[int, int], list[Entry]] = {}
         """(follower, term) -> the longest log that it has acknowledged."""
         self._sent_term: dict[int, int] = {}
         self._reads_at_last_message: dict[int, int] = {}
         self.hints: dict[str, str] = {}
-        """Text -> rule."""
+        """The text of each hint -> the rule that it concerns."""
 
     def hint(self, rule: str, text: str) -> None:
         self.hints[text] = rule
@@ -61,7 +62,7 @@ class Promises:
     def check_request(
         self, before: State, node: State, peer: int, request: Request, reply: Reply, effects: Effects
     ) -> None:
-        """The node has handled a request."""
+        """Check the node's reply and state after it has handled a request."""
         id = node.id
         self._reads_at_last_message[id] = len(self._properties.reads)
         if reply.term != node.term and not before.term <= reply.term == request.term < node.term:
@@ -85,12 +86,18 @@ class Promises:
             self._check_append(before, node, request, reply, effects)
 
     def check_reply(self, node: State, reply: Reply) -> None:
-        """The node has handled a reply. Many implementations drop one that they no longer wait for, unread."""
+        """Check the node's state after it has handled a reply.
+
+        Ignoring a later term is only a hint, since many implementations drop a reply that they no longer wait for.
+        """
         if reply.term > node.term:
             self.hint("All servers 2", "A node ignores the later term of a reply.")
 
     def check_step(self, before: State, node: State, effects: Effects, rule: str | None) -> None:
-        """Any handler has returned. `rule` is the one that a wrong commit breaks, if not that of the node's role."""
+        """Check the node's state and effects after any handler has returned.
+
+        `rule` is the rule that a wrong commit breaks. If it is None, the node's role decides.
+        """
         if node.term < before.term:
             raise Violation("Terms", f"The term of S{node.id} has gone back from {before.term} to {node.term}.")
         if node.role == LEADER and not before.leads(node.term):

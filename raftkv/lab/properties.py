@@ -15,7 +15,7 @@ class Violation(Exception):
         self.text = text
 
     def caused_by(self, rule: str) -> Violation:
-        """Return this broken property of figure 3 as a violation of the rule of figure 2 that should have kept it."""
+        """Return a violation of the rule of figure 2 that should have prevented this broken property of figure 3."""
         return Violation(rule, f"{self.text} That breaks {self.rule}.")
 
 
@@ -28,11 +28,11 @@ class State(NamedTuple):
     vote: int | None
     commit: int
     log: list[Entry]
-    """A copy. Successive states share it as long as the log does not change."""
+    """A copy of the node's log. Successive states share it as long as the log does not change."""
 
     @property
     def last(self) -> tuple[int, int]:
-        """Greater for a log that is more up-to-date (5.4.1)."""
+        """The term and the index of the last entry. The pair is greater for a log that is more up-to-date (5.4.1)."""
         return self.log[-1].term, len(self.log) - 1
 
     def holds(self, index: int, term: int) -> bool:
@@ -53,7 +53,7 @@ class Properties:
         self._entries: dict[tuple[int, int], list[Entry]] = {}
         """(index, term) -> the entry before it, and the entry."""
         self._committed: list[tuple[Entry, int]] = []
-        """From index 1 on: the entry, and the term of the node that committed it first."""
+        """The committed entries from index 1 on, each with the term of the node that committed it first."""
         self.leaders: dict[int, int] = {}
         self.applied: dict[int, int] = {}
         """The highest commit index of each node since its start."""
@@ -125,7 +125,10 @@ class Properties:
                 )
 
     def check_commit_is_final(self, rule: str) -> None:
-        """Any way to commit is fine if no node without the entry can be elected."""
+        """Raise Violation if a node that lacks the last committed entry could be elected.
+
+        This accepts any commit rule that is safe, not only that of the paper.
+        """
         if not (index := len(self._committed)):
             return
         for rival in self._states.values():

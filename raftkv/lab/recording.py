@@ -18,7 +18,7 @@ _TRAFFIC: Final = {
 
 
 def recording(story: Story, violation: Violation | None) -> dict[str, Any] | None:
-    """None if the story has no step. The lab has no clock, so each step takes a second."""
+    """Return the recording, or None if the story has no step. The lab has no clock, so each step takes a second."""
     if not (scenes := story.scenes(violation).values()):
         return None
     frames: list[Any] = []

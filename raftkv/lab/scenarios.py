@@ -1,7 +1,7 @@
-"""Draws the steps of a run. A scenario is a generator, and sees the cluster as its earlier steps have left it.
+"""Generates the random steps of a run. A scenario is a generator, and sees the cluster after its earlier steps.
 
-Faults at random seldom reach the states of figures 7 and 8, so most scenarios steer towards one and draw the details.
-They know nothing of a solution but its messages, and a step that is not possible is left out.
+Purely random faults seldom reach the states of figures 7 and 8, so most scenarios steer towards such a state and choose
+the details at random. They know nothing of a solution but its messages, and a step that is not possible is left out.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ class Scenarios:
         self._draw = random.random  # the only method whose results are the same in each version of Python
 
     def steps(self, scenario: Callable[[Scenarios], Steps]) -> Steps:
-        """The scenario with crashes, above all where they lose something, and often with a demand for progress."""
+        """Yield the scenario's steps, with crashes added, and often with "heal" at the end.
+
+        Crashes are most likely on a node that has unsaved state.
+        """
         cluster = self._cluster
         crashes = self._pick((0, 0.1, 0.5) if cluster.stage == CRASHES else (0, 0, 0.1)) * (cluster.stage >= CRASHES)
         for step in scenario(self):
@@ -66,7 +69,7 @@ class Scenarios:
         yield from self._faults(self._pick((6, 20, 60)), 0)
 
     def unfinished_requests(self) -> Steps:
-        """The faults end while a new leader has writes and reads half done."""
+        """The faults end while a new leader has unfinished writes and reads."""
         ids = self._cluster.ids
         for id in self._pick(([1], [1], [2, 1])):
             yield from self._elect(id, ids)
@@ -147,7 +150,10 @@ class Scenarios:
             yield from self._replicate(1, reached, self._pick((None, None, 0, 1, 1)), rounds=self._pick((2, 4)))
 
     def unknown_commit(self) -> Steps:
-        """Each leader commits writes, and loses its term before the others know. Old and new leaders get reads."""
+        """Each leader commits writes, and is deposed before its followers learn of that.
+
+        Old and new leaders get reads.
+        """
         cluster, ids = self._cluster, self._cluster.ids
         for id in (1, 2, self._pick((1, 1, 3))):
             absent = self._pick([0, 0, *cluster.leaders()])
@@ -168,7 +174,10 @@ class Scenarios:
                 yield from self._old_messages(leader) if self._draw() < 0.7 else self._replicate(leader, ids)
 
     def old_confirmations(self) -> Steps:
-        """S1 leads twice. If it numbers its heartbeats anew, those of its first term have the higher numbers."""
+        """S1 leads twice.
+
+        If it restarts the numbering of its heartbeats, those of its first term have higher numbers.
+        """
         ids = self._cluster.ids
         majority = ids[: len(ids) // 2 + 1]
         yield from self._elect(1, majority)
@@ -221,7 +230,8 @@ class Scenarios:
         yield Step("heal")
 
     def long_outage(self) -> Steps:
-        """A node misses many entries and heartbeats, or loses many elections, so batches and retries run out."""
+        """A node misses many entries and heartbeats, or loses many elections, which tests limits of batches and
+        retries."""
         ids = self._cluster.ids
         yield from self._elect(1, ids)
         yield from self._clients(1, self._pick((0, 1, 1, 9, 20)))
@@ -238,7 +248,10 @@ class Scenarios:
         return [each for each in choices if self._draw() < chance]
 
     def _exchange(self, step: Step, reached: Sequence[int], topic: str, limit: int | None = None) -> Steps:
-        """The step, and then the messages on this topic between its node and those that it reaches."""
+        """Yield the step, and then deliver the resulting messages between its node and the nodes in `reached`.
+
+        `topic` selects the messages: "vote" or "append".
+        """
         sent = self._cluster.sent
         first = position = len(sent)
         yield step
@@ -250,7 +263,7 @@ class Scenarios:
 
     def _elect(self, id: int, voters: Sequence[int]) -> Steps:
         cluster = self._cluster
-        if id in cluster.leaders():  # it has to learn that its term is over
+        if id in cluster.leaders():  # a former leader first has to learn that its term is over
             latest = max(cluster.ids, key=lambda each: cluster.states[each].term)
             yield from self._replicate(id, [latest], 0, rounds=1)
             if latest in cluster.dropped_stale_request:
@@ -295,7 +308,10 @@ class Scenarios:
                 yield Step("append_reply", id, peer)
 
     def _faults(self, length: int, elections: float) -> Steps:
-        """Each run has its own rates of faults."""
+        """Yield random steps with lost, repeated, truncated and delayed messages.
+
+        Each call draws its own fault rates.
+        """
         cluster, pick, draw = self._cluster, self._pick, self._draw
         losses, repeats, cuts, delays = pick((0, 0.2, 0.4)), pick((0, 0.05, 0.2)), pick((0, 0.4)), pick((0, 0.05, 0.25))
         events = ["heartbeat_timeout"] * 2 + ["write"] * pick((1, 3)) * (cluster.stage >= LOG)

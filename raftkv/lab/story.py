@@ -1,4 +1,4 @@
-"""Plays a run again, and tells it: each step with the state that it leaves, and then the rule that was broken."""
+"""Replays a run as a story: each step with the resulting state, and then the rule that was broken."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ _EVENTS: Final = {
     "stop": "stops for good",
 }
 _OF_TIMERS: Final = ("Followers 2", "Leaders 1")
-"""The lab has no clock, so a departure from these rules can't explain the violation of any other."""
+"""The rules about timers. The lab has no clock, so a departure from them can't explain a violation of another rule."""
 _LAST_STEPS: Final = 5
 _MAX_PRINTED: Final = 10
 
@@ -55,11 +55,11 @@ class Scene(NamedTuple):
     text: str
     printed: list[str]
     states: dict[int, State]
-    """After the step."""
+    """The states of all nodes after the step."""
     message: Message | None
     sent: list[Message]
     hints: dict[str, tuple[str, int]]
-    """Text -> the rule, and the node."""
+    """The text of each hint -> the rule, and the node's id."""
     attributes: dict[str, str]
     """The solution's own attributes on the step's node, after the step."""
 
@@ -117,7 +117,7 @@ class Story(Cluster):
         return {name: show_value(value) for name, value in own_attributes(self.nodes[id])} if id else {}
 
     def _hint_at_leftovers(self, step: Step) -> None:
-        node = self.nodes[step.node]  # `states` misses a handler that has raised
+        node = self.nodes[step.node]  # `states` is not updated if the handler has raised
         if step.kind == "crash":
             self._leftovers.pop(step.node, None)
         elif getattr(node, "role", None) == LEADER and (kept := self._leftovers[step.node].observe_leader(node)):
@@ -144,14 +144,18 @@ class Story(Cluster):
         return f"S{step.node} gets{how} from S{step.peer} {reply}{show_request(message.request)}{cut}"
 
     def scenes(self, violation: Violation | None) -> dict[int, Scene]:
-        """Those worth telling, by position. Of the many after "heal": the leader, its last client, hints, the end."""
+        """Return the scenes that the story shows, by their positions.
+
+        Of the many scenes after "heal", it keeps the last election, the last client request, those with hints, and the
+        end.
+        """
         scenes = self._scenes if self.stage == ELECTIONS else [*_with_short_elections(self._scenes)]
         healed = next((at + 1 for at, each in enumerate(scenes) if each.step.kind == "heal"), len(scenes))
         later = range(healed, len(scenes))
         elected = [at for at in later if _leaders(scenes[at]) - _leaders(scenes[at - 1])]
         clients = [at for at in later if scenes[at].step.kind in ("write", "read")]
         end = later[-_LAST_STEPS:]
-        if violation and violation.rule.startswith("Progress"):  # the last round stands for all
+        if violation and violation.rule.startswith("Progress"):  # one round of a stall is enough
             end = range(max(at for at in later if not scenes[at].step.peer), len(scenes))[:_LAST_STEPS]
         distinct = {scenes[at].text: at for at in end}
         hinted = {hint: at for at in reversed(later) for hint in scenes[at].hints}
@@ -170,7 +174,7 @@ class Story(Cluster):
             yield Paragraph(scene, at > 0 and at - 1 not in scenes, remarks, changes)
 
     def hints(self, violation: Violation | None) -> list[str]:
-        """Return the hints of the told steps, without those that can't have a part in the violation."""
+        """Return the hints of the steps that are shown, except those that cannot have contributed to the violation."""
         if violation is None or violation.rule in _OF_TIMERS:
             unrelated: tuple[str, ...] = ()
         elif violation.rule == "Entries of earlier terms":
@@ -204,7 +208,7 @@ class Story(Cluster):
         yield ""
 
     def _losses(self, scene: Scene) -> list[str]:
-        """A stall often begins with a message that is lost and never repeated."""
+        """Describe the scene's lost AppendEntries and replies. A stall often begins with one that is never repeated."""
         lost: dict[str, set[int]] = {}
         for each in scene.sent:
             if "append" in each.kind and each[:4] not in self._delivered:
@@ -228,7 +232,7 @@ def conclusion(violation: Violation) -> str:
 
 
 def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
-    """Tells an election in which nothing else happens as one step."""
+    """Yield the scenes, with each uneventful election merged into a single scene."""
     at = 0
     while at < len(scenes):
         scene = scenes[at]
@@ -245,7 +249,7 @@ def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
 
 
 def _plain_votes(timeout: Scene, later: list[Scene]) -> list[Scene]:
-    """The scenes up to the candidate's win, if they only grant it votes and bring it these; otherwise none."""
+    """Return the scenes up to the candidate's victory if they only request and deliver its votes; otherwise none."""
     id, granted = timeout.step.node, set()
     for count, (step, _, printed, states, *_) in enumerate(later, 1):
         if printed or step.age:

@@ -1,4 +1,4 @@
-"""Judges a source, or replays a saved story on it: all that the command and the site's editor call."""
+"""Judges a solution, or replays a saved story on it. This is the entry point for the command and the site's editor."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Verdict(NamedTuple):
     """The steps as JSON, for `parse_story`."""
     recording: dict[str, Any] | None = None
     passed_stages: int = 0
-    """The stages up to this one have passed. A replay passes none."""
+    """The number of stages that have passed; 0 after a replay."""
     failed_stage: int = 0
     mistake: str | None = None
     rule: str | None = None
@@ -71,7 +71,10 @@ def _passed(program: Program, stage: int, departures: dict[str, str]) -> Verdict
 
 
 def _import_hints(program: Program) -> list[str]:
-    """A helper module that Python happens to find is shared by all nodes, and is missing on other machines."""
+    """Return a hint if the solution imports a module from outside the standard library.
+
+    Such a helper module is shared by all nodes, and is missing on other machines.
+    """
     return [f"Hint: Your file imports {name}. {ONE_FILE}" for name in program.foreign_imports[:1]]
 
 
@@ -107,7 +110,7 @@ def _for_page(paragraph: Paragraph) -> dict[str, Any]:
 
 
 def parse_story(text: str) -> Run:
-    """Raises ValueError."""
+    """Parse a story that was saved as JSON. Raises ValueError."""
     match json.loads(text):
         case {"format": number, "stage": int(stage), "size": int(size), "steps": list(steps)}:
             if number == _FORMAT and stage in STAGES and size in SIZES:

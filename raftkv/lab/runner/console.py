@@ -25,7 +25,10 @@ _FAILURES: Final = {
 
 
 class Console:
-    """Successful heartbeats and repeated failures have the level DEBUG, since there are ten of them in a second."""
+    """Writes the log of a lab node.
+
+    Successful heartbeats and repeated failures have the level DEBUG, since there are ten of them in a second.
+    """
 
     def __init__(self, file: str, program: Program) -> None:
         self._file = file

@@ -27,10 +27,12 @@ from raftkv.storage.disk import OS_DISK, disk_errors, replace_file
 from raftkv.storage.interface import StorageError
 
 _ELECTION_TIMEOUT_S: Final = 1.5
-"""The judge lets a solution take ten heartbeat intervals to reach a follower, so this is longer than a real node's."""
+"""Longer than a real node's timeout, since the judge lets a solution take ten heartbeat intervals to reach a
+follower."""
 _HEARTBEAT_INTERVAL_S: Final = 0.1
 _FILE_PREFIX: Final = "lab-"
-"""A real node refuses a directory with such files, and a lab node refuses one with any others."""
+"""The prefix of a lab node's files. A real node refuses a directory with such files, and a lab node refuses one with
+any other files."""
 
 
 def run(command: str, argv: Sequence[str]) -> NoReturn:
@@ -88,7 +90,7 @@ def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
 
 
 def _solution(word: str) -> Path:
-    """If the user has left out FILE, the next argument arrives here."""
+    """Parse the argument FILE. If the user has left it out, this gets the id or an address, and says so."""
     if (word.isdigit() or LIKE_AN_ADDRESS.fullmatch(word)) and not os.path.isfile(word):
         raise argparse.ArgumentTypeError("missing; name your solution first, as in `lab run my_raft.py ID ADDRESS...`")
     return path(word)
@@ -104,7 +106,10 @@ def _members(options: argparse.Namespace) -> dict[int, str]:
 
 
 def _free_address(address: str) -> str:
-    """Return the address in grpcio's form. Raises CannotListen, since grpcio would not say why it can't bind it."""
+    """Check that the address can be bound, and return it in grpcio's form.
+
+    Raises CannotListen with the reason, which grpcio would not give.
+    """
     check_address(address, needs_host=False)
     for listener in bind(address):
         listener.close()

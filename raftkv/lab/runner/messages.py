@@ -90,7 +90,7 @@ def status(raft: Server, leader: int, applied: int, keys: int, members: Mapping[
 
 
 def _encode_entry(entry: Entry) -> wire.LogEntry:
-    if entry.command is None:  # the payload tells it from a solution's own command "NO-OP"
+    if entry.command is None:  # the payload distinguishes a no-op from a solution's own command "NO-OP"
         return wire.LogEntry(term=entry.term, operation="NO-OP", payload=b"\0")
     if not isinstance(entry.command, str):
         raise TypeError(f"gRPC can carry a command only if it is a str or None, not {entry.command!r}")
@@ -98,7 +98,7 @@ def _encode_entry(entry: Entry) -> wire.LogEntry:
 
 
 def _encode_note(note: object) -> int:
-    """The field is unsigned, so a negative note travels in two's complement."""
+    """Encode a note for the field `round`. That field is unsigned, so a negative note is in two's complement."""
     if not (isinstance(note, int) and -(2**63) <= note < 2**63):
         raise TypeError(f"gRPC can carry a note only if it is an int of 64 bits, not {note!r}")
     return note % 2**64
