@@ -3,6 +3,7 @@
 import os
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import wraps
 from operator import attrgetter
 from weakref import WeakKeyDictionary
 
@@ -116,6 +117,7 @@ class Recorder:
             if log := _log_of(cluster):
                 self._pending[log] = _current_test()
 
+        @wraps(close_temporary)  # test_interface.py checks its signature
         def record_and_close(cluster):
             try:
                 if cluster._owner == os.getpid():  # neither closed already, nor the cluster of a fork's parent
