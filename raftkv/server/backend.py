@@ -45,8 +45,8 @@ _MAX_OPERATIONS: Final = 500
 _ENTRY_BYTES: Final = 1 << 18
 """The most bytes of keys and values in an entry, unless it holds a single large write."""
 _BYTES_PER_TIMEOUT: Final = 1 << 19
-"""A write gets one more timeout for each so many bytes. Over a thin link, each attempt would otherwise time out while
-its entry is on the way."""
+"""A write's timeout is extended by one period for each multiple of this size. Otherwise, over a slow link, each attempt
+would time out while its entry is still being sent."""
 _REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
 """The tag of the field `revision` in an encoded header."""
 _ASK_AGAIN: Final = object()
@@ -61,8 +61,10 @@ class Link(Protocol):
 
 
 class Backend:
-    """Safe from any thread. The requests that an event loop reads together are passed on together, by `flush`; those
-    of other threads at once."""
+    """Passes reads and writes to the replica or to the leader, and times them out. Safe from any thread.
+
+    The requests that an event loop reads together are passed on together, by `flush`. Those of other threads are passed
+    on at once."""
 
     def __init__(self, host: Host, link: Link, timeout: float, max_batch_bytes: int = 2 * _ENTRY_BYTES) -> None:
         """A call without an outcome fails after `timeout` seconds. No entry of the log may be larger than
@@ -76,9 +78,10 @@ class Backend:
         """Calls without an outcome. The thread that removes a call responds to it. Removing is atomic, so no call gets
         a response twice."""
         self._deadlines: deque[tuple[float, int, int]] = deque()
-        """In order: the end of a timeout, its call, and the bytes for which the call gets further timeouts."""
+        """The pending timeouts, earliest first: when one ends, the number of its call, and the bytes of the write that
+        still earn it extensions (`_BYTES_PER_TIMEOUT`)."""
         self._extended_from = 0
-        """The calls with higher numbers do not time out; 0: all calls do."""
+        """Calls with a higher number than this do not time out (`extend_timeouts`); 0: all calls do."""
         self._last_read = 0
         """The number of the latest read that had a caller."""
         self._early: deque[PendingWrite] = deque()
@@ -91,17 +94,20 @@ class Backend:
 
     @property
     def wants_commits(self) -> bool:
-        """Whether a caller has read in the last `timeout` seconds, so that more reads are likely. A write or a
-        linearizable read tells the leader itself that this member waits for it. That is enough for health probes and
-        logins, which have no caller, and would otherwise cost each write of the cluster further messages."""
+        """Whether a caller has read in the last `timeout` seconds, so that more reads are likely.
+
+        Health probes and logins have no caller, and do not count: they would cost every write of the cluster further
+        messages. They need no early commit index, because a write or a linearizable read itself tells the leader that
+        this member is waiting."""
         try:
             oldest = self._deadlines[0][1]
-        except IndexError:  # a test before would not do: `tick` may remove the last one in between
+        except IndexError:  # testing for emptiness first would race with `tick`, which removes items
             return False
         return oldest <= self._last_read
 
     def header(self, revision: int | None = None) -> ResponseHeader:
-        """`revision` is the state machine's, which counts from 0; etcd's counts from 1. None: the current one."""
+        """Return the header of a response at this revision; None: at the current one. `revision` is the state
+        machine's, which counts from 0, whereas etcd's counts from 1."""
         host = self.host
         revision = host.revision if revision is None else revision
         return ResponseHeader(
@@ -163,8 +169,8 @@ class Backend:
     ) -> None:
         """Call `done` with what `read` returns. The state that `read` gets has every write that was acknowledged before
         this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock, and may
-        raise RpcError. It fails if the caller is unchecked and that state needs users. `caller` is None if anyone may
-        see the result. `keys` is as in `Query`."""
+        raise RpcError. The read fails if the caller is unchecked and authentication is enabled in that state. `caller`
+        is None if anyone may see the result. `keys` is as in `Query`."""
         number = self._begin(done)
         if caller is not None:
             self._last_read = number
@@ -249,8 +255,8 @@ class Backend:
             try:
                 done(outcome)
             except Exception:
-                # Under the replica's lock, the exception would stop the node, and then each node that the client tries
-                # next.
+                # Do not raise: under the replica's lock, the exception would stop this node, and then each node at
+                # which the client retries.
                 log.exception("a call has failed for a reason that is a bug")
 
     def forward(self, operation: Operation, number: int, auth_revision: int) -> None:
@@ -263,7 +269,8 @@ class Backend:
         deadlines = _deadlines_of(self.host.state, keys) if keys else set()
 
         def read_unless_behind(machine: StateMachine) -> Any:
-            # A deadline that is new at the second attempt was set during this read.
+            # Ask the leader again if a key has a deadline that the request did not name. Once is enough: a deadline
+            # that is new at the second attempt was set during this read.
             return read(machine) if is_repeated or _deadlines_of(machine, keys) <= deadlines else _ASK_AGAIN
 
         def go_on(index: int | RpcError) -> None:
@@ -300,8 +307,8 @@ def in_batches(writes: list[PendingWrite], max_bytes: int, max_operations: int) 
 
 
 def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool = False) -> Callable[[StateMachine], T | RpcError]:
-    """Return errors instead of raising them. An exception under the replica's lock would stop the node, and the client
-    would repeat its request at the next node, which would stop too."""
+    """Wrap `read` so that it returns errors instead of raising them. An exception under the replica's lock would stop
+    the node, and the client would repeat its request at the next node, which would stop too."""
 
     def attempt(machine: StateMachine) -> T | RpcError:
         if is_unchecked and machine.auth.enabled:
@@ -375,8 +382,8 @@ class _PendingRead:
         keys: Sequence[bytes] = (),
         is_local: bool = False,
     ) -> None:
-        """`read` is given if the read may be repeated through a new leader. A local query fails
-        only if this member stops."""
+        """`read` is given if the read may be repeated through a new leader. `is_local`: the read is a local query,
+        which fails only if this member stops, and so is not repeated after a failure."""
         self._backend = backend
         self._number = number
         self._read = read

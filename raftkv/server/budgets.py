@@ -201,7 +201,7 @@ class Reservation:
         self.stalled_since = time.monotonic()
 
     def hold(self, budget: ResponseBudget) -> None:
-        """The budget has counted `size`. Release it when the call ends."""
+        """Keep this reservation, which the budget has already counted, and release it when the call ends."""
 
         def release() -> None:
             budget.forget(self)

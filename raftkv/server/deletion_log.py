@@ -28,7 +28,7 @@ _PERIOD_S: Final = 60.0
 class Deletion(NamedTuple):
     keys: int
     revision: int
-    """The one before the deletion, as etcd counts."""
+    """The revision before the deletion, in etcd's numbering."""
     user: str
     ranges: str
     verb: str = "has deleted"
@@ -39,7 +39,8 @@ class Deletion(NamedTuple):
 
 
 class DeletionLog:
-    """Safe from any thread. After _LINES deletions in a period, one line at its end sums up the others."""
+    """Logs large deletions at a limited rate. After _LINES deletions in a period, one line at its end sums up the
+    others. Safe from any thread."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock

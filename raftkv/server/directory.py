@@ -32,7 +32,8 @@ _INTERVAL_S: Final = 0.5
 
 
 class Directory:
-    """Safe from any thread, but only one at a time may call `introduce` and `tick`."""
+    """Looks up the members' profiles, and announces this member's. Safe from any thread, but only one thread at a time
+    may call `introduce` and `tick`."""
 
     def __init__(self, host: Host, own: Profile) -> None:
         self._host = host
@@ -53,14 +54,14 @@ class Directory:
     # ---- looking up --------------------------------------------------------------------------------------------------
 
     def profile_of(self, member: int) -> Profile | None:
-        """None if the member has not started yet, or has the default settings."""
+        """Return a member's profile; None if the member has not started yet, or has the default settings."""
         if member == self._host.membership.me:
             return self._own
         return self._host.state.profiles.get(member) or self._received.get(member)
 
     def endpoints_of(self, member: int, at: str = "") -> list[Endpoint]:
-        """Where the member serves clients; empty if that is its member's address, or is not known. `at` is a former
-        address of the member, in place of the present one."""
+        """Return where the member serves clients; empty if that is at its address for members, or is not known. With
+        `at`, compute the result for this address of the member, such as a former one, in place of the present one."""
         profile, membership = self.profile_of(member), self._host.membership
         if profile is None or not profile.client_urls or member not in membership.addresses:
             return []
@@ -80,8 +81,9 @@ class Directory:
         return {member: self.client_address(member) for member in self._host.membership.addresses}
 
     def advertiser_of(self, address: str, moved: int) -> int:
-        """The member that has this address for its clients, and another one for the members; 0: none. If `moved` gets
-        this address, its URLs without a host move along."""
+        """Return the member that advertises `address` to clients while it has a different address for members; 0: none.
+        `moved` is the member that is about to get `address`, so its client URLs without a host count as being on that
+        host."""
         for member, own in self._host.membership.addresses.items():
             present = self.endpoints_of(member)
             future = self.endpoints_of(member, address) if member == moved else present

@@ -25,7 +25,8 @@ def response_too_large(size: int, limit: int) -> RpcError:
 
 
 def applied_without_response(revision: int, succeeded: bool) -> RpcError:
-    """Not RESOURCE_EXHAUSTED: that is 429 in JSON, which makes HTTP clients and proxies repeat the request."""
+    """The error for a request that was applied, but whose response is too large to send. The status is not
+    RESOURCE_EXHAUSTED: that is 429 in JSON, which makes HTTP clients and proxies repeat the request."""
     branch = "" if succeeded else " (its comparisons did not hold)"
     return RpcError(
         StatusCode.DATA_LOSS,
@@ -43,7 +44,8 @@ NOT_CAUGHT_UP: Final = RpcError(
 DISK_HANGS: Final = RpcError(StatusCode.UNAVAILABLE, "the disk of this member hangs: ask another member")
 NOT_FOUNDED: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_INIT}")
 ONLY_ADMINISTRATOR: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_USERS}", had_no_effect=True)
-"""Not PERMISSION_DENIED: a client should try another member, or try again later."""
+"""Refuses ordinary clients while a cluster with FOUNDING = init has authentication off. The status is not
+PERMISSION_DENIED, because a client should try another member, or try again later."""
 NO_CONNECTION: Final = RpcError(StatusCode.UNAVAILABLE, "there is no connection available")
 """The response to a write that has not been proposed. This exact text makes etcd's Go client send the write to another
 member."""

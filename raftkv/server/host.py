@@ -30,7 +30,8 @@ class HostMonitor(Protocol):
     def describe_disk(self) -> wire.DiskStatus: ...
 
     def note_backup(self) -> None:
-        """A client has stored a backup; or one that does not confirm has been sent a whole backup."""
+        """Record a backup. It counts when the client confirms that it is stored or, if the client does not confirm,
+        when all of it has been sent."""
 
     def view(self, request: wire.ViewRequest) -> bytes:
         """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
@@ -41,7 +42,7 @@ class HostFounding(Protocol):
 
     @property
     def obstacle(self) -> str:
-        """As in `FoundReply`."""
+        """Why this empty member would found no cluster even if it were permitted to (`FoundReply.obstacle`)."""
 
     def permit(self) -> None:
         """Let this member help to found a cluster for the next seconds, if all founders respond and are empty."""
@@ -105,7 +106,8 @@ class Host(Protocol):
         `Query`."""
 
     def read_with_revision(self, key: bytes) -> tuple[bytes | None, int] | None:
-        """The same for one key. Returns its record, and the revision at which the key had that record."""
+        """Like `read_under_lease`, for one key. Returns its record, and the revision at which the key had that
+        record."""
 
     def status(self) -> ReplicaStatus: ...
 
@@ -123,19 +125,20 @@ class Host(Protocol):
 
     @property
     def awaits_init(self) -> bool:
-        """As in `StatusReply`."""
+        """Whether this node waits for `raftkv init`: it has FOUNDING = init, no data, and knows of no cluster."""
 
     @property
     def founding(self) -> HostFounding: ...
 
     def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
-        """A peer's request is about to be submitted. It may be this member's first sign of its cluster."""
+        """Report a peer's request that is about to be submitted. It may be this member's first sign of its cluster."""
 
     def note_reachable(self, peer: int) -> None:
-        """The peer runs. If it has just started, it need not wait for a back-off, or for the next heartbeat."""
+        """Report that a peer is running, so that a peer that has just started need not wait for the end of a back-off,
+        or for the next heartbeat."""
 
     def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
-        """To an empty member, even a ping that it refuses is a sign of a cluster."""
+        """Report a peer's ping. To a member without data, even a ping that it refuses shows that a cluster exists."""
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
         """Log the refusal of a peer's request. `claimed_id` is the sender's id according to the request, `where` its

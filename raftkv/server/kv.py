@@ -37,7 +37,7 @@ class HasHeader(Protocol):
 
 
 class KV:
-    """The first methods are of the type `Method`."""
+    """Serves the KV service. The methods that take a request, a `caller` and `respond` are of the type `Method`."""
 
     def __init__(
         self,
@@ -74,8 +74,8 @@ class KV:
     ) -> Pending | None:
         """Like `range`, for a client: the response may also be encoded already, or be a `LargeResponse`."""
         key, is_serializable = request.key, request.serializable
-        # Two bytes precede a key of less than 128 bytes, and `serializable` has two. A request with a longer key, or
-        # with any other field, has more bytes.
+        # The fast path is for a request with only a short key, and perhaps `serializable`, which its size reveals: two
+        # bytes precede a key of less than 128 bytes, and `serializable` takes two. Any other request is longer.
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
             checks.check_range(request)
             select = partial(range_response, request=request)
@@ -109,7 +109,7 @@ class KV:
         self.write(request_operation(RequestKind.DELETE_RANGE, request), caller.revision, respond, caller)
 
     def txn(self, request: rpc.TxnRequest, caller: Caller, respond: Respond) -> Pending | None:
-        """The response may be a `LargeResponse` if the transaction reads."""
+        """Carry out a transaction. If it reads, the response may be a `LargeResponse`."""
         if checks.check_transaction(request, self._max_operations):
             self.read_transactions += 1
             ranges = [op.request_range for op in (*request.success, *request.failure)]
@@ -149,7 +149,8 @@ class KV:
                     raise_nospace(lambda _: respond(NO_SPACE))
                 else:
                     respond(ERRORS[outcome.value])
-            elif outcome.status is Status.NO_SPACE:  # at a quota, which must not raise the alarm for all keys
+            elif outcome.status is Status.NO_SPACE:
+                # A prefix quota is full, which must not raise the alarm for all keys.
                 respond(error_of(outcome.value, outcome.response))
             elif outcome.response is None:  # `Code.PUT`
                 respond(only_header(self._backend.encoded_header(outcome.revision)))

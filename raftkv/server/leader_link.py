@@ -1,4 +1,4 @@
-"""Sends the writes of a follower's etcd clients to the leader, and requests for the read index and about leases.
+"""Forwards a follower's requests to the leader: its etcd clients' writes, read index requests and lease requests.
 
 This member has a session of its own for these writes, so that the state machine applies each one once however often it
 is sent. After a change of leader, all writes without an outcome are sent again, in order. This member learns the
@@ -35,8 +35,8 @@ MAX_PENDING_WRITES: Final = 1000
 _MAX_BATCH_BYTES: Final = 2 << 20
 """The most bytes of keys and values in a batch. A larger write is sent alone."""
 _MAX_BYTES_IN_FLIGHT: Final = 8 << 20
-"""No further write is sent while the leader has this many bytes of batches to respond. If they filled its budget for
-waiting requests (MAX_WAITING_BYTES), it would refuse one, and all of them would be sent again."""
+"""No further write is sent while the leader has yet to respond to this many bytes of batches. If they filled its budget
+for waiting requests (MAX_WAITING_BYTES), it would refuse one, and all of them would be sent again."""
 MAX_WAITING: Final = 5000
 """The most writes without an outcome. A further write fails, as in etcd when this many committed entries are not
 applied yet."""
@@ -55,7 +55,8 @@ class _PendingRequest(NamedTuple):
 
 
 class LeaderLink:
-    """Safe from any thread. It holds no lock while it calls `done`."""
+    """A follower's stream to the leader, with the requests that are pending on it. Safe from any thread. It holds no
+    lock while it calls `done`."""
 
     def __init__(
         self,
@@ -70,7 +71,8 @@ class LeaderLink:
     ) -> None:
         """`leader_addresses` returns where the leader may listen; nothing if none is known. A write is dropped once its
         call is no longer open (`is_open`); any other request fails after `timeout` seconds. `max_unanswered` returns
-        how many pending writes the cluster allows a session. The leader refuses batches beyond the two limits."""
+        how many pending writes the cluster allows a session. The leader refuses batches beyond `max_batch_bytes` or
+        `max_batch_operations`."""
         self._leader_addresses = leader_addresses
         self._connect = connect
         self._me = member_id
@@ -111,7 +113,7 @@ class LeaderLink:
         return len(self._writes)
 
     def write(self, operation: Operation, done: Done, auth_revision: int, call: int) -> None:
-        """`done` gets a Result or an RpcError, unless `call` ends first."""
+        """Queue a write for the next `flush`. `done` gets a Result or an RpcError, unless `call` ends first."""
         with self._lock:
             if len(self._writes) < MAX_WAITING:
                 number, self._next_sequence = self._next_sequence, self._next_sequence + 1
@@ -185,15 +187,18 @@ class LeaderLink:
         self.flush()  # the session has capacity for more writes
 
     def missed(self) -> None:
-        """Send all writes without an outcome again: a stream may have lost them, or a snapshot their results."""
+        """Send all writes without an outcome again: a stream may have lost the writes, or this member may have received
+        their effects in a snapshot, without their results."""
         with self._lock:
             self._repeated_below = max(self._repeated_below, self._next_to_send)
             self._next_to_send = next(iter(self._writes), self._next_sequence)
 
     def _replace_session(self, first: int) -> list[Done]:
-        """The session ended before the write with the number `first`. The log has writes in the order in which they
-        were sent, so from this one on, those that were never repeated were not applied, and move to a new session.
-        Returns the callers of the others, whose effects this member may have received in a snapshot."""
+        """Move the pending writes to a new session, because the old one ended before the write with the number `first`.
+
+        The log has writes in the order in which they were sent. So from `first` on, the writes that were never repeated
+        were not applied, and only they move. Returns the `done` functions of the others, whose outcome is unknown: this
+        member may have received their effects in a snapshot."""
         writes, first = self._writes, max(first, self._repeated_below)
         self._writes, self._batches = {}, {}
         self.session = self._bytes_in_flight = 0
@@ -294,14 +299,16 @@ class LeaderLink:
             error = RpcError(StatusCode.RESOURCE_EXHAUSTED, reason or "", had_no_effect=True)
             if code != error.status:
                 error = failures.TOO_LARGE
-            elif number < self._repeated_below:  # an earlier attempt may have come before the limit was reached
+            elif number < self._repeated_below:
+                # The write was repeated, and an earlier attempt may have been applied before the limit was reached.
                 error = failures.TIMED_OUT_LEADER_LOST
             if number in self._writes:
                 outcomes.append((self._writes.pop(number)[1], error))
         return outcomes
 
     def _drop_stream(self, generation: int) -> None:
-        """That stream has ended, or the leader has changed, or has refused a request."""
+        """Close the stream with this number, unless it has been replaced. Called when it has ended, when the leader has
+        changed, or when the leader has refused a request."""
         with self._lock:
             if generation == self._generation:
                 stream, self._stream = self._stream, None
@@ -312,7 +319,8 @@ class LeaderLink:
 
 
 def _is_known(operation: Operation, result: Result) -> bool:
-    """Sessions store no responses. So one is lost if this member has received the first attempt in a snapshot."""
+    """Whether the result is enough to respond to the write. Sessions do not store responses, so the response is lost if
+    this member has received the effect of the first attempt in a snapshot."""
     has_response = operation.code is not Code.REQUEST or result.response is not None
     has_failed = result.status in (Status.FAILED, Status.NO_SPACE)
     return has_failed or (has_response and result.status in (Status.DONE, Status.NOT_DONE))

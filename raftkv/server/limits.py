@@ -48,7 +48,7 @@ class ServiceLimits(SizeLimits):
     history_retention: float
     """How long an old revision stays readable; 0: until a limit of the history is reached."""
     min_history_bytes: int
-    """The newest part of the history of this size is kept beyond `history_retention`."""
+    """This many bytes of the newest history are kept even beyond `history_retention`."""
     compaction_revisions: int
     watch_progress_interval: float
     max_request_bytes: int
@@ -59,9 +59,9 @@ class ServiceLimits(SizeLimits):
     nospace_alarm: bool
     max_watches: int
     needs_init: bool = False
-    """FOUNDING = init."""
+    """Whether the setting FOUNDING is `init`."""
     slow_request: float = 0.0
-    """A request that takes so long is logged; 0: none."""
+    """A request that takes at least this long is logged; 0: none is."""
     max_read_bytes: int = MAX_READ_BYTES
     """The most bytes of values in one response to a read of several keys. The client asks again for the rest."""
     default_state_bytes: int = 0
@@ -74,7 +74,8 @@ class ServiceLimits(SizeLimits):
         RpcError if the whole batch must not be proposed. `is_forwarded`: another member has forwarded the batch, and
         has already checked the requests of etcd's API in it by the limits of that API. So they are not checked here."""
         if is_forwarded and len(data) > self.max_batch_bytes and count_operations(data) == 1:
-            # That member allows larger requests. After an error, it would send this write again, ahead of all others.
+            # The forwarding member allows larger requests. Refuse only the operation: after an error for the whole
+            # batch, that member would send this write again, ahead of all others.
             return {0: "the request is too large"}
         if len(data) > self.max_batch_bytes:
             raise invalid(self._why_too_large(data))
@@ -92,7 +93,8 @@ class ServiceLimits(SizeLimits):
         return refused
 
     def _why_too_large(self, data: bytes) -> str:
-        """A single operation is told its own limit: with that of a batch, the next attempt would fail too."""
+        """Explain why a batch is too large. For a single operation, name the limit of that operation: a client that
+        kept only to the batch's limit would fail again."""
         reason = f"the batch has {len(data)} bytes; at most {self.max_batch_bytes} are allowed"
         try:
             return find_refused(data, self)[1].get(0, reason) if count_operations(data) == 1 else reason

@@ -41,8 +41,8 @@ Send = Callable[[elections.LeaderResponse, Respond], None]
 
 
 class _Cancellable(Pending):
-    """A call that waits for changes of keys until it is given up. This member makes its requests, since they may come
-    long after the check of the caller's permissions."""
+    """A call that waits for changes of keys until it is given up. Its requests are made with this member's rights,
+    since they may come long after the check of the caller's permissions."""
 
     def __init__(self, service: Locks, name: bytes) -> None:
         self._service = service
@@ -50,7 +50,8 @@ class _Cancellable(Pending):
         self._is_given_up = False
         self._change: NextChange | None = None
         self._suspended: list[Respond] = []
-        """Resumes the steps while they wait for a change. The thread that pops it calls it, so only one does."""
+        """While the steps wait for a change, this holds the function that resumes them. Popping it is atomic, so only
+        one thread calls it."""
 
     def give_up(self) -> None:
         self._is_given_up = True
@@ -126,7 +127,7 @@ class LockWaiter(_Cancellable):
         return response(own.header, elections.LeaderKey(name=self._name, key=key, rev=revision, lease=self._lease))
 
     def _write_key(self, key: bytes) -> Steps[int]:
-        """Returns the revision at which the key was created."""
+        """Write the caller's key, and return the revision at which it was created."""
         created = 0
         while True:
             request = rpc.TxnRequest(
@@ -165,7 +166,7 @@ class LockWaiter(_Cancellable):
                 # can't delete the key any more. If the deletion is too large, so was the write: there is no key.
                 if error.kind in (failures.SERVER_STOPPED, failures.TOO_LARGE):
                     return
-            yield self._service.retries.append  # not at once: a member with too many requests refuses it at once
+            yield self._service.retries.append  # wait for a tick: an overloaded member refuses a retry at once
 
     def _checked(self, outcome: Any) -> Any:
         """Return a step's response. Raises RpcError if the call has been given up."""
@@ -212,8 +213,8 @@ class ElectionObserver(_Cancellable):
 
 
 class Locks:
-    """The methods with a `caller` are of the type `Method`. If one returns a `Pending`, its `give_up` has to be called
-    when the client cancels the call."""
+    """Serves the Lock and Election services. The methods with a `caller` are of the type `Method`. If one returns a
+    `Pending`, its `give_up` has to be called when the client cancels the call."""
 
     def __init__(
         self, kv: KV, callers: Callers, leases: LeaseService, hub: EventHub, is_corrupt: Callable[[], bool]
@@ -225,7 +226,7 @@ class Locks:
         self.hub = hub
         self._is_corrupt = is_corrupt
         self._waiting: dict[LockWaiter, None] = {}
-        """Needs no lock, since single operations on a dict are atomic."""
+        """The callers that wait, as an ordered set. It needs no lock, since single operations on a dict are atomic."""
         self.retries = deque[Respond]()
         """The steps that the next `tick` resumes."""
 
@@ -286,7 +287,7 @@ class Locks:
 
 
 def _last_before(name: bytes, revision: int) -> rpc.RangeRequest:
-    """The key of the queue that was created last before this revision."""
+    """Build the request for the key of the queue that was created last before this revision."""
     request = first_in_queue(name)
     request.sort_order, request.max_create_revision = rpc.RangeRequest.DESCEND, revision - 1
     request.serializable = True  # this member has applied the caller's key, and thus all earlier ones

@@ -26,7 +26,7 @@ class _Copy(NamedTuple):
     records: list[bytes | None]
     """The current record of each key."""
     history: History | None
-    """None if the revision is the current one."""
+    """A copy of the history; None if the revision is the current one."""
 
 
 class ManyKeys:
@@ -70,7 +70,7 @@ def _records_before_changes(history: History, revision: int, keys: set[bytes]) -
 
 
 def _response(revision: int, records: list[bytes | None], max_bytes: int) -> wire.GetManyResponse:
-    """Leave out the last records if the values would exceed `max_bytes`."""
+    """Build the response. It leaves out the last records if the values would exceed `max_bytes`."""
     found = bytearray()
     values: list[bytes] = []
     size = 0

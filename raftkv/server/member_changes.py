@@ -36,8 +36,8 @@ _PAUSE_S: Final = 0.05
 _CHECK_INTERVAL_S: Final = 0.005
 _REFUSED: Final = (StatusCode.FAILED_PRECONDITION, StatusCode.INVALID_ARGUMENT)
 _GRACE_S: Final = 1.0
-"""For so long a refusal is not final if the next heartbeat may end its cause: a learner lacks the newest entries, or
-the leader has yet to hear a member's version."""
+"""For this long, a refusal is retried if the next heartbeat may remove its cause: a learner lacks the newest entries,
+or the leader has yet to hear a member's version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class MemberChanges:
         """Why the members could not reach a member at its new address; empty if no reason is known."""
         if not isinstance(change, Add) or not (member := self._advertiser_of(change.address, change.member)):
             return ""
-        # CLIENT_ADVERTISE may be another name for a port that serves both.
+        # The address is advertised to clients, but may be another name for a port that serves members too. So try it.
         slot = Slot[StatusCode]()
         call = call_member(
             self._host, change.address, "Status", wire.StatusRequest(), lambda _, status: slot.respond(status.code)
@@ -104,8 +104,9 @@ class MemberChanges:
         return failures.TOO_MANY_LEARNERS if is_full else None
 
     def _responding(self, check: Callable[[set[int]], object]) -> set[int]:
-        """This member, and those others that respond to it now. Only a leader would know without asking. While `check`
-        refuses the change without them, the others get twice the time: they may only be distant."""
+        """Return this member, and the other members that respond to it now. It has to ask them, since only a leader
+        would know. While `check` would refuse the change without the silent members, they get twice the time: they may
+        only be distant."""
         membership, responses = self._host.membership, SimpleQueue[int]()
 
         def done(member: int, reply: bytes, status: RpcError) -> None:
@@ -134,7 +135,8 @@ class MemberChanges:
         """Make the change, and wait until this member has it in its log. Returns None if it succeeded. `is_update`: the
         `Add` only changes a member's address, and the caller has just made sure that this member knows all earlier
         changes."""
-        if reason := self._wrong_address(change):  # the leader's refusal would become one of etcd's errors
+        # Check this here: the leader's refusal would be turned into one of etcd's errors, and lose its reason.
+        if reason := self._wrong_address(change):
             return RpcError(StatusCode.FAILED_PRECONDITION, reason)
         deadline, grace_until = time.monotonic() + self._timeout, time.monotonic() + _GRACE_S
         failure, may_be_done, attempts = failures.NO_LEADER, False, 0
@@ -187,8 +189,9 @@ class MemberChanges:
         return slot.wait(seconds) is True
 
     def _attempt(self, change: MemberChange, seconds: float, earlier: int) -> Outcome:
-        """`earlier`: the number of attempts before this one. After a change of its address, the leader may still listen
-        at the old one, so each attempt tries the next of its addresses."""
+        """Try once to make the change, here or at the leader. `earlier` is the number of earlier attempts. After a
+        change of its address, the leader may still listen at the old one, so each attempt tries the next of its
+        addresses."""
         leader, me = self._host.status().leader_id, self._host.membership.me
         if leader == me:
             return self.propose(change, seconds) or Unknown("no response in time")

@@ -22,20 +22,20 @@ class MemberRules:
     """The most learners that wait for MemberPromote; 0: each learner is promoted when it has caught up."""
     is_strict: bool = False
     scheme: str = ""
-    """That of this member's peer URL; empty: members have no schemes of their own."""
+    """The scheme of this member's peer URL; empty: members have no schemes of their own."""
     listed_schemes: Mapping[str, str] = field(default_factory=dict)
     """Canonical address -> the scheme in the settings, which counts until the log has one."""
 
     def is_learner(self, member: int, configuration: Configuration) -> bool:
-        """Whether etcd's clients are told that it is a learner."""
+        """Whether etcd's clients are told that this member is a learner."""
         return member in (configuration.held if self.max_learners else configuration.learners)
 
     def scheme_of(self, member: int, address: str, recorded: Schemes) -> str:
         return recorded.get(member) or self.listed_schemes.get(canonical(address), self.scheme)
 
     def has_plain_members(self, addresses: Mapping[int, str], recorded: Schemes) -> bool:
-        """Whether some member has an http URL. Then members with TLS have to do without it, too. `addresses` is
-        empty if the members are not known yet."""
+        """Whether some member has an http URL. If so, members with TLS have to allow plain connections too. `addresses`
+        is empty if the members are not known yet."""
         if not self.scheme:
             return False
         if not addresses:
@@ -64,7 +64,7 @@ def strict_refusal(
         return failures.UNHEALTHY if change.member in responding and not is_quorum(rest, responding) else None
     if isinstance(change, Promote):
         return None if is_quorum(voting | {change.member}, started | {change.member}) else failures.TOO_FEW_STARTED
-    # A single member could never grow otherwise.
+    # A cluster with one voter is exempt, or it could never grow.
     if not change.is_held and len(voting) > 1 and not is_quorum(voting | {change.member}, started):
         return failures.TOO_FEW_STARTED
     return None if voting <= responding else failures.UNHEALTHY

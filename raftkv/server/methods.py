@@ -1,4 +1,4 @@
-"""The form of the server's methods."""
+"""The signature that the server's methods share."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Refuses a transaction that would evict all keys of a quota, and then its own.
+"""Refuses a transaction that would evict all keys of a quota, and then its own keys too.
 
-The state machine admits it because of its reserve, but eviction goes down to the quota itself. That effect can't change
-without a new version of the state machine, so the leader refuses before it proposes. Safe from any thread.
+The state machine would admit such a transaction, because its field `reserve` lets it exceed the quota. But eviction
+then continues until the prefix is within the quota itself. That behaviour can't change without a new version of the
+state machine, so the leader refuses the transaction before it proposes it. Safe from any thread.
 """
 
 from __future__ import annotations
@@ -30,8 +31,9 @@ _RESERVE_TAG: Final = rpc.TxnRequest(reserve=1).SerializeToString()[:-1]
 
 
 def find_oversized(store: Store, batch: bytes, is_forwarded: bool) -> dict[int, RpcError]:
-    """Position -> error, for a valid batch. The native API has the status of a value that is too large, since workers
-    wait for space after that of a quota."""
+    """Find the oversized transactions in a valid batch. Returns position -> error. Clients of the native API get
+    INVALID_ARGUMENT, as for a value that is too large: after the status of a full quota, workers would wait for
+    space."""
     refused: dict[int, RpcError] = {}
     if store.quotas.all and _RESERVE_TAG in batch:
         for position, (code, kind, message, _, _) in enumerate(decode_fields(batch)[3]):

@@ -29,7 +29,7 @@ from raftkv.wire import raft_pb2 as wire
 _TAKES: Final = bytes([Code.TAKE_JOB, Code.TAKE_ANY_JOB])
 _QUEUES_PER_STEP: Final = 200
 _HOLDS_PER_STEP: Final = 1000
-"""A step ends after so many queues, or once its queues have so many held jobs, which it has had to examine."""
+"""A step of `Queues._count` ends after _QUEUES_PER_STEP queues, or once it has examined this many held jobs."""
 
 
 def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:

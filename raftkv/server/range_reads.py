@@ -47,7 +47,7 @@ class _Wait(Enum):
 
 
 class RangeReads:
-    """Safe from any thread."""
+    """Lets long range reads take turns. Safe from any thread."""
 
     def __init__(
         self,
@@ -156,7 +156,8 @@ class RangeRead(Pending):
     def _copy(self, machine: StateMachine) -> object:
         if self._may_scan and is_unsorted(machine, *bounds_of_all(self._ranges)):
             [request] = self._ranges
-            # A copy of all records for each of many readers would delay the writes.
+            # A scan copies all records. If other reads wait for the sorter, join them: a copy for each of many readers
+            # would delay the writes.
             if request.count_only or not self._reads.sorter.has_waiting:
                 return copy_unsorted(machine, request)
         return _Wait.FOR_SORTER if self._needs_sorter(machine) else copy_ranges(machine, *self._ranges)
@@ -183,7 +184,9 @@ class RangeRead(Pending):
             self._reads.await_turn(self)
         else:
             if isinstance(outcome, LargeResponse) and outcome.has_copies:
-                outcome.read_copies()  # a transaction's other ranges have displaced the order that made one quick
+                # The reader has put off a range of a transaction that seemed quick: the other ranges have displaced its
+                # cached order (`KeyIndex.by_creation`).
+                outcome.read_copies()
             outcome.header.MergeFromString(self._reads.backend.encoded_header(self._revision))
             self.respond(outcome)
 

@@ -20,9 +20,10 @@ _SAMPLES: Final = 600
 _COMPACTIONS: Final = 10
 """The most compactions within the retention time."""
 REVISIONS_INTERVAL_S: Final = 300.0
-"""Between two compactions by the number of revisions, as in etcd."""
+"""Seconds between two compactions by the number of revisions, as in etcd."""
 _BUSY_CHANGES: Final = 4000
-"""With more changes in a tick, no index is built: it could not keep up, and would slow down the writes."""
+"""In a tick with this many changes or more, the history is not indexed: indexing could not keep up, and would slow down
+the writes."""
 
 
 class _Sample(NamedTuple):
@@ -51,7 +52,7 @@ class Retention:
     ) -> None:
         """`read` calls a function under the replica's lock. `compact` proposes a compaction, which may fail silently.
         Revisions are kept for `seconds` (0: for ever), and beyond that as far as they fit into `min_bytes`. With
-        `revisions`, all but so many are dropped at intervals, whatever their age. `default_limit` is as in
+        `revisions`, all but that many are dropped at intervals, whatever their age. `default_limit` is as in
         `ServiceLimits.default_history_bytes`."""
         self._machine = machine
         self._read = read
@@ -62,7 +63,8 @@ class Retention:
         self._default_limit = default_limit
         self._counted_at: float | None = None
         self._samples: list[_Sample] = []
-        """Only the first may be older than the retention time. Other threads read the list, so it is replaced."""
+        """When this member had reached which revision, oldest first. Only the first sample may be older than the
+        retention time. Other threads read the list, so it is replaced, never changed in place."""
         self._revision = 0
         self._history_length = 0
         self._now = 0.0
@@ -70,7 +72,8 @@ class Retention:
         self._next_compaction = 0.0
 
     def tick(self, now: float, is_leader: bool) -> None:
-        """Called several times a second, by a thread that may wait for the replica's lock."""
+        """Propose a compaction if one is due, index a chunk of the history, and free dropped chunks. Called several
+        times a second, by a thread that may wait for the replica's lock."""
         history, revision = self._machine.history, self._machine.revision
         self._now = now
         if self._seconds:
@@ -86,7 +89,8 @@ class Retention:
                 self._compact(revision - self._revisions)
         if is_leader:
             self._limit_long_keys()
-        # The revision stands still during a large deletion, and the history does not grow once it is at its limit.
+        # Measure the load both by the revision and by the history's length: the revision stands still during a large
+        # deletion, and the history does not grow once it is at its limit.
         length = len(history)
         if max(revision - self._revision, length - self._history_length) < _BUSY_CHANGES:
             history.index_a_chunk()
@@ -111,7 +115,8 @@ class Retention:
                 self._compact(min(aged, kept))
 
     def _limit_long_keys(self) -> None:
-        """The size of the history leaves out the keys, which could take several times its memory."""
+        """Compact if the history, together with its keys, takes too much memory. Its counted size leaves out the keys,
+        and long ones could take several times as much."""
         history, (_, limit) = self._machine.history, self._machine.history_limits
         is_lowered = 0 < limit < self._default_limit
         if (self._min_bytes < limit or is_lowered) and (
@@ -127,7 +132,7 @@ class Retention:
         return history.revision_at(position - 1) if position else history.compacted
 
     def measure(self) -> HistoryExtent:
-        """Safe from any thread."""
+        """Return the history's size, and how far back it reaches. Safe from any thread."""
         history, samples = self._machine.history, self._samples
         readable = samples[bisect_left(samples, history.compacted, key=lambda sample: sample.revision) :]
         seconds = min(self._now - readable[0].time, self._seconds) if readable else 0.0

@@ -76,7 +76,7 @@ class Server:
         self.host = host
         self.limits = limits
         self.timeout = timeout = 5.0 + 2 * election_timeout
-        """Seconds after which a request fails that any member serves."""
+        """The timeout, in seconds, of the requests that any member may serve."""
         self.run_in_background = run_in_background
         self.admission = Admission(
             host.status, election_timeout, timeout, lambda: limits.needs_init and host.awaits_init
@@ -186,7 +186,9 @@ class Server:
 
     def _raise_nospace_alarm(self, done: Callable[[object], None]) -> None:
         if self._machine.max_state_bytes < self.limits.default_state_bytes:
-            done(None)  # a lowered limit rises by itself, but the alarm would last until an operator disarms it
+            # The limit was lowered to fit the machines, and rises again by itself. An alarm would last until an
+            # operator disarms it.
+            done(None)
             return
         request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=self.host.member_id, alarm=rpc.NOSPACE)
         self._write_as_member(request_operation(RequestKind.ALARM, request), done)
@@ -195,7 +197,8 @@ class Server:
         self._write_once(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=to_etcd(revision))))
 
     def _write_once(self, operation: Operation) -> None:
-        """For a write that one thread repeats until the state shows its effect: skip it while it is pending."""
+        """Propose a write, unless the same one is pending. This is for writes that one thread repeats until the state
+        shows their effect."""
         if operation not in self._pending:
             self._pending.add(operation)
             self._write_as_member(operation, lambda _: self._pending.discard(operation))
@@ -218,7 +221,8 @@ class Server:
             self._announce_auth()
 
     def _announce_auth(self) -> None:
-        """Followers check rights against their own state, so a change must not wait for the next heartbeat."""
+        """On the leader, tell the followers at once that users or roles have changed. They check rights against their
+        own state, so the change must not wait for the next heartbeat."""
         self._announced_auth, host = self._machine.auth, self.host
         if host.is_leader:
             for peer in host.membership.addresses.keys() - {host.member_id}:

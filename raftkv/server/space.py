@@ -33,17 +33,17 @@ from raftkv.wire import raft_pb2 as wire
 log = logging.getLogger("raftkv")
 
 _MAX_SCANS: Final = 32
-"""So many scans may wait. They take turns, since several busy threads would delay the heartbeats."""
+"""The most scans that may be pending. They take turns, since several busy threads would delay the heartbeats."""
 _TOO_MANY_SCANS: Final = TOO_MANY_READS.new(details=f"{_MAX_SCANS} calls of USAGE wait already: try again later")
 _FEW_KEYS: Final = 200
-"""So many keys are added up under the replica's lock, so that the call does not wait behind long scans."""
+"""Up to this many keys are added up under the replica's lock, so that the call does not wait behind long scans."""
 _KEYS_PER_COPY: Final = 20_000
-"""A scan takes a new copy of the index after so many keys. An old copy lacks the new keys and has deleted ones, so a
+"""A scan takes a new copy of the index after this many keys. An old copy lacks the new keys and has deleted ones, so a
 busy queue or cache would look too small. But each copy has to wait for the replica's lock."""
 _SCANNED_PER_LOOKUP: Final = 4
 """Finding a key's record through the index takes as long as passing over this many records."""
 _RELIEVED: Final = 0.8
-"""A limit is logged again only after the size has fallen to this part of what it was."""
+"""A full store or quota is logged again only after its size has fallen below this fraction of the logged size."""
 _NO_SPACE: Final = Result(Status.NO_SPACE)
 _FAILED_FOR_SPACE: Final = Result(Status.FAILED, NO_SPACE.number)
 _status_of: Final = attrgetter("status")
@@ -53,13 +53,14 @@ _Items = Iterator[tuple[bytes, bytes]]
 
 
 class _Scan(NamedTuple):
-    """A response that has only the quotas so far."""
+    """Marks a response that has only the quotas so far, and needs a scan of the keys for the rest."""
 
     response: wire.UsageResponse
 
 
 def _copy_index(machine: StateMachine, start: bytes, end: bytes | None) -> SortedKeys | None:
-    """Returns None if a pass over all records finds those of the range sooner than the index does."""
+    """Copy the index of a range. Returns None if a pass over all records finds the range's keys sooner than the
+    index."""
     if is_unsorted(machine, start, end):
         return None
     if machine.index.count(start, end) > max(_KEYS_PER_COPY, len(machine) // _SCANNED_PER_LOOKUP):
@@ -93,7 +94,8 @@ class Space:
         self._scanner.shutdown(wait=False, cancel_futures=True)
 
     def usage(self, request: wire.UsageRequest, caller: Caller, respond: Respond, serializable: bool = False) -> None:
-        """A `Method`. Unless it is `serializable`, the response includes all writes that were acknowledged before."""
+        """Respond with the space that the keys of a prefix take (a `Method`). Unless `serializable`, the response
+        includes all writes that were acknowledged before."""
 
         def go_on(outcome: wire.UsageResponse | _Scan | RpcError) -> None:
             if not isinstance(outcome, _Scan):
@@ -174,7 +176,8 @@ class Space:
         user = caller.renewed()
         total, parts = measure(items_of(prefix, user.rights), prefix)
         if caller.renewed().auth.restricted_at != user.auth.restricted_at:
-            return self._add_parts(response, prefix, caller, items_of)  # it may have seen keys that were written since
+            # A right was revoked during the scan, which may have seen keys that were written after that. So scan again.
+            return self._add_parts(response, prefix, caller, items_of)
         response.keys, response.size = total.keys, total.size
         for part in parts:
             response.parts.add(name=part.name, keys=part.keys, size=part.size)
@@ -198,14 +201,15 @@ class Space:
         has_reason = self._fitted().state_shortage or self._is_lowered
         if not has_reason or max(map(_status_of, results), default=0) < Status.NO_SPACE:
             return results
-        if self._machine.alarms:  # they cause the same result
+        if self._machine.alarms:  # an alarm causes the same result, but for another reason
             return results
         text = self.why_full().encode()
         unexplained = _NO_SPACE, _FAILED_FOR_SPACE
         return [Result(each.status, NO_SPACE.number, text) if each in unexplained else each for each in results]
 
     def _shortage(self) -> Mapping[int, str]:
-        """Only the leader knows the budgets of the other members."""
+        """Which members lack which resource for a higher limit. Empty unless this member leads, since only the leader
+        knows the budgets of the other members."""
         shortage = self._fitted().state_shortage
         return shortage if shortage and self._backend.host.is_leader else {}
 

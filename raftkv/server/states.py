@@ -1,8 +1,8 @@
 """Decides which calls a member serves: `TABLE` has a row for each state of a member, and a column for each kind of
 call. api/admission.py has the kind of each method and page.
 
-A state machine that is being rebuilt is no earlier state of the cluster: it lacks keys, and the users and roles that
-protect them. So the table comes before the check of the caller's rights.
+A state machine that is being rebuilt does not equal any earlier state of the cluster: it lacks keys, and the users and
+roles that protect them. So the table comes before the check of the caller's rights.
 """
 
 from __future__ import annotations
@@ -120,7 +120,8 @@ class Admission:
         self._last_state: State | None = None
         first = status()
         self._may_be_founding = first.has_vote and not first.last_log_index
-        """Whether this may be the cluster's first start. Launchers make their first calls before its first election."""
+        """Whether this may be the cluster's first start. Then calls wait instead of failing, because launchers make
+        their first calls before the first election."""
         self.is_serving = False
         """Whether the state was SERVING at the last tick. Then all calls are served, without a look at the table."""
         self.delays_calls = False
@@ -161,7 +162,8 @@ class Admission:
         self._last_state, self.is_serving = self._last_state or state, False
 
     def verdict(self, kind: Kind, requires_leader: bool = False, is_open: bool = False) -> Verdict:
-        """Returns SERVE, WAIT or an error. `is_open`: the call is a stream that has been served so far."""
+        """Decide about a call: return SERVE, WAIT or an error. `is_open`: the call is a stream that has been served so
+        far."""
         status = self._status()
         state = self._state_of(status)
         row = TABLE[state]
@@ -169,7 +171,8 @@ class Admission:
         if state is State.HUNG:
             if requires_leader and verdict is not Rule.SERVE and (is_open or verdict is not NO_CONNECTION):
                 return NO_LEADER
-            if is_open and kind is Kind.WATCH:  # as without a leader: its client may not expect it to end
+            # Keep the watch open, as without a leader: its client may not expect it to end.
+            if is_open and kind is Kind.WATCH:
                 return Rule.SERVE
         if self.delays_calls and isinstance(verdict, Rule) and not is_open and kind is not Kind.STATUS:
             return Rule.WAIT
@@ -177,7 +180,9 @@ class Admission:
             is_early = is_open and self._leaderless_s < _LEADERLESS_TIMEOUTS * self._election_timeout
             has_leader = status.leader_id or is_early or self._expects_leader(status)
             return NO_LEADER if requires_leader and not has_leader else Rule.SERVE
-        return row[Kind.WATCH] if is_open and verdict is NO_CONNECTION else verdict  # it may have had an effect
+        # An open stream may have had an effect, so it must not end with NO_CONNECTION, which says that nothing was
+        # done.
+        return row[Kind.WATCH] if is_open and verdict is NO_CONNECTION else verdict
 
     def refusal(self, kind: Kind, requires_leader: bool = False) -> RpcError | None:
         """The error for a caller that does not wait, such as a health check; None if its call is served."""
@@ -192,11 +197,13 @@ class Admission:
     def _expects_leader(self, status: ReplicaStatus) -> bool:
         if not self._led_term:
             return self._leaderless_s < self._start_s
-        # Thanks to PreVote, a partitioned member keeps its term. In a transfer of the leadership, the term grows.
+        # A higher term suggests that a new leader is about to appear: the term grows in a leadership transfer, whereas
+        # a partitioned member keeps its term, thanks to PreVote.
         return status.term > self._led_term and self._leaderless_s < self._election_timeout
 
     def follow_start(self) -> None:
-        """Called after each round of the replica, so that the first calls need not wait for a tick."""
+        """Wake the waiting calls once the state STARTING has ended. Called after each round of the replica, so that the
+        first calls need not wait for a tick."""
         if self._may_be_founding and self.state is not State.STARTING:
             self._may_be_founding = False
             self.wake()
@@ -207,7 +214,7 @@ class Admission:
             wake()
 
     def tick(self) -> None:
-        """Called several times a second."""
+        """Update `is_serving`, and the time without a leader. Called several times a second."""
         now, status = time.monotonic(), self._status()
         passed, self._ticked_at = min(now - self._ticked_at, _LONGEST_TICK_S), now
         self._running_s += passed

@@ -23,7 +23,8 @@ Steps = Generator[Step, Any, T]
 
 
 def run_steps(steps: Steps[object], respond: Callable[[Any], object] = lambda _: None, outcome: object = None) -> None:
-    """`respond` gets what the steps return, or the RpcError that they raise."""
+    """Run the generator up to its next step, and continue it when the step has an outcome. `respond` gets what the
+    generator returns, or the RpcError that it raises."""
     try:
         step = steps.throw(outcome.new(denial=outcome.denial)) if isinstance(outcome, RpcError) else steps.send(outcome)
     except StopIteration as end:
@@ -46,7 +47,7 @@ def _begin(step: Step, go_on: Respond) -> None:
         step(resume)
     except RpcError as error:
         if has_outcome:
-            raise  # from the code that has gone on, which must not go on twice
+            raise  # the error comes from the resumed code, which must not be resumed twice
         go_on(error)
 
 
@@ -56,5 +57,5 @@ def stepwise(method: Callable[[Any, T, Caller], Steps[object]]) -> Callable[[Any
 
 
 def in_background(run: RunInBackground) -> Step:
-    """A step after which another thread goes on."""
+    """Return a step after which the generator continues in a thread of `run`."""
     return lambda resume: run(partial(resume, None))

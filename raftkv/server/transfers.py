@@ -14,17 +14,19 @@ from raftkv.server.host import Host, Slot
 
 _PAUSE_S: Final = 0.05
 _SHARE_FOR_WAITING: Final = 0.9
-"""The rest of the time is for the transfer itself, or for the refusal to reach the caller."""
+"""The share of the timeout in which the target may catch up. The rest is for the transfer itself, or for the refusal to
+reach the caller."""
 
 
 def transfer_when_ready(
     host: Host, target: int, seconds: float, call_timeout: float, is_wanted: Callable[[], bool] = lambda: True
 ) -> TransferOutcome | None:
-    """Blocks the calling thread for at most `seconds`. Returns None if an attempt has no outcome by then, or within
-    `call_timeout`: this member may be cut off, and the caller should ask another.
+    """Transfer the leadership to `target`, and retry while it catches up. Blocks the calling thread for at most
+    `seconds`. Returns None if an attempt has no outcome by then, or within `call_timeout`: this member may be
+    partitioned, and the caller should ask another.
 
     Once the wait has begun, no refusal ends it. A target that installs a snapshot may be silent for a while, and the
-    leader may just be handing over to it for its priority."""
+    leader may already be handing over to the target because of its priority."""
     began, has_waited = time.monotonic(), False
     while True:
         slot = Slot[TransferOutcome]()

@@ -34,14 +34,15 @@ _PAGE_BYTES: Final = 512 << 10
 
 
 class _Page(NamedTuple):
-    """`RangeRead` needs a result with a header."""
+    """Pairs the response with a header, because `RangeRead` needs a result that has one."""
 
     response: wire.OldKeysResponse
     header: rpc.ResponseHeader
 
 
 class Undo:
-    """The methods with a `caller` are of the type `Method`. Only the leader serves them."""
+    """Serves the calls "BeforeDeletion" and "OldKeys", on the leader only. The methods with a `caller` are of the type
+    `Method`."""
 
     def __init__(self, host: Host, kv: KV, limits: ServiceLimits) -> None:
         self._host = host
@@ -49,7 +50,9 @@ class Undo:
         self._limits = limits
 
     def before_deletion(self, request: wire.BeforeDeletionRequest, caller: Caller, respond: Respond) -> None:
-        """The client then deletes each key by its name, in which the node could not see a range."""
+        """Respond with the current revision and the number of keys of a prefix that the client is about to delete. A
+        large deletion is logged here: the client then deletes each key by its name, so the node would not see a
+        range."""
         key, end = prefix_range(request.prefix)
 
         def on_counted(found: object) -> None:
@@ -76,7 +79,8 @@ class Undo:
         return f"for at least {show_seconds(seconds)}, unless {limit}" if seconds else f"until {limit}"
 
     def old_keys(self, request: wire.OldKeysRequest, caller: Caller, respond: Respond) -> None:
-        """A range would not do: it shows a deadline only as the id of a lease, which has ended with the key."""
+        """Respond with a page of a range at an earlier revision, with each key's remaining TTL. An ordinary range read
+        would not do: it shows a deadline only as the id of a lease, which has ended with the key."""
         if not (request.key and request.range_end and request.revision > 0):
             raise invalid("expected a range of keys and a revision")
         machine = self._host.state
@@ -105,7 +109,7 @@ class Undo:
 
 
 def why_unreadable(state: Store | RangeCopy | FrozenState, revision: int) -> str:
-    """Empty if the history has this revision, as etcd counts."""
+    """Why this revision, in etcd's numbering, can't be read; empty if the history has it."""
     oldest, latest = to_etcd(state.history.compacted), to_etcd(state.revision)
     if revision < oldest:
         return f"revision {revision} is compacted, and the oldest is {oldest}: use --backup with an earlier backup"
@@ -121,7 +125,8 @@ def old_key(key: bytes, record: bytes, leases: Mapping[int, LeaseRecord], clock:
     if lease is None and (ttl := ttl_of(record)):
         left_ms = clock.left_ms(id, ttl, time_ms)
     elif lease is not None and lease.ends_with_keys and not key.endswith(key_of(b"", id)):
-        ttl, left_ms = lease.ttl, lease.renewed_ms + 1000 * lease.ttl - time_ms  # as before there were deadlines
+        # The lease stands for the key's TTL, as was usual before there were deadlines.
+        ttl, left_ms = lease.ttl, lease.renewed_ms + 1000 * lease.ttl - time_ms
     else:
         return wire.OldKey(key=key, state=wire.OldKey.LEASED)
     if left_ms <= 0:

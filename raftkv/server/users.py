@@ -31,7 +31,7 @@ _KINDS: Final = {MESSAGES[kind][0]: kind for kind in AUTH_CHANGES}
 
 
 class UserService:
-    """`authenticate`, `change` and `show` are of the type `Method`."""
+    """Serves the Auth service. `authenticate`, `change` and `show` are of the type `Method`."""
 
     def __init__(self, kv: KV, backend: Backend, tokens: Tokens, passwords: Passwords) -> None:
         self._kv = kv
@@ -46,7 +46,8 @@ class UserService:
 
     @stepwise
     def authenticate(self, request: rpc.AuthenticateRequest, caller: Caller) -> Steps[object]:
-        auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, None)  # the user may be new
+        # The read is linearizable, because the user may just have been added.
+        auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, None)
         if not auth.enabled:
             return AUTH_NOT_ENABLED
         user = auth.users.get(request.name)
@@ -60,7 +61,8 @@ class UserService:
 
     @stepwise
     def authenticate_for_status(self, request: rpc.AuthenticateRequest, caller: Caller) -> Steps[object]:
-        """For a member without a leader. A password that it does not know may be new, so only a leader refuses it."""
+        """Log a user in from this member's own state, so that no leader is needed. The token is valid only for the
+        status. A password that does not match may be new, so it gets an ordinary login, which needs a leader."""
         auth = caller.state.auth
         user = auth.users.get(request.name)
         hashed = user.password or None if user else None
@@ -76,7 +78,7 @@ class UserService:
     def change(self, request: Message, caller: Caller) -> Steps[object]:
         kind = _KINDS[type(request)]
         if isinstance(request, rpc.AuthUserChangePasswordRequest) and request.strict:
-            # The state machine would ignore the password of such a user and report success, as etcd does.
+            # The state machine would ignore a new password for a user who has none, and report success, as etcd does.
             auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, caller)
             if (user := auth.users.get(request.name)) is not None and not user.password:
                 return CERTIFICATE_ONLY
@@ -96,12 +98,12 @@ class UserService:
                 added = rpc.AuthUserAddRequest(name=request.name, options=request.options)
                 if request.options.no_password:
                     return added, b""
-                if request.hashedPassword and not request.password:  # of both, the password counts here, as in etcd
+                if request.hashedPassword and not request.password:  # given both, UserAdd uses the password, as in etcd
                     return added, decode_hash(request.hashedPassword)
                 return added, (yield partial(self._passwords.hash, request.password))
             case rpc.AuthUserChangePasswordRequest():
                 changed = rpc.AuthUserChangePasswordRequest(name=request.name)
-                if request.hashedPassword:  # of both, the hash counts here, as in etcd
+                if request.hashedPassword:  # given both, UserChangePassword uses the hash, as in etcd
                     return changed, decode_hash(request.hashedPassword)
                 if not request.password:
                     raise PASSWORD_MISSING.new()

@@ -26,15 +26,16 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.record import create_revision_of, lease_of
 
 _OFFER_S: Final = 0.25
-"""A worker that is further away may find its job taken, and waits again."""
+"""How long an offered job is kept for its worker. A worker that takes longer to respond may find the job taken, and
+waits again."""
 
 
 @dataclass(eq=False, slots=True)
 class Waiter:
     name: bytes
-    """That of a lock or a queue, or those of several queues (`join_names`)."""
+    """The name of a lock or a queue, or the names of several queues (`join_names`)."""
     lease: int
-    """That of its ticket; 0: it waits for a job."""
+    """The lease of the waiter's ticket; 0: it waits for a job."""
     is_shared: bool
     wake: Callable[[int], None]
     """Called once, unless the waiter is removed first, with the revision of a `Wakeup` (raft.proto). Must not block."""
@@ -58,14 +59,16 @@ class _Workers:
 
 
 class Waits:
-    """Only the thread that holds the replica's lock may use it, except for `tick`."""
+    """The clients that wait for locks and jobs. Only the thread that holds the replica's lock may call the methods,
+    except for `tick`."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._term = 0
         """The term in which the waits have begun."""
         self._of_tickets: dict[bytes, list[Waiter]] = {}
-        """By the ticket's key. A client that has a new stream waits twice until the old one ends."""
+        """The key of a ticket -> its waiters. A client that has opened a new stream waits twice until the old one
+        ends."""
         self._of_queues: dict[bytes, _Workers] = {}
         self._with_offers: dict[bytes, None] = {}
         """The queues that may have offers."""
@@ -127,7 +130,8 @@ class Waits:
                 self._offer(machine, name, taken)
 
     def tick(self) -> None:
-        """Safe from any thread."""
+        """Expire the offers that were not accepted, and wake all waiters if this member no longer leads. Safe from any
+        thread."""
         if self._with_offers or ((self._of_tickets or self._of_queues) and not self._leads):
             self._backend.run_locked(self._expire)
 
@@ -142,7 +146,7 @@ class Waits:
                 waiter.wake(revision)
 
     def _offer(self, machine: StateMachine, name: bytes, taken: int = 0) -> None:
-        """Offer the free jobs of a queue, after so many have been taken."""
+        """Offer the free jobs of a queue to its waiters. `taken` is the number of jobs taken since the last call."""
         if (workers := self._of_queues.get(name)) is None:
             return
         free, offers = machine.jobs.free(name), workers.offers
@@ -172,7 +176,7 @@ class Waits:
                     self._with_offers[name] = None
 
     def _wake_all(self) -> None:
-        """The clients ask again, and find the new leader."""
+        """Wake all waiters without a result, so that the clients ask again, and find the new leader."""
         groups = [*self._of_tickets.values(), *(workers.waiters for workers in self._of_queues.values())]
         self._of_tickets, self._of_queues = {}, {}
         for waiter in dict.fromkeys(waiter for waiters in groups for waiter in waiters):
@@ -180,8 +184,10 @@ class Waits:
 
 
 def _ask_for_lock(machine: StateMachine, waiter: Waiter) -> int:
-    """A client whose ticket is gone has to write another one. If the holder of a shared lock has ended without an
-    operation that admits the next one, the first waiter has to send that."""
+    """Return the revision at which the waiter's key was created if it holds the lock, 0 if it has to wait, or TRY_NOW.
+
+    TRY_NOW has two causes. A client whose ticket is gone has to write another one. And if the holder of a shared lock
+    has ended without an operation that admits the next holder, the first waiter has to send that operation."""
     key = waiter.ticket
     if waiter.is_shared:
         holder = machine.find(key_of(waiter.name + HOLDERS, waiter.lease))

@@ -30,7 +30,9 @@ class Authorization:
 
     @property
     def is_read(self) -> bool:
-        """False also without any permission: LeaseGrant needs none, and an error would say that there is no lease."""
+        """Whether the request only reads, so that it is checked again before its response. False if it needs no
+        permission at all: LeaseGrant needs none, and an error after the grant would wrongly say that no lease was
+        created."""
         return bool(self.permissions) and all(permission.is_read for permission in self.permissions)
 
     def check(self) -> Caller:

@@ -62,13 +62,14 @@ def _may_write_all(caller: Caller, fields: list[Fields]) -> bool:
 
 
 def _with_author(operation: Operation, caller: Caller) -> Operation:
-    """The log names no users, but the state machine has to know whether root sets a quota."""
+    """Mark a SET_QUOTA operation if its caller is not root. The log names no users, but the state machine has to know
+    whether root has set a quota."""
     if operation.code is not Code.SET_QUOTA or caller.rights.is_root:
         return operation
     try:
         return Operation(*encode_arguments(arguments_of(operation)._replace(by_user=1)), operation.sequence)
     except Malformed:
-        return operation  # it is denied
+        return operation  # the permission check denies a malformed operation
 
 
 def denied_keys(caller: Caller, keys: Sequence[bytes]) -> dict[int, str]:

@@ -49,18 +49,18 @@ class CallCredentials(Protocol):
 @dataclass(frozen=True, slots=True)
 class Caller:
     name: str
-    """Empty: no user, but a member, or an unchecked client."""
+    """The user's name. Empty if the caller is a member or an unchecked client."""
     rights: Rights
     auth: Auth
     """The users and roles from which `rights` was determined."""
     state: StateMachine
-    """Any thread may read its `auth` and its `leases`."""
+    """This member's state. Any thread may read its `auth` and its `leases`."""
     password: bytes | None = field(default=None, repr=False)
     """The hash of the user's password when its token was checked; None: the caller was not identified by a token."""
     is_unchecked: bool = False
     """The call began while authentication was off. It may do anything, but only until authentication is enabled."""
     needs_users: bool = False
-    """If authentication is disabled, the caller loses all rights instead of gaining them (`Callers.admit`)."""
+    """Whether the caller loses all rights, instead of gaining them, if authentication is disabled (`Callers.admit`)."""
 
     @property
     def roles(self) -> frozenset[str]:
@@ -172,8 +172,8 @@ class Callers:
         return not (self.needs_init or self.state.auth.enabled)
 
     def admit(self, call: CallCredentials) -> None:
-        """For a call that is served without a user, since authentication is off. With FOUNDING = init, raise RpcError
-        unless it comes from the administrator or from a member."""
+        """Check a call that has no user because authentication is off. With FOUNDING = init, raise RpcError unless it
+        comes from the administrator or from a member."""
         if self._needs_users(call):
             raise ONLY_ADMINISTRATOR.new()
 

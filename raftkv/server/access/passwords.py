@@ -42,7 +42,8 @@ the cost 31 each attempt would occupy a thread for days."""
 
 
 class Passwords:
-    """Safe from any thread. `hash` and `check` pass their result to `done`, perhaps in another thread."""
+    """Hashes and checks passwords in a pool of threads. `hash` and `check` pass their result to `done`, perhaps in
+    another thread. Safe from any thread."""
 
     def __init__(self, cost: int) -> None:
         """Each further unit of `cost` doubles the time of a hash."""
@@ -58,10 +59,10 @@ class Passwords:
         self._cache: dict[str, bytes] = {}
         """User -> the digest of the last correct login."""
         self._running: dict[bytes, threading.Event] = {}
-        """Digest of a login that a thread is checking -> the end of that check."""
+        """Digest of a login that a thread is checking -> an event that is set when that check ends."""
 
     def hash(self, password: str, done: Callable[[bytes | RpcError], None]) -> None:
-        """An empty password gets the hash of a random one, which nobody knows."""
+        """Hash a password. An empty one is replaced by a random one, which nobody knows."""
         given = password.encode()
         if len(given) > MAX_BYTES:
             done(PASSWORD_TOO_LONG)
@@ -72,7 +73,9 @@ class Passwords:
         """Check a user's password. If there is no such user, `hashed` is None: this takes as long as a wrong password,
         so that nobody can find out which users exist. The empty password is always wrong: earlier versions stored its
         hash if a request had no password."""
-        if not self._admit(done):  # before the cache, or a full queue would let a client test passwords without a hash
+        # Admit before looking in the cache. Otherwise, while the queue is full, a client could test passwords against
+        # the cache without the cost of a hash.
+        if not self._admit(done):
             return
         given = password.encode()
         parts = user.encode(), hashed or b"", given
@@ -93,7 +96,8 @@ class Passwords:
         return hmac.compare_digest(self._cache.get(user, b""), digest)
 
     def _check_once(self, user: str, digest: bytes, given: bytes, hashed: bytes | None) -> bool:
-        """Equal logins share the hash of the first, unless they are wrong."""
+        """Check a login, and cache it if it is correct. Identical logins that arrive meanwhile wait for the first one,
+        and compute a hash of their own only if it was wrong."""
         own = threading.Event()
         if (first := self._running.setdefault(digest, own)) is not own:
             first.wait()
@@ -143,12 +147,14 @@ class Passwords:
 def decode_hash(encoded: str) -> bytes:
     """Return the hash in the field `hashedPassword` of a request. Raises RpcError."""
     with suppress(ValueError):
-        hashed = b64decode(encoded.replace("\r", "").replace("\n", ""), validate=True)  # `base64` wraps its output
+        # The command `base64` wraps lines.
+        hashed = b64decode(encoded.replace("\r", "").replace("\n", ""), validate=True)
         if _HASH.fullmatch(hashed):
             return hashed
     raise INVALID_HASH.new()
 
 
 def _is_empty(password: bytes) -> bool:
-    """bcrypt repeats a password with a zero byte after it, so it can't tell zero bytes from the empty password."""
+    """Whether bcrypt treats the password as empty. It repeats a password with a zero byte after it, so it can't tell a
+    run of zero bytes from the empty password."""
     return not password.strip(b"\0")

@@ -109,8 +109,8 @@ class WriteLease:
 
 @dataclass(slots=True)
 class RevokeLease(WriteLease):
-    """Always checks each key. The revocation's digest (batches.py) may have a key that is just being attached, and of
-    which a remembered check does not know yet."""
+    """Revokes a lease. Unlike `WriteLease`, it checks each key instead of using a cached result: the revocation's
+    digest (batches.py) may include a key that is just being attached, which the cache does not cover yet."""
 
     def is_allowed_to(self, user: Principal) -> bool:
         return allows_all(user.rights.may_write, user.keys_of_lease(self.lease))
@@ -212,7 +212,8 @@ def _of_waiter(request: locks.LockRequest | elections.CampaignRequest) -> Iterat
 
 
 def _of_name(request: wire.WaitRequest | wire.QueuesRequest) -> list[Permission]:
-    """A client that waits for a lock or a job, or counts jobs, learns which keys there are."""
+    """The permissions to wait for a lock or a job, or to count jobs. These requests reveal which keys exist, so they
+    need the right to read those keys."""
     ranges = TakeAnyJob(request.name, lease=0).ranges()
     if isinstance(request, wire.WaitRequest) and request.lease:
         ranges = (LockShared if request.is_shared else Lock)(request.name, b"", request.lease).ranges()

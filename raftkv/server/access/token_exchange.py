@@ -1,6 +1,6 @@
 """Asks the other members which tokens have been used there, so that a token in use stays valid at all members.
 
-A member asks, instead of being told, because it knows of no use after a restart.
+Each member polls the others, instead of being notified, because it forgets all uses when it restarts.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class TokenExchange:
         """Member -> when the last request that it responded to was sent. Single operations on a dict are atomic."""
 
     def tick(self) -> None:
-        """Ask if it is time. Only one thread calls this."""
+        """Poll the other members if the interval has passed. Only one thread calls this."""
         auth, now = self._host.state.auth, time.monotonic()
         if not auth.enabled or now - self._asked_at < min(INTERVAL_S, self._tokens.ttl / 4):
             return
@@ -53,7 +53,8 @@ class TokenExchange:
 
     def _take(self, member: int, asked_at: float, message: bytes, status: RpcError) -> None:
         if status.code is StatusCode.OK:
-            # Counting from the request, members can't prolong a token by telling each other of the same use.
+            # Count the ages back from when the request was sent. Otherwise members could prolong a token by reporting
+            # the same use to each other again and again.
             delay = time.monotonic() - asked_at
             uses = wire.StatusReply.FromString(message).token_uses
             self._tokens.add_uses({use.digest: use.age_ms / 1000 + delay for use in uses})

@@ -41,7 +41,7 @@ class _KnownToken:
 
 
 class Tokens:
-    """Safe from any thread."""
+    """Makes and checks tokens, and records when each was last used. Safe from any thread."""
 
     def __init__(self, auth: Callable[[], Auth], ttl: float, now: Callable[[], float] = time.time) -> None:
         """`auth` returns this member's current users."""
@@ -112,15 +112,15 @@ class Tokens:
                     self._used_elsewhere.pop(digest, None)
 
     def _is_expired(self, since: float, now: float) -> bool:
-        """Also true for a time that far in the future: otherwise, if the clock is set back by months, a token would
-        stay valid for months."""
+        """Whether `since` is more than the TTL away from now, in the past or in the future. If only the past counted, a
+        token would stay valid for months after the clock is set back by months."""
         return abs(now - since) > self.ttl
 
 
 def _check(token: str, auth: Auth, prefix: str = "") -> tuple[str, float] | None:
     """Return the user, and when the token was made; None if the signature is wrong."""
     if "+" in token or "/" in token:
-        return None  # the decoder of Python 3.15 would warn
+        return None  # not URL-safe base64, about which the decoder of Python 3.15 would warn
     try:
         data = urlsafe_b64decode(token.encode())
         signature, content = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]

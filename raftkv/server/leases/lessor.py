@@ -22,25 +22,27 @@ from raftkv.protocol import clock
 from raftkv.state.etcd.leases import LeaseRecord
 
 CHECK_INTERVAL_S: Final = 0.5
-"""Each check also records the log time. So a change of the leader loses at most this much of it."""
+"""Seconds between two checks for expired leases. Each check also records the log time, so a change of leader loses at
+most this much of it."""
 _MAX_GRACE_S: Final = 1.0
 _STALL_S: Final = 2 * CHECK_INTERVAL_S
-"""If checks are further apart, the leader has stalled, for example in a long deletion. Renewals have waited as well."""
+"""If two checks are further apart than this, the leader has stalled, for example in a long deletion, and renewals have
+been delayed too."""
 _CROWD: Final = 8
 _CROWD_GRACE_S: Final = 5.0
-"""After an election all clients connect at once. If a new leader finds `_CROWD` of them in TLS handshakes, holders
-may be among them or behind them, so it ends no lease for this long."""
+"""A new leader that finds `_CROWD` clients in TLS handshakes ends no lease for this long. After an election all clients
+connect at once, and lease holders may be among them or queued behind them."""
 _MAX_CROWD_S: Final = 60.0
-"""Only this early in its term, since anybody can begin a handshake."""
+"""`_CROWD_GRACE_S` applies only this early in a leader's term, since anybody can begin a handshake."""
 _SLACK: Final = 1000
-"""The deadlines of leases that have ended are dropped when they outnumber the others by so many."""
+"""The deadlines of ended leases are dropped when they outnumber those of live leases by this many."""
 
 
 class LeaseTable(NamedTuple):
     """The part of this member's state that a check needs."""
 
     term: int
-    """0: this member does not lead."""
+    """The term that this member leads; 0: it does not lead."""
     leases: dict[int, LeaseRecord]
     """All leases by id. This is no copy, so each use must be one atomic call. Empty if this member does not lead."""
     is_corrupt: bool = False
@@ -67,8 +69,8 @@ class Lessor:
         self._revoke = revoke
         self._record_time = record_time
         self._grace = min(election_timeout, _MAX_GRACE_S)
-        """A new leader ends no lease for so many seconds, in which the holders can find it. After a stall, the renewals
-        that have waited get as much time."""
+        """A new leader ends no lease for this many seconds, so that the holders can find it. After a stall, the delayed
+        renewals get the same time."""
         self._pending_handshakes = pending_handshakes
         self._checked_at = self._grace_until = self._leads_since = self._crowded_until = 0.0
         self._lock = threading.Lock()  # guards the next four
@@ -104,7 +106,8 @@ class Lessor:
         return max(min(int(rest), lease.ttl - 1), 0)
 
     def check(self) -> None:
-        """Called every CHECK_INTERVAL_S seconds, by a thread that may wait for the replica's lock."""
+        """Revoke the expired leases, and record the log time. Called every CHECK_INTERVAL_S seconds, by a thread that
+        may wait for the replica's lock."""
         table = self._read_leases()
         with self._lock:
             overdue = self._find_overdue(table)
@@ -130,14 +133,15 @@ class Lessor:
         else:
             new = {id: lease for id in table.granted if (lease := table.leases.get(id))}
             known = self._deadlines
-        now = clock.now()  # only now: no lease may be timed from before its grant
+        now = clock.now()  # read after the table, so that no lease is timed from before its grant
         if is_new_term:
             self._checked_term, self._checked_at, self._grace_until = table.term, now, now
             self._leads_since = self._crowded_until = now
             for lease in new.values():
                 known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
         for lease in new.values():
-            rest = _rest_of(lease, table.time_ms) if lease.ends_with_keys else lease.ttl  # it may have been a deadline
+            # A lease that ends with its keys may have begun as a key's deadline, so part of its time may be over.
+            rest = _rest_of(lease, table.time_ms) if lease.ends_with_keys else lease.ttl
             self._deadlines[lease.grant] = known.get(lease.grant, now + rest)
         self._push(new)
         if not self._awaits_crowd(now):
@@ -154,13 +158,15 @@ class Lessor:
 
     def _advance(self, now: float) -> None:
         if now - self._checked_at > _STALL_S:
-            # Up to the check before, so that leases also end if one stall follows the other.
+            # After a stall, expire only the leases that were due at the previous check. Expiring none would keep all
+            # leases alive while one stall follows another.
             self._expired_until, self._grace_until = self._checked_at, now + self._grace
         elif now >= self._grace_until:
             self._expired_until = now
 
     def _push(self, leases: Mapping[int, LeaseRecord]) -> None:
-        """The leases that one check finds share a deadline if they have the same TTL, as keys often have."""
+        """Add the leases to the heap, with one item for each deadline. The leases that one check finds share a deadline
+        if they have the same TTL, as those of keys often do."""
         by_deadline: defaultdict[float, list[int]] = defaultdict(list)
         for id, lease in leases.items():
             by_deadline[self._deadlines[lease.grant]].append(id)
@@ -172,7 +178,8 @@ class Lessor:
         due: dict[int, LeaseRecord] = {}
         while self._due and self._due[0][0] <= self._expired_until:
             for id in heappop(self._due)[1]:
-                if (lease := leases.get(id)) and lease.grant in self._deadlines:  # else the next table has it as new
+                # A lease without a deadline is new, and the next check finds it.
+                if (lease := leases.get(id)) and lease.grant in self._deadlines:
                     due[id] = lease
         self._push(due)
         return {id: lease for id, lease in due.items() if self._deadlines[lease.grant] <= self._expired_until}

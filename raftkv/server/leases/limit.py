@@ -1,12 +1,13 @@
-"""Limits the number of leases. The leader refuses a grant before it proposes it, so no entry changes its effect.
+"""Limits the number of leases.
 
-It counts the applied leases, and the pending grants of batches: MAX_WAITING_BYTES alone would admit millions of these.
-Only single calls of etcd's API, and the first UNCOUNTED_BYTES of batches, may exceed the limit while they are pending.
-Leases that exist only for their keys do not count (`Leases.counted`).
+The leader refuses a grant before it proposes it, so the effect of an entry never depends on this limit. It counts the
+applied leases, and the pending grants of batches: MAX_WAITING_BYTES alone would admit millions of these. Only single
+calls of etcd's API, and the first UNCOUNTED_BYTES of batches, may exceed the limit while they are pending. Leases that
+exist only for their keys do not count (`Leases.counted`).
 
 A reserve counts the leases that this member has admitted to it, not the excess over the limit. Otherwise a store that
-is far above the limit, as after an upgrade, would refuse all locks and jobs. Each user has a reserve too, so a
-program that leaks leases stops only itself. The log names no users: a new leader begins with empty reserves.
+is far above the limit, as after an upgrade, would refuse all locks and jobs. Each user has a reserve too, so a program
+that leaks leases stops only itself. The log names no users: a new leader begins with empty reserves.
 """
 
 from __future__ import annotations
@@ -30,16 +31,18 @@ from raftkv.server.host import Host
 from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
 
 STATE_BYTES_PER_LEASE: Final = 16 << 10
-"""A lease takes about 660 bytes, so all of them take 4% of MAX_STATE_BYTES."""
+"""One lease is allowed for each multiple of this size in MAX_STATE_BYTES. A lease takes about 660 bytes, so all leases
+together take 4% of that limit."""
 MIN_LEASES: Final = 1000
 RESERVED_LEASES: Final = 10_000
 """The size of each `Reserve`."""
 LEASES_PER_USER: Final = 1000
 """The size of a user's reserve, unless a tenth of the limit is less."""
 SHORT_TTL_S: Final = 300
-"""It covers the sessions of etcd's clients (60 s), and the usual leases of Celery with the library of 1.3.0."""
+"""The longest TTL that may use `Reserve.SHORT`. It covers the sessions of etcd's clients (60 s), and the usual leases
+of Celery with the library of 1.3.0."""
 UNCOUNTED_BYTES: Final = 64 << 10
-"""While no more bytes of requests wait, a batch is not decoded to count its grants as pending."""
+"""While at most this many bytes of requests wait, a batch is not decoded to count its grants as pending."""
 _RECOUNT_S: Final = 1.0
 _APPLIED_WITHIN_S: Final = 10.0
 _OF_HOLDERS: Final = codes_where(lambda row: "process" in row.signature._fields)
@@ -49,7 +52,8 @@ _LEASE_GRANT: Final = bytes([RequestKind.LEASE_GRANT])
 
 
 class Reserve(Enum):
-    """They are separate, so that a program with a short lease for each put stops no lock or job."""
+    """The kinds of leases that may exceed the limit. Each has a reserve of its own, so that a program that grants a
+    short lease for each put blocks no lock or job."""
 
     SHORT = "short leases"
     HOLDERS = "locks and jobs"
@@ -67,7 +71,7 @@ class _Grant(NamedTuple):
 
 
 class LeaseLimit:
-    """Safe from any thread."""
+    """Counts the leases, and refuses grants beyond the limit and the reserves. Safe from any thread."""
 
     def __init__(self, host: Host, fitted: Callable[[], FittedLimits] = FittedLimits) -> None:
         self._host = host
@@ -83,13 +87,13 @@ class LeaseLimit:
 
     @property
     def max_leases(self) -> int:
-        """0: no limit."""
+        """The limit on the number of leases; 0: none."""
         max_bytes = self._host.state.max_state_bytes
         return max_bytes and max(max(max_bytes, self._fitted().state_of_memory) // STATE_BYTES_PER_LEASE, MIN_LEASES)
 
     @property
     def fix(self) -> str:
-        """What to do at the limit."""
+        """The advice that a refusal gives to the user."""
         lacks_memory = "memory" in self._fitted().state_shortage.values()
         return LEASES_FIX_WITHOUT_MEMORY if lacks_memory else SHORTAGES["leases"].fix
 
@@ -109,11 +113,13 @@ class LeaseLimit:
         return refused
 
     def check_request(self, request: LeaseGrantRequest, user: str = "") -> RpcError | None:
-        """A follower admits all: the leader checks the batch in which it forwards the request."""
+        """Return the error if the grant would exceed the limit. A follower admits every grant: the leader checks the
+        batch in which the follower forwards it."""
         return self._admit(_grant_of(request), self._count(), user)
 
     def mark_for_leader(self, id: int, user: str) -> bytes:
-        """What a follower stores beside a grant. It begins at half the limit, since its count lags the leader's."""
+        """On a follower, take a grant from its user's reserve, and return the mark that tells the leader so; otherwise
+        return b"". Marking begins at half the limit, since a follower's count lags the leader's."""
         if not user or self._host.is_leader or not 0 < self.max_leases <= 2 * self._count():
             return b""
         with self._lock:
@@ -134,12 +140,12 @@ class LeaseLimit:
                     del self._pending[id]
 
     def _count(self) -> int:
-        # In this order, no grant is missed as it is applied.
+        # Read the pending grants first, so that a grant that is applied in between is not missed.
         return len(self._pending) + self._host.state.leases.counted
 
     def _admit(self, grant: _Grant, leases: int, user: str) -> RpcError | None:
         limit, reserve = self.max_leases, grant.reserve
-        is_repeated = self._has(grant.id)  # then it gets its first result, or fails
+        is_repeated = self._has(grant.id)  # a repeated grant gets its first result, or fails
         if not 0 < limit <= leases or is_repeated or not self._host.is_leader:
             return None
         with self._lock:
@@ -164,7 +170,9 @@ class LeaseLimit:
         return True
 
     def _recount(self, now: float) -> None:
-        """A missing lease has ended, or has got no job or lock, or its grant is pending without being counted."""
+        """Count how much of each reserve is in use. An admitted lease may be neither in the state nor pending: it has
+        ended, or has got no job or lock, or its grant is pending without being counted. Its id is kept for
+        _APPLIED_WITHIN_S, in case it still appears."""
         recently, self._counted_at = now - _APPLIED_WITHIN_S, now
         for reserve, admitted in self._admitted.items():
             used = {id for id in admitted if id in self._pending or self._host.state.leases.is_counted(id)}

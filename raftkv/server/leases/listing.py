@@ -27,7 +27,7 @@ _IDS_AT_ONCE: Final = 1024
 
 
 class LeaseListing:
-    """Safe from any thread."""
+    """Serves LeaseLeases. Safe from any thread."""
 
     def __init__(self, backend: Backend, run_in_background: RunInBackground, max_deadlines: float = inf) -> None:
         """If more keys than `max_deadlines` have a time to live, a list has only their number in place of their ids."""
@@ -65,7 +65,8 @@ class LeaseListing:
         return head, [list(machine.leases), *deadlines]
 
     def _await_next_list(self, respond: Respond) -> None:
-        """The list that is being made would not do, since it may lack writes that preceded this call."""
+        """Let `respond` get the next list. The list that is being made would not do, since it may lack writes that
+        preceded this call."""
         with self._lock:
             self._waiting.append(respond)
         self._begin_next()

@@ -45,7 +45,8 @@ _REVOCATION_BYTES: Final = 64
 _MAX_ASKED: Final = 500
 """The most leases whose remaining times one request may ask for."""
 _FEW_DEADLINES: Final = 100
-"""The web page asks for each listed lease in order to find the locks, so further deadlines would hide these."""
+"""If more keys than this have a deadline, a brief list leaves their ids out. The web page asks about each listed lease
+to find the locks, and many deadlines would hide them."""
 _EXPIRED: Final = -1
 """The remaining time of a lease that does not exist."""
 NEEDS_LOGIN: Final = -1
@@ -53,7 +54,7 @@ NEEDS_LOGIN: Final = -1
 
 
 class LeaseService:
-    """The methods with a `caller` are of the type `Method`."""
+    """Serves the Lease service. The methods with a `caller` are of the type `Method`."""
 
     def __init__(
         self,
@@ -66,7 +67,8 @@ class LeaseService:
         pending_handshakes: Callable[[], int] = lambda: 0,
         fitted: Callable[[], FittedLimits] = FittedLimits,
     ) -> None:
-        """Only the leader knows when leases expire. For `read_locally` and `fitted` see `Server`."""
+        """`leader` forwards renewals and requests for remaining times, since only the leader knows when leases expire.
+        For `read_locally` and `fitted` see `Server`."""
         self._backend = backend
         self._kv = kv
         self._callers = callers
@@ -113,8 +115,8 @@ class LeaseService:
 
     @stepwise
     def keep_alive(self, request: rpc.LeaseKeepAliveRequest, caller: Caller) -> Steps[object]:
-        """The response has the TTL 0 if the lease does not exist. An error would end the stream, which many leases
-        share."""
+        """Renew a lease. If it does not exist, the response has the TTL 0: an error would end the stream, which many
+        leases share."""
         ttl = yield from self.renew(request.ID, caller.is_unchecked)
         if ttl == NEEDS_LOGIN:
             return failures.AUTH_ENABLED
@@ -122,7 +124,8 @@ class LeaseService:
 
     @stepwise
     def renew_many(self, request: wire.RenewLeasesRequest, caller: Caller) -> Steps[object]:
-        """Only the leader serves this. The client counts each TTL from when it has sent the request."""
+        """Renew several leases. Only the leader serves this. The client counts each TTL from when it has sent the
+        request."""
         if len(request.ids) > MAX_RENEWALS:
             raise invalid(f"a request renews at most {MAX_RENEWALS} leases")
         ttls = {id: 0 for id in request.ids if not caller.denial([WriteLease(id)])}
@@ -148,7 +151,7 @@ class LeaseService:
             if lease is None:
                 return rpc.LeaseTimeToLiveResponse(ID=request.ID, TTL=_EXPIRED)
             response = rpc.LeaseTimeToLiveResponse(ID=request.ID, grantedTTL=lease.ttl)
-            if request.keys and request.process:  # `keys` needs the permission to read them
+            if request.keys and request.process:  # only a request with `keys` is checked for the right to read them
                 response.process = lease.process
             for some in in_pieces(sorted_in_pieces(lease.keys if request.keys else (), machine.pause), machine.pause):
                 response.keys.extend(some)
@@ -159,7 +162,7 @@ class LeaseService:
         response = yield partial(self._kv.read, read, caller)
         if response.TTL != _EXPIRED:
             response.TTL = yield from self.remaining(request.ID)
-        if response.TTL == _EXPIRED:  # perhaps only since the read
+        if response.TTL == _EXPIRED:  # the lease may have expired since the read
             return rpc.LeaseTimeToLiveResponse(header=response.header, ID=request.ID, TTL=_EXPIRED)
         return response
 
@@ -173,7 +176,9 @@ class LeaseService:
         if len(ids) > _MAX_ASKED:
             raise invalid(f"a request asks for the times of at most {_MAX_ASKED} leases")
         ttls, may_be_overdue = yield partial(self._backend.read_as_leader, read)
-        if may_be_overdue:  # naming the deadlines deletes the overdue ones first, but doubles the work
+        # Read again, and name the deadlines, so that overdue keys are deleted first. Always doing so would double the
+        # work.
+        if may_be_overdue:
             ttls, _ = yield partial(self._backend.read_as_leader, read, deadlines=ids)
         caller.renewed()  # it raises if authentication has been enabled meanwhile
         return rpc.LeaseTimeToLiveResponse(header=self._backend.header(), TTLs=ttls)
@@ -182,8 +187,8 @@ class LeaseService:
 
     def renew(self, id: int, is_anonymous: bool = False, may_forward: bool = True) -> Steps[int]:
         """Renew a lease. Returns its TTL in seconds, 0 if there is no such lease, or NEEDS_LOGIN. `is_anonymous`: the
-        caller's member has not checked it, since it took authentication for disabled. Without `may_forward`, it fails
-        if this member can't renew the lease itself."""
+        member that received the call has not checked the caller, because authentication was off in its state. Without
+        `may_forward`, the renewal fails if this member can't renew the lease itself."""
         host = self._backend.host
         try:
             lease = yield from self._find_as_leader(id)
@@ -238,7 +243,8 @@ class LeaseService:
         return left
 
     def _find_as_leader(self, id: int) -> Steps[LeaseRecord | None]:
-        """Raises LEADER_CHANGED unless this member leads. With a lease, the steps go on under the replica's lock."""
+        """Look up a lease by a linearizable read. Raises LEADER_CHANGED unless this member leads. If a lease is found,
+        the calling steps continue under the replica's lock."""
         if not id:
             return None  # no lease has the id 0, which protobuf omits: the leader would refuse the request as empty
         if not self._backend.host.is_leader:
@@ -247,8 +253,10 @@ class LeaseService:
         return lease
 
     def prepare_for(self, batch: bytes) -> None:
-        """Call this before a client's batch is proposed. A lease ends with its keys only if the log has an entry of the
-        kind RENEWALS before the grant. If the mark is only part of a value, that entry does no harm."""
+        """Propose an entry of the kind RENEWALS if a client's batch needs one. Call this before the batch is proposed.
+
+        A lease ends with its keys only if the log has such an entry before the grant. The search for ENDS_WITH_KEYS may
+        also match a part of a value, but a needless entry does no harm."""
         host = self._backend.host
         if ENDS_WITH_KEYS in batch:
             host.state.expects_deadline = True
@@ -322,5 +330,5 @@ def _find(machine: StateMachine, id: int) -> LeaseRecord | None:
 
 
 def _still_exists(machine: StateMachine, id: int, lease: LeaseRecord) -> bool:
-    """False if the id has been granted again."""
+    """Whether this lease is still in the state. False also if its id has been granted again."""
     return id in machine.leases and machine.leases[id].grant is lease.grant

@@ -25,13 +25,14 @@ _IDLE_S: Final = 2 * WINDOW_S
 _SEEN_INTERVAL_S: Final = 0.1
 """A busy client is marked as seen only this often, since etcd's API looks it up for every call."""
 _DENIED_S: Final = 900.0
-"""A program that lacks a right often exits at once. It is listed until somebody has had time to follow the alert."""
+"""How long a client stays listed after a denial. A program that lacks a right often exits at once, and an operator
+needs time to follow the alert."""
 _MAX_LISTED: Final = 5000
 _KEY_BYTES: Final = 200
 _LISTED_KEYS: Final = 10
 _CLIENTS_PER_KEY: Final = 8
 _MIN_SAMPLES: Final = 4
-"""A key with fewer may have been drawn by chance."""
+"""The fewest samples with which a key is listed as busy. A key with fewer may have been drawn by chance."""
 
 Origin = tuple[str, str, bytes, bytes]
 """The user, the IP address, and the headers raftkv-client and user-agent."""
@@ -89,7 +90,7 @@ class ClientTable:
         self._lock = threading.Lock()  # guards the rest
         self._records: dict[Origin, ClientRecord] = {}
         self._unconnected: OrderedDict[ClientRecord, None] = OrderedDict()
-        """The least recently seen first."""
+        """The clients without a stream, the least recently seen first."""
         self._keys: dict[bytes, _SampledKey] = {}
         self._earlier_keys: dict[bytes, _SampledKey] = {}
         self._earlier_at = self._window_at = clock()

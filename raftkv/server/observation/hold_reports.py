@@ -38,8 +38,8 @@ class ReceivedReport(NamedTuple):
 
 
 def note_renewals(caller: Caller, client: ClientRecord, ids: Iterable[int], elections: Container[int] = ()) -> None:
-    """Record which process renews each lease, and whether the lease is for an election. Snapshots and the grants of
-    etcd's clients have neither. Safe from any thread."""
+    """Record which process renews each lease, and whether the lease is for an election. A lease that comes from a
+    snapshot or from an etcd client's grant has neither fact. Safe from any thread."""
     for id in ids:
         lease = caller.state.leases.get(id)
         is_known = lease is None or (lease.process and lease.is_for_election == (id in elections))

@@ -122,7 +122,8 @@ def _is_holder(machine: StateMachine, key: bytes) -> bool:
 
 
 def _is_election_or_schedule(machine: StateMachine, key: bytes) -> bool:
-    """A schedule is recognized by its marker. If a run outlasts the interval, that expires, and it counts as a lock."""
+    """Whether this ticket belongs to an election or a schedule, and not to a lock. A schedule is recognized by its
+    marker key. If a run outlasts the interval, the marker expires, and the ticket counts as a lock's."""
     name, record = name_of(key), machine.find(key) or b""
     if name.endswith(HOLDERS):
         return False

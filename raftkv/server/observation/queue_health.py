@@ -37,7 +37,8 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
     health.reserved = in_countdown
     if due:
         _add_longest_holds(health, machine, name, due, time_ms, min(holds, MAX_HOLDS))
-    # A worker keeps its countdowns after it has stopped consuming the queue, so they do not show that it is served.
+    # Jobs that wait for their ETA do not show that the queue is served: a worker keeps them even after it has stopped
+    # consuming the queue.
     if queue.free and in_countdown == len(times.running):
         health.unserved_ms = _unserved_ms(machine, name, time_ms)
     revision = machine.jobs.oldest_never_held(name)
@@ -61,7 +62,8 @@ def add_task_names(health: wire.QueueHealth, name: bytes, get: Callable[[bytes],
 def _django_task_of(
     name: bytes, id: bytes, value: bytes, get: Callable[[bytes], bytes | None]
 ) -> tuple[str, str] | None:
-    """A job of contrib/django has the task's id, its value is the task's dotted path, and the task has a record."""
+    """Return the dotted path and the id of the task if the job comes from contrib/django; otherwise None. Such a job
+    has the task's id, its value is the path, and the task has a record."""
     prefix, is_found, _ = name.partition(b"queues/")
     if not (is_found and len(value) <= _MAX_PATH_BYTES and _DJANGO_ID.fullmatch(id)):
         return None
@@ -106,7 +108,8 @@ def _add_longest_holds(
         else:
             found.append((report.state == wire.HoldReport.PREFETCHED, min(held_ms, report.current_age_ms), id, taken))
     attempts = machine.jobs.queues[name].times.retried
-    # A hung task and those behind it have the same age, apart from the delays of their reports. The cause goes first.
+    # A hung task and the prefetched tasks behind it have the same age, apart from the delays of their reports. So count
+    # prefetched tasks as a second younger, to list the hung one first.
     for _, held_ms, id, taken in nlargest(count, found, key=lambda each: each[1] - 1000 * each[0]):
         hold = describe_holder(machine, id, taken)
         hold.held_ms = held_ms

@@ -26,7 +26,7 @@ class Topic(NamedTuple):
     name: str
     level: int
     lines: int
-    """The most for one user in a period. So one application can't hide the lines of another."""
+    """The most lines for one user in a period, so that one application can't hide the lines of another."""
     repeats: bool = False
     """Whether the same request of the same client gets another line within a period."""
 

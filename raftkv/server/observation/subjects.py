@@ -30,14 +30,15 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 OK, DENIED, INVALID, NO_SPACE, EXHAUSTED, FAILED = "ok", "denied", "invalid", "no_space", "exhausted", "failed"
 UNAUTHENTICATED, UNAVAILABLE = "unauthenticated", "unavailable"
-"""The library repeats these by itself, with a new token or at the new leader."""
+"""The outcomes after which the library retries by itself, with a new token or at the new leader."""
 REFUSALS: Final = {
     DENIED: "permission denied",
     INVALID: "invalid, or too large",
     NO_SPACE: "no space in the store or the quota",
     EXHAUSTED: "a limit of the node is reached",
 }
-"""The outcomes that are logged. The client's error message may have a whole key, so the log has these words."""
+"""Outcome that is logged -> its text in the log. The client's error message is not used, since it may contain a whole
+key."""
 OUTCOMES: Final[dict[int, str]] = {
     code.value[0]: outcome
     for outcome, codes in {
@@ -67,7 +68,8 @@ _INTERVENTIONS: Final = {
     (bytes([RequestKind.TXN]), RELEASED_BY_OPERATOR): "release",
 }
 CONDITION_FAILED: Final = "condition_failed"
-"""Only for the log: an intervention has found another job or hold than it names."""
+"""An outcome that appears only in the log: an operator's cancellation or release has found another job or hold than the
+one that it names."""
 ADMINISTRATIVE: Final = frozenset(
     [
         *(kind.name.lower() for kind in AUTH_CHANGES),
@@ -120,7 +122,7 @@ def key_of_request(request: Any) -> bytes:
     if isinstance(request, wire.GetManyRequest):
         return next(iter(request.keys), b"")
     key = getattr(request, "key", b"") or getattr(request, "prefix", b"") or getattr(request, "name", b"")
-    return key.partition(JOBS)[0] if isinstance(key, bytes) else b""  # a text is the name of a user
+    return key.partition(JOBS)[0] if isinstance(key, bytes) else b""  # a `name` that is a str is a user's
 
 
 def key_of_operation(operation: Operation) -> bytes:

@@ -42,9 +42,9 @@ class Traffic:
         """Kind and outcome -> the number of such operations in the library's streams."""
         self.durations: dict[str, Durations] = {}
         self.timed: set[str] = set()
-        """The kinds that have a duration from this tick."""
+        """The kinds of operations for which a duration has been recorded since the last tick."""
         self.denied = 0
-        """Of all APIs."""
+        """The number of denied operations, in all APIs."""
 
     def tick(self) -> None:
         """Allow each kind of operation to be timed again, and advance the clients' windows and the log's period."""

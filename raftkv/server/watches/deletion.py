@@ -47,5 +47,6 @@ class NextChange:
     def flush(self) -> None: ...
 
     def compacted(self, watcher: KeyWatcher, revision: int) -> None:
-        self._is_removed = True  # by the hub, perhaps before the removal that `send` has asked for
+        # The hub has removed the watcher, perhaps before the removal that `send` has asked for.
+        self._is_removed = True
         self.send(b"")

@@ -40,7 +40,8 @@ _MAX_TAKEN: Final = 16
 history."""
 _MANY_WATCHERS, _REST_S, _LONGEST_REST_S = 20, 0.0003, 0.05
 """After a round in which many watchers have got the same changes, the hub rests for a time that grows with their
-number. The changes of this time share a response, which costs node and client little more than one with one change."""
+number. The changes that arrive meanwhile share one response, which costs the node and the client little more than a
+response with a single change."""
 _PAUSE_S: Final = 0.05
 """The pause after a failed read, and before the next check whether all members run a version that keeps a history."""
 
@@ -108,7 +109,7 @@ class EventHub:
         self.revision = -1
         """Live watchers have received all changes up to this revision."""
         self.sent_events = 0
-        """For metrics. Events that a watcher's filter drops count too."""
+        """The number of events sent, for metrics. Events that a watcher's filter drops count too."""
         self.limit = limit
         """The streams of clients count their watchers here. Those of the member's own services have other limits."""
         self._read = read

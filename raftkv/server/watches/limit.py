@@ -10,11 +10,11 @@ from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.sockets.accounts import Account
 
 _KEY_BYTES_PER_WATCH: Final = 1024
-"""A watch counts once more for each so many bytes of its keys, which may be as long as a request."""
+"""A watch counts as one more watch for each multiple of this size in its keys, which may be as long as a request."""
 
 
 class WatchLimit:
-    """Only the hub's thread may call `admit` and `release`."""
+    """Counts the watches and their unsent bytes. Only the hub's thread may call `admit` and `release`."""
 
     def __init__(self, max_watches: int, share: float, max_unsent_bytes: int) -> None:
         """`share` is the part of the watches that one address may have."""

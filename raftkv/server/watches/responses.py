@@ -23,9 +23,9 @@ _MAX_RESPONSE_BYTES: Final = 3 << 20
 """Most gRPC clients accept at most 4 MiB by default. Only a response with a single revision may exceed these 3 MiB."""
 _FRAGMENT_BYTES: Final = 2 << 20
 _EVENTS_AT_ONCE: Final = 1000
-"""A revision may have a million events. Other threads run after so many."""
+"""The encoder lets other threads run after this many events, since a revision may have a million."""
 _MAX_CACHED: Final = 100_000
-"""A larger dict would stop all threads while it grows."""
+"""The most encoded events in the cache. A larger dict would stop all threads while it grows."""
 _EVENTS_FIELD: Final = 0x5A
 _KV_FIELD: Final = 0x12
 _PREV_KV_FIELD: Final = 0x1A
@@ -34,7 +34,7 @@ _IS_FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 
 
 class Encoder:
-    """Only the thread of the `EventHub` may use it."""
+    """Encodes changes as responses, and caches their events. Only the thread of the `EventHub` may use it."""
 
     def __init__(self, header: Callable[[int], bytes]) -> None:
         """`header` returns the encoded header for a revision of the state machine."""

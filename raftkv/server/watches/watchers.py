@@ -12,7 +12,7 @@ from raftkv.state.pauses import let_others_run
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
 _MANY_CHANGES: Final = 500
-"""A revision may have a million changes. Other threads run before each piece of at least this size."""
+"""Other threads may run before each piece with at least this many changes, since a revision may have a million."""
 
 
 class Sink(Protocol):
@@ -50,7 +50,7 @@ class KeyWatcher:
     notifies: bool = False
     """Whether the client wants regular progress notifications."""
     user: str = ""
-    """For whom it counts in the `WatchLimit`."""
+    """The user for whom the watch counts in the `WatchLimit`."""
     notified_at: float = 0.0
     encoded_id: bytes = b""
     """`id` as a field of WatchResponse."""
@@ -60,7 +60,8 @@ class KeyWatcher:
 
     @property
     def form(self) -> int:
-        """Watchers with the same number get the same responses for the same changes."""
+        """A number that encodes the watcher's options. Watchers with the same one get the same responses for the same
+        changes."""
         return self.with_previous + 2 * self.no_puts + 4 * self.no_deletions + 8 * self.in_fragments
 
 
@@ -135,8 +136,8 @@ class WatcherIndex:
         return [(list(self._groups[watched]), own) for watched, own in divided.items()]
 
     def _may_watch(self, keys: Sequence[bytes]) -> bool:
-        """False if certainly none of the keys is watched. Bulk work usually changes neighbouring keys, so their bounds
-        tell."""
+        """Return False if certainly none of the keys is watched. Only the lowest and the highest key are compared: bulk
+        work usually changes neighbouring keys."""
         if len(self._groups) > len(keys):  # looking up each key is faster then
             return True
         lowest = min(keys)
