@@ -91,10 +91,11 @@ class Gate:
     """Refuses, delays and ends the calls that this member can't serve, so that their clients go to another member."""
 
     def __init__(self, admission: Admission, methods: Methods, run: Run, note_limit: NoteLimit) -> None:
-        """All methods have been registered. `run` passes work to the thread that reads the clients' connections."""
+        """Create the gate after all methods have been registered. `run` passes work to the thread that reads the
+        clients' connections."""
         self.admission = admission
         self.streams: dict[tuple[AnyCall, Kind], None] = {}
-        """Needs no lock, since single operations on a dict are atomic."""
+        """The open streams, each with its kind. The dict needs no lock, since single operations on it are atomic."""
         self.run = run
         self.note_limit = note_limit
         for path, tally in methods.tallies.items():
@@ -159,7 +160,7 @@ class _GatedMethod:
             call.send(wire.ServeClientReply(success=False, leader_id=0).SerializeToString())
             call.finish()
             return DISCARD
-        is_native = self.kind is Kind.LEADER_ONLY  # etcd's texts are exact
+        is_native = self.kind is Kind.LEADER_ONLY  # only here may the text be extended: etcd's must stay exact
         raise no_effect(failure.code, failure.details) if is_native else failure.new()
 
 
@@ -222,7 +223,7 @@ class _UndecidedCall:
                 self._receiver.closed()
 
     def _kind(self) -> Kind | None:
-        """None while it depends on a request that may still come."""
+        """Return the call's kind; None while it depends on a request that may still come."""
         is_local = self._method.is_local
         if is_local is not None and not self._requests and not self._is_closed:
             return None

@@ -1,4 +1,5 @@
-"""Reports a client's single requests to the server's `Traffic`. Those that a member forwards are reported there."""
+"""Reports a client's single requests to the server's `Traffic`. A forwarded request is reported only by the member that
+forwards it."""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ from raftkv.server.observation.traffic import SAMPLED, Traffic
 _HEADER: Final = HEADER.encode()
 _OUTCOMES: Final = {code: OUTCOMES.get(code.value[0], FAILED) for code in StatusCode}
 _NEVER_SLOW: Final = ADMINISTRATIVE | {"lock", "campaign", "authenticate"}
-"""These wait for other clients or members, or hash a password."""
+"""The kinds that are never logged as slow, since they wait for other clients or members, or hash a password."""
 
 
 def origin_of(call: AnyCall, user: str) -> Origin:
@@ -32,14 +33,15 @@ def origin_of(call: AnyCall, user: str) -> Origin:
 
 
 class CallMeter:
-    """Of one request. It keeps no value of the request, which MAX_WAITING_BYTES would not count."""
+    """Measures one request. It does not keep the request's values, since MAX_WAITING_BYTES would not count them."""
 
     user = ""
     response_bytes = 0
     caller: Caller | None = None
     permissions: Iterable[Permission] = ()
     error: RpcError | None = None
-    """More exact than the call's status, which for locks is always UNKNOWN."""
+    """The error with which the request has failed. It is more exact than the call's status, which for locks is always
+    UNKNOWN."""
 
     def __init__(self, traffic: Traffic, call: AnyCall, kind: str, request: Any = None) -> None:
         self._traffic = traffic
@@ -51,7 +53,7 @@ class CallMeter:
         self.change = request if self.kind in ADMINISTRATIVE else None
 
     def note_batch(self, batch: bytes, results: Sequence[Result]) -> None:
-        """A batch counts as one request, but each administrative change in it is logged."""
+        """Log each administrative change in a batch. In all other respects, a batch counts as one request."""
         if self.caller and has_any(codes_of(batch), subjects.MAY_ADMINISTER):
             client = self._traffic.clients.find(origin_of(self._call, self.caller.name))
             operations = decode_batch(batch).operations
@@ -67,7 +69,7 @@ class CallMeter:
         self.end(_OUTCOMES[self._call.code])
 
     def end(self, outcome: str = OK) -> None:
-        """`error` takes precedence over `outcome`."""
+        """Report the request, which has ended with `outcome`. If `error` is set, its outcome counts instead."""
         traffic, caller, kind, key = self._traffic, self.caller, self.kind, self.key
         if not self._call.account.is_limited:
             return
@@ -81,7 +83,8 @@ class CallMeter:
         outcome = subjects.outcome_of(self.error) if self.error else outcome
         if outcome == DENIED and caller:
             key = subjects.denied_key(caller, self.permissions) or key
-        if outcome == DENIED and kind == "lease_time_to_live":  # so a node's page finds the leases of its user
+        # Do not report this as a denial: a node's web page asks about all leases to find those that its user may read.
+        if outcome == DENIED and kind == "lease_time_to_live":
             outcome = FAILED
         if outcome != OK:
             traffic.note_failure(client, kind, key, outcome)

@@ -40,5 +40,5 @@ def _in_use(side: ClientAccess | MemberTls) -> wire.Certificates.InUse:
 
 
 def _as_utf8(text: str) -> str:
-    """The name of a file may have any bytes."""
+    """Return the text as valid UTF-8. A file's name may contain bytes that are not."""
     return text.encode(errors="replace").decode()

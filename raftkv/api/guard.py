@@ -1,6 +1,6 @@
 """Identifies the callers of gRPC methods, and ends open calls whose callers have lost their permissions.
 
-A method that skips this is open to anyone. tests/api/access/test_every_call.py fails for one that it does not know.
+A method that skips the guard is open to anyone, so tests/api/access/test_every_call.py fails for any unknown method.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from raftkv.server.server import Server
 
 
 class Guard:
-    """`path` is that of the called method. The methods raise RpcError."""
+    """Checks the callers of gRPC methods, and raises RpcError to refuse one. `path` is always that of the called
+    method."""
 
     def __init__(self, server: Server) -> None:
         self._callers = server.callers
@@ -42,7 +43,7 @@ class Guard:
             raise refusal_of(path, denied) from None
 
     def note_limit(self, path: str, call: Any) -> None:
-        """Report a call that was refused because there are too many."""
+        """Report a call that was refused because there are too many calls."""
         if call.account.is_limited:
             client = self._traffic.clients.find(origin_of(call, self._callers.name_for_limits(call)))
             self._traffic.note_failure(client, kind_of_method(path), b"", EXHAUSTED)
@@ -70,10 +71,11 @@ class Guard:
 
         self._open[call] = check
         at_end(call, forget)
-        check()  # not earlier: a change in between would be missed
+        check()  # only after the call is registered, or a change in between would be missed
 
     def check_open_calls(self) -> None:
-        """Users or roles have changed. The replica's lock is held, and no client knows of the change yet."""
+        """Check all open calls again, because users or roles have changed. The caller holds the replica's lock, and no
+        client knows of the change yet."""
         for call, check in [*self._open.items()]:
             try:
                 check()
@@ -89,7 +91,8 @@ def check_authorization(path: str, authorization: Authorization) -> None:
 
 
 def refusal_of(path: str, error: RpcError) -> RpcError:
-    """Give the error of an unauthorized call the form that the clients of this method expect. Others stay."""
+    """Give the error of an unauthorized call the form that the clients of this method expect. Other errors are returned
+    unchanged."""
     if not error.denial:
         return error
     if error.kind is AUTH_ENABLED:  # all clients repeat the call

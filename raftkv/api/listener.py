@@ -94,7 +94,7 @@ class ListenerLimits:
 
 
 class Listener:
-    """The APIs register their methods in `methods`, with its loops, pools and limits."""
+    """Owns the node's RPC server, and the loops, pools and limits with which the APIs register in `methods`."""
 
     def __init__(
         self,
@@ -182,7 +182,7 @@ class Listener:
         too_many = f"{others} streams are open already ({_OTHER_STREAMS_FOR_EACH} times MAX_CLIENT_STREAMS)"
         self._other_streams = lasting(others, too_many)
         self._unanswered: dict[AnyCall, float] = {}
-        """Stream -> when it was opened."""
+        """Stream that has had no response yet -> when it was opened."""
         self._answered = threading.Condition()
 
     def limit_other_streams(self) -> None:

@@ -18,8 +18,8 @@ from raftkv.server.methods import Respond
 
 
 class OrderedStreamHandler:
-    """A request begins when fewer than `at_once` earlier ones are pending or unsent, so unsent responses can't
-    accumulate."""
+    """Calls `method` for each request of a stream, and sends the responses in order. A request begins only when fewer
+    than `at_once` earlier ones are pending or unsent, so unsent responses can't accumulate."""
 
     def __init__(
         self, call: AnyCall, request_type: type[Message], method: Callable[[Any, Respond], object], at_once: int = 1

@@ -54,7 +54,8 @@ Decoded = TypeVar("Decoded")
 Purpose = Literal["entries", "heartbeats", "snapshots"]
 
 _LONGEST_WAIT_S: Final = 30.0
-"""For the algorithm's reply to a unary call. A sender that gives up earlier would have to repeat the same work."""
+"""The longest wait for the algorithm's reply to a unary call. A sender that gave up earlier would have to repeat the
+same work."""
 
 
 class PeerCall(AnyCall, Protocol):
@@ -69,7 +70,8 @@ class PeerCall(AnyCall, Protocol):
 
 
 class PeerCalls:
-    """The methods that take a call may raise RpcError."""
+    """Checks the requests of other members, and passes them to the algorithm. The methods that take a call may raise
+    RpcError."""
 
     def __init__(self, host: Host, timeout: float, receiver: SnapshotReceiver, needs_proof: Callable[[], bool]) -> None:
         """`timeout`: seconds that another member may be silent. `receiver` gets the snapshots of leaders.
@@ -137,11 +139,13 @@ class PeerCalls:
         return number
 
     def pinged(self, request: wire.RequestVoteRequest, call: PeerCall) -> None:
-        """Prepare for a vote for the sender. A response tells it that it has reached the member that it meant."""
+        """Handle a ping, and check the sender in advance, so that a later vote for it need not wait. The response tells
+        the sender that it has reached the member that it meant."""
         self._require_member(call)
         try:
             self._host.membership.admit(request)
-        except (MalformedMessage, MisdirectedRequest) as error:  # not logged: the sender's next request will be
+        except (MalformedMessage, MisdirectedRequest) as error:
+            # Do not log this: the refusal of the sender's next request will be logged.
             self._host.note_ping(request, is_admitted=False)
             raise RpcError(StatusCode.FAILED_PRECONDITION, str(error)) from None
         self._host.note_ping(request, is_admitted=True)
@@ -151,7 +155,8 @@ class PeerCalls:
                 self._copies.prepare(_claim_of(request))
 
     def compare_state(self, request: wire.CompareStateRequest, call: PeerCall) -> wire.CompareStateReply:
-        """The reply is empty if this member can't compare its state with the caller's."""
+        """Respond with the hash of this member's state. The reply is empty if this member can't compare its state with
+        the caller's."""
         self._require_member(call)
         admitted = hash_request_from_wire(request, self._host.membership)
         if admitted is not None:
@@ -399,7 +404,8 @@ class AppendStream:
         self._call.finish()
 
     def _respond(self, reply: Reply | None) -> None:
-        """Called by the thread that holds the replica's lock, before it applies committed entries."""
+        """Send the reply, or end the call if there is none. Called by the thread that holds the replica's lock, before
+        it applies committed entries."""
         if reply is None:
             fail_call(self._call, _abandoned())
             return

@@ -41,7 +41,8 @@ def refusal_at(audience: Audience, request: RequestHeaders, client_address: Call
         case Audience.CLIENTS if request.path in OF_MEMBERS or claims_membership(request):
             return _ONLY_FOR_CLIENTS
         case Audience.MEMBERS if request.path not in OF_MEMBERS:
-            if claims_membership(request):  # members compare the whole text
+            # Give a member the text without an address, since members compare the whole text.
+            if claims_membership(request):
                 return "" if request.path in _OF_BOTH else ONLY_FOR_MEMBERS
             return f"{ONLY_FOR_MEMBERS}, such as {address}" if (address := client_address()) else ONLY_FOR_MEMBERS
         case Audience.MONITORING:

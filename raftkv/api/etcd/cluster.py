@@ -113,13 +113,15 @@ class ClusterService:
         Authorization(caller, [Administer()]).check()
 
     def _would_end_tls(self, url: str) -> bool:
-        """One http URL makes all members accept peers without TLS. A client's typo must not do that."""
+        """Whether this would be the cluster's first http URL. One such URL makes all members accept peers without TLS,
+        which a client's typo must not cause."""
         if not (self._rules.scheme and url.startswith("http:")):
             return False
         return not self._rules.has_plain_members(self._host.membership.addresses, self._host.state.schemes)
 
     def _record_scheme(self, change: Add, url: str) -> RpcError | None:
-        """Record the schemes of all members, unless all have that of this URL already."""
+        """Record the schemes (http or https) of all members in the log, unless all already have the scheme of this
+        URL."""
         scheme, addresses = url.partition(":")[0], {**self._host.membership.addresses, change.member: change.address}
         if not self._rules.scheme:
             return None

@@ -183,7 +183,8 @@ def _buckets_of(contents: DatabaseContents) -> Buckets:
     deadlines, ttls = contents.deadlines(), {id: lease.ttl for id, lease in contents.leases.items()}
     for id, ttl in deadlines.ttls.items():
         ttls[id] = max(math.ceil(contents.clock.left_ms(id, ttl, contents.time_ms) / 1000), 1)
-    ids = sorted(ttls, key=lambda id: id % (1 << 64))  # as their encodings: a bucket is sorted by its keys
+    # Sort the ids as unsigned numbers, like their encodings: a bucket is sorted by its keys.
+    ids = sorted(ttls, key=lambda id: id % (1 << 64))
     leases = ((struct.pack(">q", id), _encode_lease(id, ttls[id])) for id in ids)
     return {
         b"key": changes_in(contents, has_overwritten=True),

@@ -23,7 +23,7 @@ RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"
 """It differs from Range only in that its response may be divided into several messages."""
 LOGIN: Final = "/etcdserverpb.Auth/Authenticate"
 _OPEN: Final = (LOGIN, "/etcdserverpb.Cluster/MemberList")
-"""These need no user, as in the version of etcd that a node reports."""
+"""The methods that need no user, as in the version of etcd that a node reports."""
 LONG: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Calls of these methods may wait for other clients for ever. They have a limit of their own: otherwise they could use
 up the limit of concurrent calls, and an Unlock would have to wait for them."""
@@ -50,7 +50,7 @@ class UnaryMethod:
 
         def respond(outcome: Any) -> None:
             if isinstance(outcome, RpcError):
-                meter.error = outcome.new()  # its traceback would keep the request in a cycle
+                meter.error = outcome.new()  # a copy: the original's traceback would keep the request in a cycle
                 fail_call(call, refusal_of(self._path, outcome))
             elif isinstance(outcome, LargeResponse):
                 meter.response_bytes = outcome.size
@@ -64,7 +64,8 @@ class UnaryMethod:
         if not has_users and self._callers.needs_init:
             self._guard.admit(call)
         if self._is_open or not has_users:
-            if self._path == LOGIN and request.name in self._callers.state.auth.users:  # another name may be a password
+            # Record only the name of an existing user: any other name may be a password.
+            if self._path == LOGIN and request.name in self._callers.state.auth.users:
                 meter.user = request.name
             meter.end_with_call()
             if self._is_long:

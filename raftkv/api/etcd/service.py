@@ -36,7 +36,8 @@ _AUTH_REQUESTS: Final = {
 }
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 _RENEWALS_AT_ONCE: Final = 100
-"""A client renews all its leases in one stream, and each renewal waits for a commit."""
+"""The most renewals of one stream that may be pending. A client renews all its leases in one stream, and each renewal
+waits for a commit."""
 _OBSERVE: Final = "/v3electionpb.Election/Observe"
 _SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
@@ -110,7 +111,8 @@ class EtcdApi:
         caller = self._guard.identify(_KEEP_ALIVE, call)
         if caller.is_unchecked:
             self._guard.keep_requiring(_KEEP_ALIVE, call, caller)
-        # Clients reopen a long-lived stream when a member stops, but not one for a single renewal (KeepAliveOnce).
+        # Let a stopping member wait for the first response. Clients reopen a long-lived stream when a member stops, but
+        # not the stream of a single renewal (KeepAliveOnce).
         has_responded = self._listener.await_first_response(call)
 
         def renew(request: rpc.LeaseKeepAliveRequest, respond: Respond) -> None:
@@ -130,8 +132,8 @@ class EtcdApi:
         return OrderedStreamHandler(call, rpc.LeaseKeepAliveRequest, renew, _RENEWALS_AT_ONCE)
 
     def _begin_observe(self, call: Call) -> Receiver:
-        """The request stays pending until it fails. So the handler begins no second one, which would replace the
-        permissions that the guard checks."""
+        """Serve a call of Observe. Its request stays pending until it fails. So the handler begins no second request,
+        which would replace the permissions that the guard checks."""
         caller = self._guard.identify(_OBSERVE, call)
 
         def send(response: elections.LeaderResponse, sent: Respond) -> None:

@@ -59,7 +59,7 @@ class WatchStream:
         self._user = ""
         self._lock = hub.limit.lock  # guards the next three
         self._max_unsent = _MAX_UNSENT
-        """1 if all streams together had too many unsent bytes at the last flush."""
+        """The limit for `_unsent`. It is 1 if all streams together had too many unsent bytes at the last flush."""
         self._unsent = 0
         self._unsent_bytes = 0
 
@@ -70,14 +70,16 @@ class WatchStream:
         self._hub.run_soon(partial(self._take, data))
 
     def closed(self) -> None:
-        """The watches go on. A client may end its side of the stream once it has created its watches."""
+        """Do nothing, so that the watches go on. A client may end its side of the stream once it has created its
+        watches."""
 
     def over(self) -> None:
         """The call has ended."""
         self._hub.run_soon(self._remove_all)
 
     def _remove_all(self) -> None:
-        with self._lock:  # `_sent` may never be called for the rest
+        # Release the unsent bytes now, since `_sent` may never be called for them.
+        with self._lock:
             self._limit.unsent_bytes -= 0 if self._is_over else self._unsent_bytes
             self._is_over = True
         self._waiting.clear()

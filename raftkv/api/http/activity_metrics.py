@@ -54,7 +54,7 @@ class HealthChecks:
         self._latest: dict[tuple[str, str], bool] = {}
 
     def add(self, probe: str, check: str, has_passed: bool) -> None:
-        """`probe` is livez or readyz."""
+        """Count the result of a check. `probe` is livez or readyz."""
         self._counts[probe, check, has_passed] += 1
         self._latest[probe, check] = has_passed
 

@@ -1,4 +1,4 @@
-"""Reads the metrics that may hang with a disk: the thread that collects them serves all clients."""
+"""Reads metrics in a thread of their own, since a hanging disk must not block the thread that serves all clients."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _WAIT_S: Final = 0.5
 
 
 class DiskReading:
-    """Safe from any thread."""
+    """The latest values of metrics whose reading may hang. Safe from any thread."""
 
     def __init__(self, read: Callable[[], Iterable[Metric]]) -> None:
         self._read = read

@@ -19,7 +19,7 @@ class Metric(NamedTuple):
     """counter, gauge, histogram or untyped"""
     help: str
     samples: Mapping[str, float]
-    """What follows the name in a line, such as labels -> the value."""
+    """The text that follows the name in a line, such as the labels -> the value."""
 
 
 def metric(name: str, series: Series) -> Metric:

@@ -300,7 +300,7 @@ def _objects_in(body: bytes) -> Iterator[Any]:
 
 
 def _decode(request_type: type[Message], fields: Any) -> Message:
-    """Raises ParseError."""
+    """Convert a JSON object to a request. Raises ParseError."""
     if not isinstance(fields, dict):
         raise json_format.ParseError("the request is not a JSON object")
     _normalize(request_type.DESCRIPTOR, fields)
@@ -319,7 +319,7 @@ def _normalize(descriptor: Any, fields: dict[str, Any]) -> None:
         field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
         if field is None or value is None:
             continue
-        is_repeated = field.default_value == []  # the only way to ask that all versions of protobuf have
+        is_repeated = field.default_value == []  # the only test that works in all versions of protobuf
         if is_repeated and not isinstance(value, list):
             raise _wrong_type(value, "[]json.RawMessage")
         fields[name] = [_normalized(field, each) for each in value] if is_repeated else _normalized(field, value)
@@ -338,7 +338,8 @@ def _normalized(field: Any, value: Any) -> Any:
 
 
 def _url_safe_base64(text: str) -> str:
-    """ParseDict decodes with `urlsafe_b64decode`, and Python 3.15 warns that this will discard "+" and "/"."""
+    """Check base64, and convert it to the URL-safe alphabet. ParseDict decodes with `urlsafe_b64decode`, and Python
+    3.15 warns that this function will discard "+" and "/"."""
     data = text.replace("\n", "").replace("\r", "")
     if len(data) % 4 or not _BASE64.fullmatch(data):
         raise json_format.ParseError(f"illegal base64 data at input byte {_illegal_byte(text)}")

@@ -35,7 +35,8 @@ class Http2Exchange:
         """The whole request has arrived."""
         if self._call.is_ending:
             return  # it has been refused
-        if len(self._body) > self._max_body_bytes:  # not earlier: curl drops a response that interrupts its upload
+        # Refuse only once the whole body has arrived: curl drops a response that interrupts its upload.
+        if len(self._body) > self._max_body_bytes:
             self._refuse(413, "the request is too large")
             return
         fields = self._call.request.fields

@@ -155,7 +155,7 @@ def _of_operations(traffic: Traffic) -> Iterator[Metric]:
 
 
 def _of_certificates(tls: ServerTls | None) -> Iterator[Metric]:
-    """Monitoring has no login, so no client is named."""
+    """Yield the metrics of when certificates expire. They name no client, because the metrics need no login."""
     yield metric(
         "raftkv_certificate_expiry_timestamp_seconds",
         {labels(certificate=setting): end for setting, end in (tls.expiry_times() if tls else {}).items()},

@@ -61,5 +61,5 @@ def _header(request: HttpRequest, name: bytes) -> str:
 def _name(address: str) -> str:
     """The canonical spelling of the host in an address, whose port may be missing."""
     if address.count(":") > 1 and not address.startswith("["):
-        address = f"[{address}]"  # its last group is no port
+        address = f"[{address}]"  # IPv6: the last group must not be taken for a port
     return canonical(re.sub(r":\d+$", "", address) + ":0").removesuffix(":0").strip("[]")

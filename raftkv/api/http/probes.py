@@ -82,7 +82,7 @@ class Probes:
             response.respond(200, f"{lines}ok\n".encode() if "verbose" in options else b"ok", _TEXT)
 
     def _check(self, probe: str, name: str) -> Steps[str]:
-        """Return or raise the problem, if there is one."""
+        """Run one check. Return or raise the problem, if there is one."""
         status = self._host.status()
         if name == "non_learner":
             return "" if status.has_vote else NOT_FOR_LEARNERS.details

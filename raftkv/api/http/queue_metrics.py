@@ -18,7 +18,7 @@ from raftkv.wire import raft_pb2 as wire
 
 MAX_LABELS: Final = 50
 BACKLOG_JOBS: Final = 100
-"""A queue with this many jobs is named at once, since an autoscaler may have to start its workers."""
+"""A queue with this many jobs gets a label of its own at once, since an autoscaler may have to start its workers."""
 _STATES: Final = ("waiting", "running", "delayed", "failed")
 _OTHERS: Final = "(others)"
 _QUEUES_PER_STEP: Final = 200
@@ -29,7 +29,7 @@ class QueueReading(NamedTuple):
 
     queue: wire.QueuesResponse.Queue
     since_ms: int | None = None
-    """The log time of its first use; None unless it is long-lived."""
+    """The log time of the queue's first use; None unless the queue is long-lived."""
 
 
 def read_queues(server: Server) -> Iterator[QueueReading]:
@@ -77,7 +77,8 @@ class _Figures:
 
 
 def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str, _Figures]:
-    """Keep only the `named` best candidates for a label in memory, and add up the other queues as they arrive."""
+    """Return the figures of each label. Only the `named` best candidates for a label are kept in memory, and the other
+    queues are added up as they arrive."""
     figures = defaultdict[str, _Figures](_Figures)
     candidates: list[tuple[int, int, int, wire.QueuesResponse.Queue]] = []
     for position, (queue, since_ms) in enumerate(readings):

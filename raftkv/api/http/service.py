@@ -103,7 +103,7 @@ class HttpApi:
             page(request, response)
 
     def _show_metrics(self, _: HttpRequest, response: Response, is_for_operators: bool = False) -> None:
-        # The metrics need no login, and the name of a queue is a part of keys that rights protect.
+        # The metrics need no login, and a queue's name would reveal a part of protected keys.
         shows_names = is_for_operators or self._server.callers.is_open
         queues = self._named_queues if shows_names else self._unnamed_queues
         text = self._metrics.text(shows_names) + exposition.page(queues.collect())
@@ -119,7 +119,8 @@ class HttpApi:
 
 
 def _show_variables(_: HttpRequest, response: Response) -> None:
-    """Go's expvar. It needs no login, so `cmdline` lacks the arguments: they may be those of any program."""
+    """Serve /debug/vars, like Go's expvar. The page needs no login, so `cmdline` omits the arguments: they may be those
+    of any program."""
     limit = descriptor_limit()
     response.respond(200, json.dumps({"cmdline": ["raftkv"], "file_descriptor_limit": limit}).encode())
 

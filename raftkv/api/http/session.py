@@ -173,7 +173,8 @@ class Http1Connection:
             if response is not self._response:
                 return
             if self.connection.is_going_away and isinstance(head := events[0], h11.Response):
-                # Else the client would send its next request here, and could not tell whether it was carried out.
+                # Close the connection. Otherwise the client would send its next request on it, and could not tell
+                # whether that was carried out.
                 headers = [*head.headers.raw_items(), (b"Connection", b"close")]
                 events = (h11.Response(status_code=head.status_code, headers=headers), *events[1:])
             try:
@@ -252,7 +253,7 @@ class Http1Connection:
                 status_code=status,
                 headers=[("Content-Type", "text/plain"), ("Content-Length", str(len(body))), ("Connection", "close")],
             )
-            # In the state IDLE, `request` is the one before, since the head of this one is invalid.
+            # In the state IDLE, `request` is the previous request, since the head of the current one is invalid.
             is_head = state is h11.SEND_RESPONSE and request is not None and request.method == b"HEAD"
             for event in (head, *([] if is_head else [h11.Data(data=body)]), h11.EndOfMessage()):
                 self.connection.write(self._http.send(event) or b"")

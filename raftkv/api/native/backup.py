@@ -42,8 +42,8 @@ class Backups:
         self._free = threading.BoundedSemaphore(MAX_BACKUPS)
 
     def serve(self, will_confirm: bool) -> Iterator[wire.BackupReply]:
-        """Yield the replies of one backup. With `will_confirm`, it counts only when the client reports that it has
-        stored it. Raises RpcError."""
+        """Yield the replies of one backup. With `will_confirm`, the backup is recorded only when the client reports
+        that it has stored the file. Raises RpcError."""
         if not self._free.acquire(blocking=False):
             raise no_effect(
                 StatusCode.RESOURCE_EXHAUSTED, f"{MAX_BACKUPS} backups are being made already", "try again later"
@@ -51,7 +51,8 @@ class Backups:
         try:
             index = self._read_applied_index()
             damage = yield from self._send_snapshot(index)
-            if damage:  # the storage knows by now, so this member saves a new snapshot first
+            # The storage has noted the damage, so the second attempt saves a new snapshot.
+            if damage:
                 damage = yield from self._send_snapshot(index)
             if damage:
                 raise RpcError(StatusCode.UNAVAILABLE, damage)
@@ -61,7 +62,8 @@ class Backups:
             self._free.release()
 
     def _send_snapshot(self, index: int) -> Generator[wire.BackupReply, None, str]:
-        """If the snapshot is damaged, send nothing of it, and return the reason."""
+        """Send a snapshot that includes the entry at `index`. If it is damaged, send nothing of it, and return the
+        reason."""
         snapshot: Future[SnapshotReader | str] = Future()
         saves: list[Save] = []
         self._host.submit(SnapshotRequest(index, snapshot.set_result, saves.append))

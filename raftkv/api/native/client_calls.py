@@ -53,7 +53,7 @@ Encode = Callable[[Any], wire.ServeClientReply | bytes]
 
 
 class UnaryCall(NativeRequests):
-    """The request has the id 0."""
+    """One call of ServeClient. Its only request has the id 0."""
 
     def __init__(self, context: ClientContext, call: Call, caller: Caller, request: wire.ServeClientRequest) -> None:
         super().__init__(context, call.account, caller)
@@ -72,7 +72,9 @@ class UnaryCall(NativeRequests):
         """Respond, at once or later."""
         request = self._request
         self._attempts += 1
-        if self.caller.is_unchecked:  # it is never repeated, and MAX_WAITING_BYTES does not count this copy
+        # Drop the request: that of an unchecked caller is never repeated, and MAX_WAITING_BYTES does not count this
+        # copy.
+        if self.caller.is_unchecked:
             self._request = _NO_REQUEST
         try:
             if not self.caller.is_unchecked:
@@ -174,7 +176,7 @@ class UnaryCall(NativeRequests):
         self.list_keys(0, prefix, respond)
 
     def _repeat(self) -> None:
-        """Rights have changed since the request was checked, and it has had no effect."""
+        """Serve the request again. Rights have changed since it was checked, and it has had no effect."""
         if self.caller.is_unchecked or self._attempts == MAX_ATTEMPTS:
             raise errors.OLD_AUTH_REVISION.new(StatusCode.UNAUTHENTICATED)
         if self.is_waiting():

@@ -27,9 +27,11 @@ from raftkv.wire import raft_pb2 as wire
 MAX_PENDING_REQUESTS: Final = 64
 """The most pending requests of a stream. A client needs few, since it sends many operations in one request."""
 _MAX_FORWARDED_REQUESTS: Final = 4096
-"""The same for a member's stream. A follower forwards each write at once, and each waits for a quorum."""
+"""The most pending requests of a member's stream. A follower forwards each write at once, and each waits for a
+quorum."""
 _LARGE_REQUEST_BYTES: Final = 256 << 10
-"""A client gets the wide window with its first request of this size. A narrow one would leave a long link idle."""
+"""A client gets WIDE_STREAM_WINDOW with its first request of this size or more. The usual flow-control window would
+leave a link with a long round trip idle."""
 
 Encode = Callable[[wire.ClientReply], Iterable[bytes]]
 """Encodes a reply and its large parts, in pieces: protobuf would hold the interpreter's lock for too long."""
@@ -60,7 +62,7 @@ class ClientStream:
         self._is_catching_up = False
         """Whether a thread is processing the waiting requests. They go before all new ones."""
         self._is_postponed = False
-        """The first waiting request takes large jobs, and waits for the next wave of those."""
+        """Whether the first waiting request takes large jobs, and waits for the next wave (large_takes.py)."""
         self._unsent = 0
         """The number of requests whose processing has begun, and whose responses are not sent yet."""
         self._unsent_bytes = 0
@@ -86,7 +88,7 @@ class ClientStream:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the stream holds nothing that others need, so that it may outlast a ping without a response."""
+        """Whether the stream holds nothing that others need, so that it may stay open if its client ignores a ping."""
         return self.account.is_limited and not (self._unsent or self._waiting or len(self.waits))
 
     def received(self, data: bytes) -> None:
@@ -119,7 +121,8 @@ class ClientStream:
         return self._unsent < self._max_pending and not (is_full or self._is_postponed)
 
     def postpone(self, data: bytes) -> None:
-        """In place of a response: process this request again, before all later ones, after the current large takes."""
+        """Instead of responding, process this request again once the current wave of large takes has ended, before all
+        later requests."""
         with self._lock:
             self._is_postponed = True
             self._waiting.appendleft(data)

@@ -32,7 +32,9 @@ class FoundingCalls:
 
     def _serve(self, request: wire.FoundRequest, call: Call) -> None:
         check_authorization(_PATH, Authorization(self._guard.identify(_PATH, call), [Administer()]))
-        if not self._is_enabled:  # without users it takes any client for the administrator, so it can't vouch for one
+        # Without the setting and without users, any client passes for the administrator, so this node can't vouch for
+        # the caller.
+        if not self._is_enabled:
             raise RpcError(StatusCode.FAILED_PRECONDITION, "the node lacks the setting FOUNDING = init")
         host, membership = self._host, self._host.membership
         if request.member not in (0, membership.me):

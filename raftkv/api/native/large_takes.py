@@ -1,6 +1,7 @@
 """Lets the takes of large jobs enter the log in waves, so that other clients' writes pass between them.
 
-A take is a few bytes in the log, so no limit on requests or on replication slows it, but each member copies its job.
+A take (the operation that takes a job from a queue) is a few bytes in the log, so no limit on requests or on
+replication slows it, but each member copies its job.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ _WAVE_BYTES: Final = 8 << 20
 
 
 class LargeTakes:
-    """Safe from any thread."""
+    """Counts the bytes of the current wave, and resumes the postponed takes when it ends. Safe from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

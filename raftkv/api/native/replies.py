@@ -17,7 +17,7 @@ _RESPONSE: Final = wire.OperationResult.RESPONSE_FIELD_NUMBER << 3 | 2
 LARGE: Final = b"\0"
 """Stands for a `LargeResponse` in a reply. No message is encoded like this."""
 _MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
-"""The rest is for the other results of a batch."""
+"""The most bytes of large responses in one reply. The rest of a message is for the other results of the batch."""
 
 
 def take_large(results: list[Result], max_bytes: float = _MAX_RESPONSES_BYTES) -> tuple[list[LargeResponse], int]:

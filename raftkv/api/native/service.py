@@ -43,7 +43,7 @@ class NativeApi:
         listener: Listener,
         reachability: Callable[[], wire.Reachability | None] = lambda: None,
     ) -> None:
-        """`reachability` returns that field of a status; None if this member does not relay."""
+        """`reachability` returns the field of that name for a `StatusReply`; None if this member does not relay."""
         self.context = ClientContext(server, listener.run_in_background, listener.pool("lists"))
         self.streams: set[ClientStream] = set()
         self._callers = server.callers
@@ -85,7 +85,7 @@ class NativeApi:
             meter.end_with_call()
             check_authorization(path, Authorization(meter.caller, [Administer()]))
             reply = handler(request, call)
-            if not reply.success:  # it only names the leader
+            if not reply.success:  # nothing has changed: the reply only names the leader
                 meter.change = None
             return reply
 
@@ -117,7 +117,8 @@ class NativeApi:
         return reply
 
     def _only_redirects(self, request: wire.StatusRequest) -> bool:
-        """A member under repair can't know the caller yet, but a client that has only its address needs the others."""
+        """Whether to serve a plain request for the status without identifying the caller. A member under repair does
+        not have the users yet, but a client that knows only its address needs those of the others."""
         host = self.context.host
         if not self._callers.needs_init or host.state.auth.enabled or request != wire.StatusRequest():
             return False

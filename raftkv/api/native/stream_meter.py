@@ -1,7 +1,7 @@
 """Reports the requests of a client's stream to the server's `Traffic`, with the outcomes that their replies show.
 
-The usual batch is counted by its codes. It is decoded only if it is sampled, slow or refused, or has transactions.
-The keys of a timed request are always sampled, and stand only for themselves: at a low rate, chance draws too few.
+The usual batch is counted by its codes. It is decoded only if it is sampled, slow or refused, or has transactions. The
+keys of a timed request are always sampled, with the weight 1: at a low rate, random sampling would draw too few.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 BATCH: Final = ""
 GET: Final = "get"
 _SUCCESSES: Final = bytes([Status.DONE, Status.NOT_DONE])
-"""MISSING and FOUND have the same numbers."""
+"""The statuses of writes that count as successes. Those of reads, MISSING and FOUND, have the same numbers."""
 _PLAIN_CODES: Final = bytes(code for code in KINDS if code not in subjects.MAY_ADMINISTER)
 _OF_REPLIES: Final = OUTCOMES | {StatusCode.FAILED_PRECONDITION.value[0]: subjects.UNAVAILABLE}
 _SAMPLED_KEYS: Final = 8
@@ -59,7 +59,7 @@ class StreamMeter:
         at_end(call, partial(traffic.clients.disconnect, origin))
 
     def note_call(self, id: int, message: object, caller: Caller) -> None:
-        """The message of a pending `call` has been decoded."""
+        """Record the key of a pending `call`, and its renewals, once its message has been decoded."""
         if pending := self.pending.get(id):  # a faulty client may use an id twice
             self.pending[id] = pending[0], pending[1], [subjects.key_of_request(message)]
         if isinstance(message, wire.RenewLeasesRequest):
@@ -121,7 +121,8 @@ class StreamMeter:
             elif name not in traffic.timed:
                 traffic.note_duration(name, seconds)
                 share = 1
-            if name in subjects.ADMINISTRATIVE and outcome == OK:  # the client repeats one that is in doubt
+            # Log only a certain change: the client repeats one whose outcome is unknown.
+            if name in subjects.ADMINISTRATIVE and outcome == OK:
                 for end, item, status in zip(ends, items, reply.statuses, strict=False):
                     if end == (name, OK):
                         traffic.note_change(client, name, _operation_of(item), subjects.outcome_of_change(name, status))
@@ -149,7 +150,7 @@ class StreamMeter:
 
 
 def _operation_of(fields: Fields) -> Operation:
-    """Compiled code checks types, and refuses an int for a `Code`."""
+    """Build an `Operation`. The code has to be converted, since compiled code refuses an int for a `Code`."""
     return Operation(Code(fields[0]), *fields[1:])
 
 
@@ -162,7 +163,7 @@ def _key_of(item: Any, denied: Caller | None = None) -> bytes:
 
 
 def _outcomes(reply: wire.ClientReply, count: int) -> list[str]:
-    """Empty for a key for which the client has to ask again."""
+    """Return the outcome of each operation or key of a reply; "" for a key for which the client has to ask again."""
     statuses, refusals, results = reply.statuses or reply.found, iter(reply.refusal_codes), reply.results
     if not statuses:
         return [OUTCOMES.get(results[0].status, FAILED) if results else _OF_REPLIES.get(reply.code, FAILED)] * count

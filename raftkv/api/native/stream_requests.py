@@ -104,7 +104,7 @@ class StreamRequests(NativeRequests):
         self._order = WriteOrder(caller)
         self._waits: StreamWaits | None = None
         self._meter = StreamMeter(context.server, call, caller) if call.account.is_limited else None
-        """A member has counted the requests that it forwards."""
+        """None for a member's stream, since that member has already counted the requests that it forwards."""
         self.stream = ClientStream(context, call, self._take, self._meter.client if self._meter else None)
 
     def is_waiting(self) -> bool:
@@ -115,7 +115,7 @@ class StreamRequests(NativeRequests):
         try:
             request.ParseFromString(data)
         except DecodeError:
-            self.fail(0, invalid("not a ClientRequest"), is_write=True)  # it may have been one
+            self.fail(0, invalid("not a ClientRequest"), is_write=True)  # it may have been a write
             return
         batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
         if self._meter is not None:
@@ -146,7 +146,7 @@ class StreamRequests(NativeRequests):
                 self._serve_member(request)
             elif request.call == PING:
                 if self._meter is not None:
-                    self._meter.pending.pop(request.id, None)  # it is no operation of the program
+                    self._meter.pending.pop(request.id, None)  # a ping does not count as an operation
                 self.stream.respond(wire.ClientReply(id=request.id, status=self._status()))
             elif request.call:
                 self._call_method(request)
@@ -196,7 +196,8 @@ class StreamRequests(NativeRequests):
 
         def finish(results: Sequence[Result]) -> None:
             if batch and self._waits is not None:
-                self._server.waits.follow(self._server.host.state)  # first, since a lock is unused until then
+                # Do this first: a released lock stays unused until its next waiter is woken.
+                self._server.waits.follow(self._server.host.state)
             if waits is not None:
                 waits.applied(batch, results)
             if has_requests:
@@ -313,7 +314,8 @@ class StreamRequests(NativeRequests):
     def _respond_to_call(self, request: wire.ClientRequest, outcome: Any) -> None:
         status, text = 0, ""
         if isinstance(outcome, LargeResponse):
-            outcome = self.context.response_budget.refusal_of(outcome.size) or outcome  # a retry would not help
+            # A response that can never fit gets a final error, since a retry would not help.
+            outcome = self.context.response_budget.refusal_of(outcome.size) or outcome
         if isinstance(outcome, RpcError):
             if outcome.denial or outcome.code is StatusCode.UNAVAILABLE:  # the client may repeat these
                 self.fail(request.id, outcome)

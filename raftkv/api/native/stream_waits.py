@@ -1,7 +1,7 @@
 """Lets the client of one stream wait for jobs and locks (server/waits.py).
 
-The call "Wait" begins a wait. So does an operation that leaves a ticket behind others, which saves the client a call:
-its number `waits` is the token.
+The call "Wait" begins a wait. So does a lock operation whose ticket has to queue behind others, which saves the client
+a call. The operation's argument `waits` is then the token that identifies the wait.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ from raftkv.wire import raft_pb2 as wire
 
 LOCKS: Final = codes_where(lambda row: "waits" in row.layout.numbers)
 _BYTES_PER_QUEUE: Final = 256
-"""A worker that waits for several queues has a place among the waiters of each."""
+"""The bytes that a wait counts in the budget for each of its queues, since it has a place among the waiters of each."""
 
 
 class StreamWaits:
-    """A wait counts towards the budget for waiting requests, but not towards the pending requests of the stream."""
+    """The waits of one stream. A wait counts towards the budget for waiting requests, but not towards the pending
+    requests of the stream."""
 
     def __init__(self, context: ClientContext, call: Call, stream: ClientStream) -> None:
         self._server, self._budget, self._account = context.server, context.requests, call.account
@@ -55,11 +56,12 @@ class StreamWaits:
                 try:
                     if revision := self._begin(token, name, lock.lease, code == Code.LOCK_SHARED):
                         self._notify(token, revision)
-                except RpcError:  # the budget is used up, which a call will tell the client
+                except RpcError:
+                    # The budget is exhausted. Wake the client, whose next call then gets the error.
                     self._notify(token, 0)
 
     def _begin(self, token: int, name: bytes, lease: int, is_shared: bool) -> int:
-        """Returns the revision of a `Wakeup` if there is no need to wait."""
+        """Begin a wait, and return 0. If there is no need to wait, return the revision of a `Wakeup` instead."""
         self._end([token])
         machine, waiter = self._server.host.state, Waiter(name, lease, is_shared, partial(self._wake, token))
         revision = self._server.waits.ask(machine, waiter, takes_turns=bool(token))

@@ -21,7 +21,7 @@ RESERVED_WORD: Final = "LEADER"
 
 
 def parse_write(text: str) -> Operation:
-    """Raises RpcError."""
+    """Parse the text of a write. Raises RpcError."""
     try:
         return parse_text(text)
     except Malformed as error:

@@ -56,12 +56,12 @@ class WriteOrder:
                 raise RpcError(StatusCode.FAILED_PRECONDITION, "rights have changed: send the writes again")
             self._restricted_at = caller.auth.restricted_at
             batch, opens_session = session_ids.decrypt_in(batch)
-        if self.is_broken:  # not earlier: `end` sets it before it counts its batch off
+        if self.is_broken:  # check last: `end` sets the flag before it removes its batch from `_open_writes`
             raise RpcError(StatusCode.FAILED_PRECONDITION, "an earlier write of this stream was not carried out")
         return batch, opens_session
 
     def begin(self) -> None:
-        """A batch has passed all checks."""
+        """Count a batch that has passed all checks as pending, until `end`."""
         self._open_writes.append(None)
 
     def end(self, results: Sequence[Result], revision: int, opens_session: bool) -> Sequence[Result]:

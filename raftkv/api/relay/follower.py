@@ -36,7 +36,8 @@ _HEADER: Final = HEADER.encode()
 _STREAM: Final = "/RaftNode/ServeClientStream"
 _STATUS: Final = "/RaftNode/Status"
 _MAY_REPLACE_LEADER: Final = frozenset(["/RaftNode/TransferLeadership", "/RaftNode/ChangeMembership"])
-"""This member may learn of the effect of these calls before their response arrives, so it waits for the response."""
+"""The calls that may change the leader. This member may learn of the change before the response arrives, so their
+relays stay open for the response."""
 _CODES: Final = {code.value[0]: code for code in StatusCode}
 _KEEPALIVE_S: Final = 2.0
 
@@ -47,11 +48,11 @@ class Relays:
     """Registers the RPC Relay, and puts itself in front of the methods that can be relayed."""
 
     def __init__(self, server: Server, listener: Listener) -> None:
-        """These methods have been registered."""
+        """Create this after the methods that can be relayed have been registered."""
         self._server = server
         self._listener = listener
         self._open: dict[_OutgoingRelay, None] = {}
-        """The oldest first. Needs no lock, since single operations on a dict are atomic."""
+        """The open relays, oldest first. The dict needs no lock, since single operations on it are atomic."""
         methods = listener.methods
         methods.bidirectional(PATH, partial(IncomingRelay, server, listener), listener.client_loop)
         for path in PATHS:
@@ -60,7 +61,8 @@ class Relays:
             methods.add(path, replace(method, begin=partial(self._begin, method.begin)))
 
     def tick(self) -> None:
-        """Called several times a second. A paused or partitioned leader would not end its relays."""
+        """End the relays to a former leader, which would not end them if it is paused or partitioned, and those that
+        exceed the file descriptors. Called several times a second."""
         leader, capacity = self._server.host.status().leader_id, self._listener.spare_connections
         now = time.monotonic()
         for position, relay in enumerate([*self._open]):
@@ -90,7 +92,8 @@ class Relays:
 
 
 def _lacks_relay(status: RpcError) -> bool:
-    """At a port for members, a leader of 1.2.0 takes an unknown method for a client's, and says so only in words."""
+    """Whether the error means that the leader does not have the RPC Relay. At a port for members, a leader of 1.2.0
+    takes an unknown method for a client's, and only the text of its error shows this."""
     return status.code is StatusCode.UNIMPLEMENTED or status.details == ONLY_FOR_MEMBERS
 
 
@@ -127,7 +130,7 @@ class _OutgoingRelay:
         """The requests that wait until the leader accepts the relay."""
         self._unacknowledged = self._held = 0
         self._local: Receiver | None = None
-        """Set if this member serves the call after all."""
+        """The method's receiver, if this member serves the call itself after all."""
         self._limit.enter(call)
         with self._lock:
             self._upstream = self._connect()
@@ -236,8 +239,9 @@ class _OutgoingRelay:
         self._close()
         # A client that asks for the status has to tell a leader that is down from one that is too old for a relay.
         if self._is_accepted or (call.path == _STATUS and not _lacks_relay(cause)):
-            # The client splits a batch that is too large for the leader's transport. Other codes of the transport
-            # could be taken for the method's, and would then say that nothing was done.
+            # Keep RESOURCE_EXHAUSTED, after which the client splits a batch that is too large for the leader's
+            # transport. Any other code of the transport could be taken for the method's, and would then wrongly say
+            # that nothing was done.
             keeps_code = cause.code is StatusCode.RESOURCE_EXHAUSTED and call.path == _STREAM
             code = cause.code if keeps_code else StatusCode.UNAVAILABLE
             call.finish(code, f"the relay to member {self.leader} has ended: {reason_and_advice(cause.details)[0]}")
@@ -274,7 +278,8 @@ class _OutgoingRelay:
         self._sent.clear()
         call.send(message, self._sent.set)
         while call.is_active():
-            # This thread does not read the leader's pings now. It is for this member to notice a dead client.
+            # Send keep-alives, since this thread does not read the leader's pings now. This member, not the leader, has
+            # to notice a dead client.
             if time.monotonic() >= self._keepalive_at:
                 self._keepalive_at = time.monotonic() + _KEEPALIVE_S
                 self._upstream.send(wire.RelayRequest().SerializeToString())

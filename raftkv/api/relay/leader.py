@@ -78,7 +78,8 @@ class IncomingRelay:
             self._refuse(no_effect(StatusCode.FAILED_PRECONDITION, "does not lead"))
             return
         call.charge_to(self._listener.account_of(begin.host))
-        # Without users and certificates, anyone can call Relay. Users may be enabled before the method checks the name.
+        # Accept the name only from a proven member. Without users and certificates, anyone can call Relay, and
+        # authentication may be enabled before the method checks the name.
         relayed = _RelayedCall(call, begin, begin.common_name if self._may_vouch else "")
         call.send(wire.RelayReply().SerializeToString())
         try:

@@ -26,7 +26,7 @@ def register_health(methods: Methods, loop: Loop) -> Health:
 
 
 class Health:
-    """Safe from any thread."""
+    """The node's health status, and the calls that watch it. Safe from any thread."""
 
     def __init__(self) -> None:
         self._response = HealthCheckResponse(status=HealthCheckResponse.SERVING)

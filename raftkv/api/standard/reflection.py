@@ -62,7 +62,7 @@ def _respond(request: wire.ServerReflectionRequest, respond: Respond) -> None:
 
 
 def _fill_in(response: wire.ServerReflectionResponse, request: wire.ServerReflectionRequest) -> None:
-    """Raises KeyError."""
+    """Fill in the response to a request. Raises KeyError if the name or the kind of request is unknown."""
     pool, files = _files()
     match request.WhichOneof("message_request"):
         case "list_services":
@@ -80,7 +80,7 @@ def _fill_in(response: wire.ServerReflectionResponse, request: wire.ServerReflec
 
 
 def _file_of(pool: DescriptorPool, symbol: str) -> FileDescriptor:
-    """Raises KeyError."""
+    """Return the file that defines a symbol. Raises KeyError."""
     try:
         return pool.FindFileContainingSymbol(symbol)
     except KeyError:  # some implementations of protobuf do not find methods

@@ -36,7 +36,8 @@ def _encode_role(name: str, role: AuthRole) -> bytes:
 
 
 def read_auth(database: Database, token_key: bytes) -> Auth:
-    """`token_key` is used if authentication is enabled: etcd stores none. Raises ValueError or DecodeError."""
+    """Decode the users and roles. `token_key` is used if authentication is enabled, since etcd stores no such key.
+    Raises ValueError or DecodeError."""
     state = dict(database.items(b"auth"))
     enabled, revision = state.get(b"authEnabled", b"\0"), state.get(b"authRevision", bytes(8))
     # A member's own database has no hash, so one flipped bit in a name could switch authentication off.

@@ -155,7 +155,7 @@ class _DataPages:
         self.count = _META_PAGES
 
     def encode(self, buckets: Buckets) -> Iterator[bytes]:
-        """The first page is the free list, and the last one the root."""
+        """Yield the pages of these buckets. The first page is the free list, and the last one the root."""
         yield self._page(_FREE_LIST, 0, b"")
         roots = []
         for name in sorted(buckets):
@@ -164,7 +164,7 @@ class _DataPages:
         yield from self._tree(roots, _IS_BUCKET)
 
     def _page(self, flags: int, elements: int, body: bytes) -> bytes:
-        """A large body continues in the next pages."""
+        """Encode a page. A large body continues in overflow pages."""
         overflow = (_PAGE.size + len(body) - 1) // PAGE_BYTES
         head = _PAGE.pack(self.count, flags, elements, overflow)
         self.count += 1 + overflow

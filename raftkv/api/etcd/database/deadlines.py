@@ -14,9 +14,10 @@ from raftkv.state.deadlines.clock import FIELDS_OF_VERSION_9, Clock, clock_from_
 
 BUCKET: Final = b"raftkv_deadlines"
 _WALL_CLOCKS: Final = b"raftkv_wall_clocks"
-"""The fields that the clock has from version 10 on. Release 1.2.0 would take them for damage in `BUCKET`."""
+"""The bucket for the fields that the clock has from version 10 on. Release 1.2.0 would take them for damage if they
+were in `BUCKET`."""
 _CLOCK: Final = b"\0clock"
-"""Sorts before all ids."""
+"""The key of the clock in both buckets. It sorts before all ids."""
 _NUMBER: Final = struct.Struct(">q")
 
 
@@ -39,8 +40,8 @@ class Deadlines(NamedTuple):
 
 
 def read_deadlines(database: Database) -> Deadlines | None:
-    """None if there are none. Also if etcd has served the database, and so has noted its version in `cluster`: its
-    clients may have renewed the leases. Raises ValueError."""
+    """Return the deadlines; None if there are none. Also None if etcd has served the database, since its clients may
+    have renewed the leases; etcd then has noted its version in the bucket `cluster`. Raises ValueError."""
     if BUCKET not in database.buckets or any(database.items(b"cluster")):
         return None
     try:

@@ -18,8 +18,8 @@ def quota_buckets(quotas: Sequence[QuotaRecord]) -> Buckets:
 
 
 def read_quotas(database: Database) -> tuple[QuotaRecord, ...]:
-    """None are read if etcd has served the database, and so has noted its version in `cluster`: a forgotten quota must
-    not evict what was written there. Raises ValueError."""
+    """Return the quotas. They are ignored if etcd has served the database, and so has noted its version in the bucket
+    `cluster`: a forgotten quota must not evict what was written through etcd. Raises ValueError."""
     if _BUCKET not in database.buckets or any(database.items(b"cluster")):
         return ()
     try:

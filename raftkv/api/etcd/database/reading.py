@@ -58,12 +58,13 @@ Progress = Callable[[str, int, int], None]
 
 class Converted(NamedTuple):
     state: FrozenState
-    """As if the first entry of a log had created it."""
+    """The state, as if the first entry of a log had created it."""
     warnings: list[str]
 
 
 def read_database(file: SnapshotContent, settings: TermSettings, token_key: bytes, progress: Progress) -> Converted:
-    """The state gets these settings, but with limits that fit its whole history. Raises StorageError."""
+    """Convert a database to a state. The state gets these settings, but with limits that fit its whole history. Raises
+    StorageError."""
     try:
         database = Database(file)
         warnings = []
@@ -126,7 +127,8 @@ def _revision_in(name: bytes) -> int:
 
 
 def _read_compacted(database: Database) -> int:
-    """A compaction that has only begun counts too: it may have removed some changes, and etcd would complete it."""
+    """Return the compacted revision. A compaction that has only begun counts too: it may have removed some changes, and
+    etcd would complete it."""
     names = (b"finishedCompactRev", b"scheduledCompactRev")
     compacted = max((_revision_in(value) for name, value in database.items(b"meta") if name in names), default=-1)
     return compacted if compacted >= 0 else NOTHING_COMPACTED
@@ -173,7 +175,8 @@ def _read_leases(database: Database) -> dict[int, LeaseRecord]:
 
 
 def _attach_keys(records: ShardedDict, leases: dict[int, LeaseRecord]) -> int:
-    """Enter each key into its lease. Returns the number of keys whose lease does not exist; these lose its id."""
+    """Attach each key to its lease. A key whose lease does not exist becomes a key without a lease. Returns the number
+    of such keys."""
     orphans = []
     for key, record in records.items():
         if (id := lease_of(record)) and not ttl_of(record):

@@ -39,7 +39,8 @@ class Restored(NamedTuple):
 
 
 def read_restored(wal: BinaryIO, database: Database) -> Restored | None:
-    """None unless both files are as a restore leaves them. Raises ValueError if the database is damaged."""
+    """Describe the restore that made these two files; None unless both are as a restore leaves them. Raises ValueError
+    if the database is damaged."""
     members: dict[int, Any] = {}
     metadata: dict[int, Any] = {}
     snapshot_index = 0
@@ -79,7 +80,8 @@ def has_later_writes(wal: BinaryIO, database: Database) -> bool:
                 return True
             if kind == _ENTRY and (entry := _fields(data))[3] > applied and entry[1] == _NORMAL:
                 request = _fields(entry.get(4, b""))
-                # At each start, a member publishes its name by a PUT of the v2 API, which etcd 3.4 does not count.
+                # Ignore PUTs of the v2 API. A member publishes its name by one at each start, and etcd 3.4 does not
+                # count it in the applied index.
                 if request and request.get(2) != b"PUT":
                     return True
     except (DecodeError, *MALFORMED):
