@@ -29,7 +29,7 @@ from raftkv.rpc.tls.secure_socket import SecureSocket
 STREAM_WINDOW: Final = 1 << 20
 """The flow-control window of a call, in bytes."""
 WIDE_STREAM_WINDOW: Final = 16 << 20
-"""That of a call that has to keep a long link full (`Call.widen_window`)."""
+"""The flow-control window of a call that has to fill a link with a long round trip (`Call.widen_window`)."""
 CONNECTION_WINDOW: Final = 64 << 20
 """The flow-control window of a connection, for all its calls together."""
 _PROGRESS_INTERVAL_S: Final = 0.25
@@ -482,7 +482,7 @@ class Call(Http2Stream):
         self._count_part(0)
 
     def _refuse(self) -> None:
-        """End the call because too much arrives."""
+        """End the call because the limit on arriving bytes (`limits.arriving`) is reached."""
         if self._has_requests:
             in_doubt = f"{_TOO_MUCH}; pending requests may have been carried out: try again later"
             self.finish(StatusCode.RESOURCE_EXHAUSTED, in_doubt)
@@ -503,9 +503,12 @@ class Call(Http2Stream):
     def begin(self, request: headers.RequestHeaders) -> None:
         """Set the request's headers. The thread that reads the connection calls this before all other methods."""
         self.request = request
-        self.account = self._connection.account  # not earlier: at first, each connection counts as a member's
+        # Read the account only now, since a new connection counts as a member's at first.
+        self.account = self._connection.account
         if not request.is_grpc:
-            self.head = _UNAVAILABLE  # for `finish`: the status 200 of gRPC's errors would pass for a success
+            # If `finish` ends this request, it must respond with 503: the HTTP status 200 of gRPC's errors would pass
+            # for a success.
+            self.head = _UNAVAILABLE
         if request.timeout is not None:
             now = time.monotonic()
             self.deadline = now + request.timeout

@@ -18,7 +18,7 @@ _DONT_WAIT: Final = portable.DONT_WAIT
 
 
 class ConnectionLost(Exception):
-    """The text is the reason."""
+    """The connection has ended. The text is the reason."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -71,7 +71,7 @@ class Channel(ABC):
                         data = out.next() if out.parts and not (out.is_blocked or self.is_broken) else b""
                         self._sender = threading.get_ident() if data else 0
                 if has_other_sender:
-                    break  # it sends this data, too
+                    break  # the other thread sends this data, too
                 if not data:
                     if is_blocked:
                         self._await_writable()

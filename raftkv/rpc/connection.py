@@ -48,10 +48,10 @@ _TLS_HANDSHAKE: Final = b"\x16\x03"
 _HTTP1: Final = tuple(f"{method} ".encode() for method in ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH"))
 """How a request of HTTP/1.1 begins."""
 PROBES: Final = {path: f"RAFTKV PROBE {path}\n".encode() for path in ("/livez", "/readyz")}
-"""Page -> all that a program on the server's machine has to send to get it, even if clients need certificates. A health
+"""Page -> the bytes with which a program on the server's machine gets it, even if clients need certificates. A health
 check may have no certificate that the server accepts."""
 _PROBE_REQUESTS: Final = {words: f"GET {path} HTTP/1.0\r\n\r\n".encode() for path, words in PROBES.items()}
-"""With HTTP/1.0, the server reads no further request."""
+"""Probe -> the request that it stands for. It uses HTTP/1.0, so that the server reads no further request."""
 _BEGINNINGS: Final = (*_HTTP1, MEMBER, *_PROBE_REQUESTS)
 
 
@@ -142,7 +142,7 @@ class _Refusing:
         return self.find(path)
 
     def refusal_at(self, audience: Audience, request: RequestHeaders) -> str:
-        return ""  # `find` refuses the call, and with the attachment
+        return ""  # `find` refuses the call instead, and adds the attachment
 
     def _refuse(self, call: Call) -> Receiver:
         if call.request.is_grpc:
@@ -248,7 +248,8 @@ class ServerConnection(Http2Connection):
                 call.end_early(StatusCode.UNAVAILABLE, "the client has not responded to a ping")
 
     def _has_only_idle_calls(self) -> bool:
-        """A blocking client reads nothing between its requests, so it can't respond to a ping."""
+        """Whether all calls are idle, so that they may stay open without a response to a ping. A blocking client reads
+        nothing between its requests, so it can't respond to one."""
         if self.out.is_blocked or not hasattr(socket, "TCP_USER_TIMEOUT"):
             return False
         calls = [*self.http2.streams.values()]
@@ -282,7 +283,7 @@ class ServerConnection(Http2Connection):
         done."""
         with self.lock:
             if last_id is None:
-                if self.has_calls:  # the connection's loop has just received one
+                if self.has_calls:  # the connection's loop has just received a call
                     return False
                 last_id = self.http2.last_id
             is_heard = self.speaks_http2 and not self.out.is_blocked
@@ -426,7 +427,8 @@ class ServerConnection(Http2Connection):
         elif beginning.startswith(_HTTP1):
             self._speak_http1(beginning, "" if tls is None else tls.refusal(self.socket, self.port).reason)
         elif beginning.startswith(_TLS_HANDSHAKE) and self.port.is_for_clients:
-            # A client can't tell a closed connection from that of a proxy which has lost its node.
+            # Respond with an error instead of closing: the client could not tell a closed connection from a proxy that
+            # has lost its node.
             self._speak_http1(beginning, "this port has no TLS")
         else:
             self.end()

@@ -7,27 +7,28 @@ from typing import Final, NamedTuple
 from raftkv.rpc import StatusCode
 
 TRAILER: Final = "call-effect"
-"""Its value is `none` for `RpcError.had_no_effect`, and else `unknown`."""
+"""The name of the trailer that carries `RpcError.had_no_effect`. Its value is `none` if that is true, else
+`unknown`."""
 _NO_EFFECT: Final = "; nothing has been done"
-"""For people, and for clients of earlier releases, which do not know the trailer."""
+"""Says in the details that a call had no effect: for people, and for clients of earlier releases, which do not know the
+trailer."""
 
 
 class Refusal(NamedTuple):
     """Why a server does not accept a connection."""
 
     reason: str = ""
-    """Empty if it does."""
+    """Empty if the server accepts the connection."""
     attachment: bytes = b""
-    """For the program that calls, in a trailer."""
+    """Data for the calling program, which gets it in a trailer."""
 
 
 class RpcError(Exception):
-    """Raised, or passed to a callback in place of a response. An outgoing call also ends with one if it has
-    succeeded: then the code is OK.
+    """A gRPC status. It is raised, or passed to a callback in place of a response. An outgoing call ends with one even
+    if it has succeeded: then the code is OK.
 
     Known errors are constants (protocol/errors.py, server/failures.py). Code tells them apart by `kind`, never by
-    `details`. Raise `CONSTANT.new()`: a constant that is raised itself would keep every traceback for ever.
-    """
+    `details`. Raise `CONSTANT.new()`: a constant that is raised itself would keep every traceback for ever."""
 
     def __init__(self, code: StatusCode, details: str, number: int = 0, *, had_no_effect: bool = False) -> None:
         super().__init__(details)
@@ -66,6 +67,7 @@ def no_effect(code: StatusCode, reason: str, advice: str = "") -> RpcError:
 
 
 def reason_and_advice(details: str) -> tuple[str, str]:
-    """Split the details for a message that says in its own words what has happened. The advice begins with a colon."""
+    """Split the details of a `no_effect` error into the reason and the advice, for a message that describes the effect
+    in its own words. The advice begins with a colon."""
     reason, _, advice = details.partition(_NO_EFFECT)
     return reason, advice

@@ -80,7 +80,7 @@ def settings(*values: tuple[int, int]) -> bytes:
 
 
 def settings_in(payload: bytes) -> list[tuple[int, int]]:
-    """Raises ProtocolError."""
+    """Decode the payload of a SETTINGS frame into pairs of id and value. Raises ProtocolError."""
     if len(payload) % _SETTING.size:
         raise ProtocolError("the SETTINGS frame has a wrong length", FRAME_SIZE_ERROR)
     return list(_SETTING.iter_unpack(payload))
@@ -127,7 +127,7 @@ Sent = Callable[[], None]
 EARLY_BYTES: Final = 1 << 16
 """If no more than this many bytes are unsent, new data counts as sent at once."""
 _JOINED_BYTES: Final = 1 << 18
-"""About the most that is joined for one system call. It stays in the processor's cache."""
+"""About the most bytes that are joined for one system call. This much stays in the processor's cache."""
 
 
 class Outgoing:

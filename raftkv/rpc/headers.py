@@ -73,7 +73,7 @@ class Reader:
         """The fields of the latest call without its timeout, and the request that they stand for."""
 
     def request(self, block: bytes) -> RequestHeaders:
-        """Raises ProtocolError."""
+        """Decode the header block of a request. Raises ProtocolError."""
         if self._requests is not None:
             known = self._requests.get(block)
             if known is not None:
@@ -290,6 +290,7 @@ def status_in(pairs: Iterable[Field]) -> RpcError | None:
 
 
 def proxy_error(status: str, content_type: str = "") -> RpcError:
-    """A node responds to every gRPC call with 200. This error says nothing about the effect of earlier messages."""
+    """Return the error for a response with this HTTP status. It comes from a proxy, since a node responds to every gRPC
+    call with 200. So it says nothing about the effect of earlier messages."""
     kind = content_type and f", content type {content_type.partition(';')[0]}"
     return RpcError(_BY_HTTP_STATUS.get(status, StatusCode.UNKNOWN), f"{PROXY_ERROR} {status}{kind}")

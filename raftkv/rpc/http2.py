@@ -39,9 +39,10 @@ _OWN_SETTINGS: Final = (
     (frames.MAX_FRAME_SIZE, MAX_FRAME_BYTES),
     (frames.MAX_HEADER_LIST_SIZE, messages.MAX_HEADER_BYTES),
 )
-"""This server begins with these, also in 1.2.0. Released clients take one with other values for a proxy."""
+"""The first settings that this server sends, also in 1.2.0. Released clients take a server that sends other values for
+a proxy."""
 _GRPCIO_SETTING: Final = 0xFE03, 1
-"""GRPC_ALLOW_TRUE_BINARY_METADATA, with which a node on grpcio begins."""
+"""GRPC_ALLOW_TRUE_BINARY_METADATA. A node on grpcio is recognized by having it among its first settings."""
 
 
 class Http2Stream:

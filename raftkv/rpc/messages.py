@@ -93,8 +93,8 @@ class Assembly:
                 raise TooLarge(f"message larger than max ({self._missing} vs. {self._max_bytes})")
 
     def _keep(self, piece: memoryview) -> None:
-        """A large piece is not copied until the message is complete. Small ones are, since an object for each would
-        need many times their memory."""
+        """Store a piece of an incomplete message. A large piece is not copied until the message is complete. Small ones
+        are, since an object for each would need many times their memory."""
         self.size += len(piece)
         self._missing -= len(piece)
         if len(piece) >= _LARGE_PIECE_BYTES:

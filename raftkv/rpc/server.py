@@ -41,8 +41,8 @@ _TICK_S: Final = 0.1
 SILENCE_S: Final = 10.0
 """If a client with a call in progress sends nothing for this long, it gets a ping, and has the same time to respond."""
 _CROSSING_S: Final = 0.1
-"""When the server stops, it accepts calls for this long, which clients have sent before they knew. Not every client can
-repeat a refused call: a proxy may have passed on its request already."""
+"""When the server stops, it still accepts calls for this long, since clients may have sent them before they learned of
+the stop. Not every client can repeat a refused call: a proxy may have passed on its request already."""
 _GRACE_PERIOD_S: Final = 0.25
 """When the server stops, idle clients get this much time to close their connections themselves. A client with grpcio
 may notice the stop only about 0.1 s later. If the server closed the connection before, the client's next call would
@@ -53,9 +53,9 @@ _ENDED_AT_ONCE: Final = 16
 """The number of idle connections to close if there are no file descriptors left. The node needs some itself, to connect
 to other nodes."""
 _HANDSHAKE_S: Final = 2.0
-"""A client that is accepted only to be refused may be silent for so long before its first call."""
+"""How long a new connection above a limit may be silent before its first call. After that, it may be closed as idle."""
 _FOR_MONITORING: Final = 8
-"""So many connections to ports for monitoring are served even if clients use all others."""
+"""This many connections to ports for monitoring are served even if clients use all other connections."""
 TOO_MANY_CLIENTS: Final = "too many clients are connected for the node's limit of open files (ulimit -Hn)"
 _NO_FILES: Final = "the node is out of open files (ulimit -Hn)"
 
@@ -276,7 +276,8 @@ class RpcServer:
                 self._close_idle_connections(1, now, origin.connections)
             elif len(self._connections) >= self._max_connections:
                 self._close_idle_connections(1, now, self._connections)
-            elif len(origin.connections) >= self._per_address.limit:  # a recent one may be another user's login
+            elif len(origin.connections) >= self._per_address.limit:
+                # Close only a connection that has been silent for a while: a recent one may be another user's login.
                 self._close_idle_connections(1, now - _HANDSHAKE_S, origin.connections)
             try:
                 connected.setblocking(False)
@@ -295,7 +296,7 @@ class RpcServer:
         self.refused["open_files"] += 1
         if all(connection.has_calls for connection in [*self._connections]):
             self._spare_files.release()
-        # Spare connections that were active within the last tick: they may be about to begin a call.
+        # Keep the connections that were active within the last tick: they may be about to begin a call.
         self._close_idle_connections(_ENDED_AT_ONCE, now - _TICK_S, self._connections)
         self._pause()
 
@@ -322,7 +323,9 @@ class RpcServer:
         return self._refuse(connection, "connections_per_address", self._per_address.refusal(origin))
 
     def _refuse(self, connection: ServerConnection, limit: str, reason: str) -> str:
-        """Without the exception, the metrics would be missing just now, and a failed probe would restart the node."""
+        """Count a connection as refused by this limit, and return the reason. A few connections for monitoring are
+        exempt, and get "": otherwise the metrics would be missing just when they are needed, and a failed probe would
+        restart the node."""
         audience = connection.port.audience
         if audience is Audience.MONITORING and (
             sum(each.port.audience is audience for each in [*self._connections]) <= _FOR_MONITORING
@@ -365,7 +368,7 @@ class _Listening:
     def __init__(
         self, listening: socket.socket, port: Port, accept: Callable[[_Listening, float], None], path: str = ""
     ) -> None:
-        """`path` is that of a Unix socket."""
+        """`path` is the file of a Unix socket; empty for TCP."""
         close_after_fork(listening)  # or a child of a program with an embedded node would keep the address
         self.socket = listening
         self.port = port

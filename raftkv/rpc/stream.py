@@ -54,14 +54,15 @@ _NOT_CONNECTED: Final = socket.socket()
 and can't fail if there is none left."""
 _NOT_CONNECTED.close()
 _HANDED_OVER: Final[set[object]] = set()
-"""The sockets of streams without a thread. Otherwise the garbage collector would close that of a dropped client, which
-still needs it to end its session."""
+"""Keeps the sockets of streams without a thread alive. Otherwise the garbage collector would close the socket of a
+dropped client, which still needs it to end its session."""
 _READ_BYTES: Final = 1 << 16
 _MAX_READS: Final = 16
 """A `read` returns after this many pieces, so that a large response does not block an event loop."""
 _CUT_S: Final = 3.0
 _CUT_ROUND_TRIPS: Final = 8
-"""The connection is closed if the other machine's TCP does not acknowledge data for these seconds and round trips."""
+"""The connection is closed if the other machine's TCP acknowledges no data for _CUT_S seconds plus this many round
+trips."""
 _HUNG_S: Final = 1.0
 """A server that accepts a connection and sends nothing for this long is avoided, if its name has other addresses."""
 _PING_INTERVAL_S: Final = 300.0
@@ -459,7 +460,7 @@ class Stream(Channel):
         self.resume()
 
     def _secure(self, tls: Connector, connected: socket.socket) -> None:
-        """Raises OSError."""
+        """Wrap the connection in TLS, and do the handshake. Raises OSError."""
         self.socket = secure = tls.secure(connected, self._address.rpartition(":")[0].strip("[]"))
         for _ in range(self._silent_periods):
             with suppress(BlockingIOError):
@@ -541,7 +542,8 @@ class Stream(Channel):
             line = data.partition(b"\r\n")[0].decode("latin-1")
             raise ConnectionLost(f"not a gRPC server: it responds with {line!r}")
         self._has_heard, self._silences, self._is_pinged = True, 0, False
-        if self._probes and self._successor is not None:  # nobody would switch them off while the stream is idle
+        # Switch the keep-alive probes off now: after `hand_over`, no thread would do it while the stream is idle.
+        if self._probes and self._successor is not None:
             self._set_probes(False)
         with self.lock:
             events = self._http2.receive(data)

@@ -2,7 +2,7 @@
 
 The server can't know the user when it accepts a connection, since the client may still have to log in. So on a cluster
 with users it accepts connections above the limit, up to a ceiling, and serves short calls on them. Only a long call,
-such as a stream, keeps a connection from being closed as idle. Above the limit, that needs the user's reserve.
+such as a stream, keeps a connection from being closed as idle. Above the limit, such a call needs the user's reserve.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from raftkv.rpc.errors import no_effect
 from raftkv.rpc.sockets.accounts import Account
 
 _PARTS: Final = FULL_USERS + 1
-"""One part of the reserve stays free for logins and other short calls."""
+"""The reserve is divided into this many parts. One stays free for logins and other short calls."""
 
 
 class AddressLimit:
-    """Safe from any thread."""
+    """Counts the connections that each user's long calls occupy at an address. Safe from any thread."""
 
     def __init__(self, limit: int, total: int = 0, has_users: Callable[[], bool] = bool) -> None:
         """`total` is the limit for all addresses. The reserve takes at most half of what `limit` leaves of it."""

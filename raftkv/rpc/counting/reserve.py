@@ -1,4 +1,4 @@
-"""Lets a user that holds little of a limit exceed it, so that one who has used it up stops nobody else."""
+"""Lets a user who uses little of a limit exceed it, so that another user who has exhausted it blocks nobody else."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from typing import Final
 
 _AT_LEAST: Final = 4
 FULL_USERS: Final = 5
-"""So many users can use all of their parts at the same time."""
+"""This many users can use their whole reserves at the same time."""
 
 
 class UserReserve:
-    """It lies above the limit, so a single user loses no capacity. The caller provides the lock."""
+    """An allowance for each user above a limit, so that a single user loses no capacity. The caller provides the
+    lock."""
 
     def __init__(self, limit: int, share: int) -> None:
         """`share` is the limit for one address. The reserve applies there too, since users may share a host."""
@@ -19,10 +20,11 @@ class UserReserve:
         self._held: dict[str, int] = {}
 
     def admits(self, user: str, used: int, amount: int = 1) -> bool:
-        """`used` is what all hold together. A caller without a user has no reserve."""
+        """Whether the user may take `amount` from the reserve. `used` is what all users hold together. A caller without
+        a user has no reserve."""
         return bool(user) and self._held.get(user, 0) + amount <= self.per_user and used + amount <= self._ceiling
 
     def change(self, user: str, by: int) -> None:
-        """Count all that a user takes and returns, also below the limit."""
+        """Add `by` to what a user holds. Call this for all that a user takes and returns, also below the limit."""
         if held := self._held.pop(user, 0) + by:
             self._held[user] = held

@@ -32,7 +32,8 @@ _Response = tuple[bytes, Callable[[], None] | None]
 
 
 class GrpcioCall:
-    """`run` and the other coroutines belong to grpcio's thread. For the other methods see `Call`."""
+    """One call on grpcio. Only grpcio's thread runs `run` and the other coroutines. For the other methods see
+    `Call`."""
 
     port = SHARED
 
@@ -47,7 +48,7 @@ class GrpcioCall:
         self.code = StatusCode.CANCELLED
         self.receiver: Receiver = DISCARD
         self.is_member = False
-        """Only `GrpcioPeers` sets this."""
+        """Whether the caller has proved to be a member. Only `GrpcioPeers` sets this."""
         self._auth_context: Mapping[str, Sequence[bytes]] = context.auth_context()
         self.common_name = b"".join(self._shown("x509_common_name")).decode(errors="replace")
         self.is_ending = self.is_over = False
@@ -59,7 +60,7 @@ class GrpcioCall:
         self._events = asyncio.get_running_loop()
         self._task = asyncio.current_task()
         self._responses = asyncio.Queue[_Response | None]()
-        """None is the end of the call."""
+        """The responses to send. None marks the end of the call."""
         self._may_read = asyncio.Event()
         self._details, self._had_no_effect = "", False
         self._lock = threading.Lock()  # guards `is_ending`, `is_over` and the rest

@@ -18,13 +18,13 @@ _MAX_CONNECTIONS: Final = 4096
 
 
 class GrpcioPeers:
-    """Only for grpcio's thread."""
+    """Checks the certificate of each call. Only grpcio's thread may use it."""
 
     def __init__(self, tls: ServerTls, access: ClientAccess) -> None:
         self._tls = tls
         self._access = access
         self._admitted: dict[tuple[str, bytes, bool], Peer] = {}
-        """The connection with the latest call is last."""
+        """The accepted connections of clients, the most recently used last."""
 
     def refusal(self, call: GrpcioCall) -> Refusal:
         """Check the caller's certificate, and decide whether the call is a member's."""

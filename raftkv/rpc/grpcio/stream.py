@@ -32,7 +32,7 @@ from raftkv.rpc.tls.names import host_of
 _PING_AFTER_MS: Final = 2000
 _PING_TIMEOUT_MS: Final = 10_000
 _LATE_PING_TIMEOUT_MS: Final = 120_000
-"""For a server that may be too busy to respond to a ping (`responds_late`)."""
+"""The ping timeout for a server that may be too busy to respond to a ping (`responds_late`)."""
 _SLOWEST_BYTES_PER_S: Final = 64 << 10
 """grpcio does not show how much of a message has arrived, so a long one gets the time that it needs at this rate."""
 _NO_CONNECTION: Final = "failed to connect to all addresses"
@@ -119,9 +119,10 @@ class GrpcioStream:
 
     def _end(self, status: RpcError) -> None:
         self._status = self._status or status
-        if self._call is None:  # `_carry_out` finds the status
+        if self._call is None:  # the call has not begun; `_carry_out` will see the status, and cancel it
             return
-        # grpcio's `cancel` takes a lock, which a signal handler's exception could leave held.
+        # Do not cancel in the main thread: grpcio's `cancel` takes a lock, which a signal handler's exception could
+        # leave held.
         if threading.get_ident() == threading.main_thread().ident:
             with suppress(RuntimeError):  # the system cannot start another thread
                 start_thread("cancel", self._call.cancel)
@@ -172,7 +173,8 @@ class GrpcioStream:
             self._received(message)
 
     def _requests(self) -> Iterator[bytes]:
-        """grpcio ends the request when this ends. From then on another thread has to notice a late response."""
+        """Yield the messages to grpcio, which ends the request when this iterator ends. From then on, another thread
+        has to notice a late response."""
         for data, is_last in (messages := self._messages()):
             yield data
             if is_last:

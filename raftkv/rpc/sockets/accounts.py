@@ -16,7 +16,7 @@ class Account:
         self.host = host
         self.is_limited = is_limited
         self.connections: dict[Any, None] = {}
-        """In the order in which they were accepted."""
+        """The connections from this address, in the order in which they were accepted."""
         # Each of these numbers is guarded by the lock of the object that counts the same bytes for all clients
         # (rpc/counting/limits.py, server/budgets.py).
         self.arriving = 0
@@ -26,7 +26,7 @@ class Account:
         self.unsent = 0
         """The bytes of responses that are not sent yet."""
         self.watches = 0
-        """Only the thread of the watches uses this (server/watches/limit.py)."""
+        """The number of watches. Only the thread of the watches uses this (server/watches/limit.py)."""
 
     def refusal(self, what: str) -> str:
         return f"{what} from {self.host}, which has used up the share of one address (MAX_SHARE_PER_ADDRESS)"

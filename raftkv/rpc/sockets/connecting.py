@@ -34,7 +34,7 @@ _MOST_LOOKUPS: Final = 4
 _SLOW_LOOKUP_S: Final = 1.0
 """A caller that knows earlier addresses of a name waits at most this long for new ones."""
 _WHILE_SLOW_S: Final = 0.05
-"""The same after a slow lookup. A client opens several connections in a row, and their waits add up."""
+"""Replaces _SLOW_LOOKUP_S after a slow lookup. A client opens several connections in a row, and their waits add up."""
 BLOCKED: Final = "this process blocks the connection"
 
 SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
@@ -172,7 +172,7 @@ class _Name:
         self._lock = threading.Lock()
         self._known: list[SocketAddress] = []
         self._next: Future[list[SocketAddress]] | None = None
-        """All callers wait for this. The first of its lookups that ends gives it a result."""
+        """The result for which all callers wait. The first of its lookups that ends sets it."""
         self._lookups = 0
         self.is_slow = False
 
@@ -213,7 +213,7 @@ class _Name:
             failure = error
         with self._lock:
             self._lookups -= 1
-            if response is not self._next:  # it was overtaken, perhaps by a failure
+            if response is not self._next:  # another lookup has ended first, perhaps with a failure
                 self._known = self._known or places
                 return
             self._next, self.is_slow = None, monotonic() - began > _SLOW_LOOKUP_S

@@ -19,7 +19,7 @@ _MAPPED: Final = "::ffff:"
 
 
 class CannotListen(Exception):
-    """The text has the address, the reason and what to do."""
+    """The server can't listen on an address. The text has the address, the reason and what to do."""
 
 
 def bind(address: str) -> list[socket.socket]:

@@ -49,8 +49,8 @@ def thread_has_hub(library: str) -> bool:
 
 
 def for_this_thread(module: ModuleType, name: str) -> Any:
-    """Return an attribute of `socket` or `select`, or None. A real thread without greenlets gets the unpatched one:
-    the other would create a hub, whose descriptors stay open when the thread ends."""
+    """Return an attribute of `socket` or `select`, or None. A real thread without greenlets gets the unpatched one: the
+    patched one would create a hub, whose descriptors stay open when the thread ends."""
     if not (library := green_library()) or thread_has_hub(library):
         return getattr(module, name, None)
     if library == "eventlet":
@@ -103,7 +103,7 @@ def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = Fals
 
 
 def take_interrupts() -> None:
-    """For compiled code: the interpreter runs pending signal handlers when a Python function begins."""
+    """Run pending signal handlers, for compiled code. The interpreter does that when a Python function begins."""
 
 
 def needs_polling(connected: socket.socket) -> bool:
@@ -138,7 +138,7 @@ class PolledSocket:
         self._blocks = blocks
 
     def recv(self, size: int) -> bytes:
-        """Raises BlockingIOError if nothing arrives in time."""
+        """Like `socket.recv`. Raises BlockingIOError if nothing arrives in time."""
         if self._blocks:
             wait_for([self._own().fileno()], self._timeout_s)
         return self._own().recv(size)

@@ -1,4 +1,5 @@
-"""File descriptors with which a server that has no others left can still accept a client, to tell it so."""
+"""Spare file descriptors, with which a server that has run out of them can still accept a client, and tell it why it is
+refused."""
 
 from __future__ import annotations
 
@@ -10,7 +11,7 @@ _COUNT: Final = 4
 
 
 class SpareFiles:
-    """Safe from any thread."""
+    """A few open files that are closed when their descriptors are needed. Safe from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -18,7 +19,7 @@ class SpareFiles:
         self.are_released = False
 
     def reserve(self) -> bool:
-        """Open all of them, or none. Returns whether they are open."""
+        """Open all spare files, or none. Returns whether they are open."""
         with self._lock:
             try:
                 while len(self._descriptors) < _COUNT:

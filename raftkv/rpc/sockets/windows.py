@@ -34,7 +34,8 @@ def select(reading: Collection[int], writing: Collection[int], seconds: float) -
 
 
 def disable_syn_retransmissions(attempt: socket.socket) -> None:
-    """A failure is ignored, since it only makes a refusal take longer."""
+    """Turn off the retransmission of SYN on this socket. A failure is ignored, since it only makes a refusal take
+    longer."""
     if sys.getwindowsversion().build >= _WINDOWS_10_1709:
         handle, value, returned = c_size_t(attempt.fileno()), _NO_SYN_RETRANSMISSIONS, ctypes.pointer(c_uint32())
         _winsock.WSAIoctl(handle, _SIO_TCP_INITIAL_RTO, value, len(value), None, 0, returned, None, None)

@@ -56,7 +56,7 @@ class ClientTls:
 
     @property
     def refusal(self) -> str:
-        """Why newer files are not used; empty if there are none."""
+        """Why the newer TLS files are not used; empty if there are no such files."""
         return self._reloading.refusal
 
     def refresh(self) -> None:

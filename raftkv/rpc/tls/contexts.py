@@ -16,7 +16,7 @@ class Policy(NamedTuple):
 
     oldest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
     suites: tuple[str, ...] = ()
-    """OpenSSL's names of those for TLS 1.2; empty: the default ones."""
+    """OpenSSL's names of the cipher suites for TLS 1.2; empty: the default ones."""
     newest: ssl.TLSVersion = ssl.TLSVersion.MAXIMUM_SUPPORTED
 
     def apply(self, context: ssl.SSLContext) -> None:
@@ -61,7 +61,7 @@ def client_context(policy: Policy = DEFAULT_POLICY) -> ssl.SSLContext:
 
 
 def server_context(pair: Pair, policy: Policy = DEFAULT_POLICY) -> ssl.SSLContext:
-    """Raises TlsError."""
+    """Create the context of a server with this certificate. Raises TlsError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     policy.apply(context)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
@@ -96,7 +96,8 @@ def raise_if_early(error: ssl.SSLError, file: PemFile) -> None:
 
 @contextmanager
 def _ignoring_time(contexts: Iterable[ssl.SSLContext]) -> Iterator[None]:
-    """Only for contexts that no connection uses yet."""
+    """Let these contexts ignore the dates of certificates within the block. Only for contexts that no connection uses
+    yet."""
     before = {context: context.verify_flags for context in contexts}
     try:
         for context in before:

@@ -113,7 +113,7 @@ def _check(file: PemFile, kind: str) -> None:
 
 
 def read(file: PemFile) -> bytes:
-    """Raises TlsError."""
+    """Return the contents of a file. Raises TlsError."""
     try:
         return file.path.read_bytes()
     except OSError as error:
@@ -159,7 +159,7 @@ class Reloading(Generic[T]):
     ) -> None:
         """`create` reads the files and returns the contexts, or raises TlsError. `note` gets a line for the log when
         the files have changed. `create_early` is like `create`, but ignores the clock. It is used only if the first
-        files are not yet valid: later, the old ones are the better choice. `inherited` is that of the parent
+        files are not yet valid: later, the old ones are the better choice. `inherited` is the `Reloading` of the parent
         process, whose contexts are used if the files are being copied."""
         self._create = create
         self._files = [*files]
@@ -171,7 +171,7 @@ class Reloading(Generic[T]):
         self.check: Callable[[T], None] = lambda new: None
         """Raises TlsError if new contexts must not be used."""
         self.warning = ""
-        """About the first files."""
+        """A warning for the log if the first files were used although they are not yet valid; else empty."""
         self.refusal = ""
         """Why the files that are there now are not used; empty if they are."""
         self._certificates: dict[PemFile, tuple[Fields, ...]]
@@ -191,11 +191,12 @@ class Reloading(Generic[T]):
         self._contents, self._certificates = self._read()
 
     def certificates(self, file: PemFile) -> tuple[Fields, ...]:
-        """Those that the file had when `current` was created."""
+        """Return the certificates that the file had when `current` was created."""
         return self._certificates[file]
 
     def pem(self, ca_certs: PemFile | None, pair: Pair | None) -> Pem:
-        """What these files had when `current` was created. What they have now may be unchecked, or half copied."""
+        """Return the contents that these files had when `current` was created. Their present contents may be unchecked,
+        or half copied."""
         contents = self._contents
         files = ca_certs, pair and pair.key, pair and pair.certificate
         return Pem(*(contents[file] if file else None for file in files))
@@ -240,8 +241,9 @@ class Reloading(Generic[T]):
                 self._note(logging.WARNING, f"keeps the old TLS files: {error}")
         else:
             if self._stamp() != stamp:
-                return  # `new` and `certificates` may be of different files
-            # In this order, a handshake that a new CA has passed finds that CA among the certificates.
+                return  # the files have changed again, so `new` and `certificates` may not match
+            # Set the certificates before `current`, so that a handshake that a new CA has passed finds that CA among
+            # them.
             self._certificates = certificates
             self._contents = contents
             self.current, self._used, self.refusal = new, stamp, ""

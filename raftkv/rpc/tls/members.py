@@ -39,7 +39,7 @@ MEMBER_PROTOCOL: Final = "raftkv-member"
 CLAIM_HEADER: Final = "raftkv-member-certificate"
 """The claim of a member on grpcio, which can neither send nor see the other two. The built-in server ignores it."""
 SAME_TRANSPORT: Final = "with TLS, all members need the same TRANSPORT"
-"""Neither transport understands the other's claim."""
+"""The advice for members with different transports. Neither transport understands the other's claim to be a member."""
 _CLOSED_HANDSHAKES: Final = 3
 _IN_A_ROW_S: Final = 10.0
 """A member is reported if it closes so many connections during the handshake, each within this time of the last. A
@@ -55,10 +55,11 @@ class Members(Protocol):
     def addresses(self) -> Iterable[str]: ...
 
     def refresh(self) -> None:
-        """A certificate fits none of the addresses. Perhaps it is that of a new member."""
+        """Update the addresses. Called when a certificate fits none of them, since it may be a new member's."""
 
     def describe(self) -> bytes:
-        """The attachment of such a refusal, from which a former member learns of its removal."""
+        """Return the attachment for the refusal of a certificate that fits no member's address. A former member learns
+        of its removal from it."""
 
 
 class Claimant(Severable, Protocol):
@@ -103,17 +104,18 @@ class MemberTls:
         self._own_address = ""
         self._may_be_plain = may_be_plain
         self.has_plain_members = has_plain_members
-        """Whether the cluster is changing to TLS one member at a time. Meanwhile, it is as with `may_be_plain`."""
+        """Whether the cluster is changing to TLS one member at a time. Meanwhile, plain connections are allowed as with
+        `may_be_plain`."""
         self._note = note
         self._noted: dict[str, str] = {}
         """Address -> the failure that was last logged."""
         self._closed_handshakes: dict[str, tuple[int, float]] = {}
-        """Address -> how many there were in a row, and when the last one was (time.monotonic)."""
+        """Address -> how many handshakes in a row it has closed, and when it closed the last (time.monotonic)."""
         self.pair, self.client_pair = pair, client_pair or pair
         self._ca_certs = ca_certs
         self._name = name
         self._server_name = "" if name.startswith(NAME_KINDS) else name
-        """The name, if OpenSSL can check it."""
+        """`name` if OpenSSL can check it; else empty."""
         self._policy = policy
         files = filter(None, [*pair, *(client_pair or ()), ca_certs])
         self.reloading = Reloading(self._create, files, note, lambda: self._create(checks_time=False))

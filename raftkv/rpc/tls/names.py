@@ -69,7 +69,8 @@ def _names(certificate: Certificate, kind: str) -> list[str]:
 
 
 def _fits(pattern: str, host: str) -> bool:
-    """A wildcard stands for the whole first label, and needs two more after it."""
+    """Whether a name in a certificate matches the host. A wildcard stands for the whole first label, and needs two more
+    labels after it."""
     with suppress(UnicodeError):
         host = host.encode("idna").decode()
     pattern, host = pattern.lower(), host.lower()

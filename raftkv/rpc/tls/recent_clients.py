@@ -17,10 +17,10 @@ from raftkv.rpc.tls.trust import Peer, Trust
 
 MAX_CLIENTS: Final = 1000
 REMEMBERED_S: Final = 25 * 3600.0
-"""Long enough for a daily job."""
+"""How long an unused certificate is remembered: long enough for a daily job."""
 MAX_REFUSALS: Final = 100
 _REFUSAL_S: Final = 4500.0
-"""Long enough for hourly backups."""
+"""How long a refusal is remembered: long enough for hourly backups."""
 _UPDATE_S: Final = 10.0
 
 
@@ -37,7 +37,7 @@ class _Times(NamedTuple):
 
 
 class RecentClients:
-    """Safe from any thread."""
+    """The certificates of recent clients, and the recent refusals. Safe from any thread."""
 
     def __init__(self, trust: Trust, clock: Callable[[], float] = time.monotonic) -> None:
         self._trust = trust
@@ -53,7 +53,7 @@ class RecentClients:
         return self._clock() < self._overflowed_at + REMEMBERED_S
 
     def add(self, peer: Peer) -> None:
-        """The client has opened a connection."""
+        """Record the certificate of a client that has opened a connection."""
         with self._lock:
             own = [each for each in self._seen_at if each.host == peer.host and each.name == peer.name]
             earlier = {each for each in own if each.chain[0].not_before <= peer.chain[0].not_before} - {peer}
@@ -67,7 +67,8 @@ class RecentClients:
                 self._evict()
 
     def _evict(self) -> None:
-        """Keep each certificate once if possible, and otherwise those that expire first."""
+        """Forget one client: if possible one whose certificate another client has too, and otherwise the one whose
+        certificate expires last."""
         [(der, count)] = Counter(each.chain[0].der for each in self._seen_at).most_common(1)
         if count > 1:
             victim = min((each for each in self._seen_at if each.chain[0].der == der), key=self._seen_at.__getitem__)
@@ -77,13 +78,14 @@ class RecentClients:
         del self._seen_at[victim]
 
     def keep(self, peers: Iterable[Peer]) -> None:
-        """These clients are still there."""
+        """Mark these clients as seen now."""
         with self._lock:
             for peer in self._seen_at.keys() & {*peers}:
                 self._seen_at[peer] = self._seen_at[peer]._replace(seen=self._clock())
 
     def keep_expired(self, host: str) -> None:
-        """A handshake from this host has failed with an expired certificate. OpenSSL does not tell with which."""
+        """Mark all expired certificates of this host as seen, after a handshake from it has failed with one. OpenSSL
+        does not tell with which."""
         with self._lock:
             expired = [peer for peer in self._seen_at if peer.host == host and peer.has_expired()]
         self.keep(expired)

@@ -60,7 +60,8 @@ class SecureSocket:
         self._check, self._failed = check, failed
         self.is_member = is_member
         self._socket = connected
-        self.peer_host = peer_host(connected) if is_server else ""  # a client may have a `PolledSocket`
+        # On the client's side, `connected` may be a `PolledSocket`.
+        self.peer_host = peer_host(connected) if is_server else ""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
         self._early = early
@@ -127,7 +128,8 @@ class SecureSocket:
         shutdown_deferring_close(self._socket, how)
 
     def release_lock(self) -> None:
-        """For a thread that a signal handler's exception has taken out of another method."""
+        """Release the lock if the calling thread still holds it, because a signal handler's exception has interrupted
+        another method."""
         release_if_held(self._lock)
 
     def _announce_end(self) -> None:
@@ -163,7 +165,8 @@ class SecureSocket:
                 raise
 
     def _has_peer_left(self) -> bool:
-        """Under overload, clients give up before their turn. Their handshakes would make the next ones late too."""
+        """Whether the client has closed the connection before its handshake began. Under overload, clients give up
+        before their turn, and doing their handshakes would make the next ones late too."""
         try:
             return not self._socket.recv(1, socket.MSG_PEEK | DONT_WAIT)
         except BlockingIOError:

@@ -174,7 +174,7 @@ class ServerTls:
 
     @property
     def warnings(self) -> list[str]:
-        """For the log of a node that starts."""
+        """The warnings about the TLS files, for the log of a node that starts."""
         return sorted({side.reloading.warning for side in (self.clients, self.members) if side} - {""})
 
     def start(self) -> None:
@@ -244,7 +244,7 @@ class ServerTls:
         return self.needs_clients if port.is_for_clients else self.needs_members
 
     def refusal(self, connected: socket.socket | SecureSocket, port: Port) -> Refusal:
-        """If the connection uses TLS, the handshake must have ended."""
+        """Why a connection is not accepted at this port. If it uses TLS, the handshake must have ended."""
         if not isinstance(connected, SecureSocket):
             return Refusal(_NEEDS_TLS if self.is_needed(port) else "")
         if connected.is_member:
@@ -259,8 +259,8 @@ class ServerTls:
         return self.members.refusal(claimant, peer, self._known_members())
 
     def shared_pem(self) -> Pem:
-        """The files for a transport that has one certificate for clients and members. A node with peers keeps those
-        that they accept, even if newer ones would do for clients."""
+        """The files for a transport that has one certificate for clients and members. A node with peers keeps the files
+        that its peers accept, even if newer ones would do for clients."""
         assert self.clients is not None
         known = self._known_members()
         has_peers = known is not None and len({*known.addresses()}) > 1

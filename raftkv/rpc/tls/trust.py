@@ -49,7 +49,8 @@ class Severable(Protocol):
 
 
 class Trust:
-    """Safe from any thread, since single operations on a dict are atomic."""
+    """Tracks the open connections with their peers' certificates. Safe from any thread, since single operations on a
+    dict are atomic."""
 
     def __init__(self, contexts: Reloading[Any], ca_certs: PemFile | None, crl: PemFile | None, note: Note) -> None:
         """`ca_certs` is one of the files of `contexts`. Raises TlsError."""
@@ -67,12 +68,13 @@ class Trust:
         return () if self.ca_certs is None else self._contexts.certificates(self.ca_certs)
 
     def peer_of(self, connected: SecureSocket) -> Peer:
-        """The handshake must have ended."""
+        """Return the peer of a connection, whose handshake must have ended."""
         chain, path = map(parse_pem, connected.chains())
         return Peer(connected.common_name, connected.peer_host, chain, path or self.path_of(chain))
 
     def path_of(self, chain: Sequence[Fields]) -> tuple[Fields, ...]:
-        """For a chain that an earlier handshake, or grpcio, has verified."""
+        """Build the path from the first certificate of a chain to a trusted CA; empty if there is none. Only for a
+        chain that an earlier handshake, or grpcio, has verified."""
         cas = {*self.cas, *self._enforced[0], *self._former_cas}
         path, unused = [*chain[:1]], sorted({*cas, *chain[1:]}, key=lambda each: (each not in cas, -each.not_after))
         while path and path[-1] not in cas:
@@ -84,7 +86,8 @@ class Trust:
         return tuple(path)
 
     def admit(self, connection: Severable, peer: Peer, is_resumed: bool = False) -> str:
-        """Return why the peer is refused. If that is empty, its connection stays open while it is trusted."""
+        """Return why the peer is refused; empty if it is accepted. Then its connection is tracked, and is ended when
+        the peer is no longer trusted."""
         if not peer.chain:
             return ""
         connections = self._open
@@ -141,7 +144,7 @@ class Trust:
 
 
 def is_signed_by(certificate: bytes, ca: bytes) -> bool:
-    """Both are in DER."""
+    """Whether this CA has signed the certificate. Both are in DER."""
     from cryptography import exceptions, x509  # here, because the import takes 30 ms
 
     with suppress(
