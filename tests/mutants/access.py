@@ -106,7 +106,7 @@ ACCESS = [
     ),
     _mutant(
         "a call goes on if its user loses the right while it begins",
-        *(_GUARD, "Guard.keep_checking", "check()  # not earlier", "pass  # not earlier"),
+        *(_GUARD, "Guard.keep_checking", "check()  # only after", "pass  # only after"),
         _TEST_GUARD,
     ),
     _mutant(
