@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -54,7 +55,8 @@ class PageServer(ThreadingHTTPServer):
 
     def server_bind(self) -> None:
         allow_rebinding(self.socket)
-        super().server_bind()
+        # HTTPServer.server_bind would also look up the host's name, which can take half a minute on macOS.
+        TCPServer.server_bind(self)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Print the exception, unless the browser has only closed the connection."""

@@ -2,6 +2,7 @@
 browser."""
 
 import json
+import socket
 import threading
 from http.client import HTTPConnection, RemoteDisconnected
 
@@ -55,6 +56,14 @@ def ask(server):
 
     yield ask
     connection.close()
+
+
+def test_server_starts_without_a_reverse_lookup(monkeypatch):
+    looked_up = []
+    monkeypatch.setattr(socket, "gethostbyaddr", lambda host: looked_up.append(host) or (host, [], [host]))
+    with PageServer(0, str, print, print) as server:
+        assert server.url == f"http://127.0.0.1:{server.socket.getsockname()[1]}/"
+    assert looked_up == []
 
 
 KILL = json.dumps({"do": "kill", "node": 1}).encode()
