@@ -9,7 +9,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from shutil import get_terminal_size
 from typing import Final, TextIO
 
 from raftkv.cli.commands.programs import Terminated, caught
@@ -22,6 +21,7 @@ from raftkv.client.discovery.routes import ATTEMPTS_PER_MEMBER
 from raftkv.client.errors import NotApplied
 from raftkv.client.internal import cluster_of
 from raftkv.protocol.member_call import Done, MemberCall
+from raftkv.protocol.progress import terminal_size
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.view.moment import Moment
@@ -121,7 +121,7 @@ class ObservedCluster:
         with caught(signals("SIGINT", "SIGTERM", "SIGHUP")) as received, _screen(out) as has_quit:
             while not received:
                 moment = self._observer.moment()
-                size = get_terminal_size()
+                size = terminal_size()
                 screen = Screen(size.columns, size.lines, *_capabilities(out))
                 lines = draw(moment, screen, time.time(), rate.after(moment))
                 out.write("\x1b[H" + "\x1b[K\r\n".join(lines) + "\x1b[J")
@@ -154,7 +154,7 @@ def text_of(moment: Moment) -> str:
     """The picture as text, for `TOP --once` or an output that is not a terminal."""
     if has_terminal := is_terminal(sys.stdout):
         enable_escape_sequences(sys.stdout)
-    width = get_terminal_size().columns if has_terminal else _WIDEST
+    width = terminal_size().columns if has_terminal else _WIDEST
     screen = Screen(width, 10 + len(moment["members"]) + 10, *(_capabilities(sys.stdout) if has_terminal else ()))
     return "\n".join(draw(moment, screen, time.time()))
 
