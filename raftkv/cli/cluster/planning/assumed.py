@@ -20,14 +20,15 @@ def to_install(cluster: Description) -> list[Step]:
 
 def to_add(cluster: Description, machine: Machine) -> list[Step]:
     """Return the steps that make a new machine a voter."""
-    now = _serving(cluster, MachineState()).with_machine(machine.id, is_running=False)
-    return plan(replace(now, members={id: each for id, each in now.members.items() if id != machine.id})).steps
+    observed = _serving(cluster, MachineState()).with_machine(machine.id, is_running=False)
+    others = {id: each for id, each in observed.members.items() if id != machine.id}
+    return plan(replace(observed, members=others)).steps
 
 
 def to_remove(cluster: Description, machine: Machine, revokes: bool) -> list[Step]:
     """Return the steps that remove a machine's member, and update the other machines."""
-    now = _serving(cluster, MachineState(has_files=False), machine)
-    steps = plan(replace(now, unrevoked=frozenset([machine.id] if revokes else []))).steps
+    observed = _serving(cluster, MachineState(has_files=False), machine)
+    steps = plan(replace(observed, unrevoked=frozenset([machine.id] if revokes else []))).steps
     return [each for each in steps if each.action is not Action.UNINSTALL]  # the machine may be lost
 
 

@@ -106,9 +106,9 @@ class Rollout:
         return self._last_start + self._lease_s * _LEASE_MARGIN - self._site.time()
 
     def _plan(self) -> Plan:
-        now = replace(self._site.gather_facts(), done=tuple(self._done))
-        self._lease_s = max(self._lease_s, now.lease_s)
-        return plan(now)
+        observed = replace(self._site.gather_facts(), done=tuple(self._done))
+        self._lease_s = max(self._lease_s, observed.lease_s)
+        return plan(observed)
 
     def _settled_plan(self, former: Plan) -> Plan:
         deadline = self._site.time() + _SETTLE_S

@@ -18,7 +18,7 @@ from raftkv.doctor.folder_checks import peer_addresses
 from raftkv.doctor.view import ExaminedCluster, look
 
 
-def with_members(now: ObservedState, admin: Path) -> ObservedState:
+def with_members(observed: ObservedState, admin: Path) -> ObservedState:
     """Ask the members, and return the state with the leader, the membership and the clients that may be locked out."""
     try:
         with Client(profile=admin) as client:
@@ -30,17 +30,17 @@ def with_members(now: ObservedState, admin: Path) -> ObservedState:
     except Error:
         view, addresses, committed = ExaminedCluster([]), {}, 0
     cas = read_certificates(admin / f"{CLIENT_CA}.pem")
-    now = replace(now, lockouts=(*lockouts(now.cluster, cas, [*map(reported_by, view.responding)]),))
-    if not view.responding and not now.awaits_init and any(state.is_running for _, state in now.reached):
-        now = replace(
-            now, lockouts=("no member has reported its clients; any client with an old profile may be locked out",)
+    observed = replace(observed, lockouts=(*lockouts(observed.cluster, cas, [*map(reported_by, view.responding)]),))
+    if not view.responding and not observed.awaits_init and any(state.is_running for _, state in observed.reached):
+        observed = replace(
+            observed, lockouts=("no member has reported its clients; any client with an old profile may be locked out",)
         )
     if (leader := view.leader) is None:
-        return now
+        return observed
     # For a moment, the leader still counts a member that has stopped as reachable.
     up = {each.id for each in view.out_of_reach if each.failure.kind is not Cause.CONNECTION_REFUSED}
     up |= {each.id for each in view.responding if each.reply.leader_id == leader.id}
-    up -= {id for id, state in now.machines.items() if not state.is_running}
+    up -= {id for id, state in observed.machines.items() if not state.is_running}
     replies, wiped = {each.id: each.reply for each in view.responding}, {each.id for each in view.wiped}
     members = {
         each.id: MemberState(
@@ -55,11 +55,11 @@ def with_members(now: ObservedState, admin: Path) -> ObservedState:
         for each in leader.reply.members
     }
     lease_s = max(each.setting("LEASE_DURATION") for each in view.responding)
-    now = replace(now, leader=leader.id, members=members, leaders_cluster_id=leader.reply.cluster_id.hex())
-    for machine, state in now.reached:  # an upgrade by hand leaves the old version running
+    observed = replace(observed, leader=leader.id, members=members, leaders_cluster_id=leader.reply.cluster_id.hex())
+    for machine, state in observed.reached:  # an upgrade by hand leaves the old version running
         if state.version and machine.id in replies and replies[machine.id].version != state.version:
-            now = now.with_machine(machine.id, is_outdated=True, changes_program=True)
-    return replace(now, lease_s=lease_s)
+            observed = observed.with_machine(machine.id, is_outdated=True, changes_program=True)
+    return replace(observed, lease_s=lease_s)
 
 
 def lockouts(

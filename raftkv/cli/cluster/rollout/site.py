@@ -131,7 +131,7 @@ class SshSite:
         for each in cluster.members:
             if each.id in found and (installed := self._installed_settings.get(each)):
                 notes += [f"{each.name} {warning}" for warning in image_warnings(installed, self._files[each])]
-        now = ObservedState(
+        observed = ObservedState(
             cluster,
             found,
             {**self._unreachable},
@@ -139,7 +139,7 @@ class SshSite:
             notes=(*notes, *self._mistakes),
             wants_backup=self._options.wants_backup,
         )
-        self._latest = with_members(now, self._admin)
+        self._latest = with_members(observed, self._admin)
         return self._latest
 
     def _open_tunnels(self) -> None:
@@ -293,13 +293,17 @@ class SshSite:
     def finish(self) -> None:
         """Save the history: the settings, which may have been installed by hand, and the removed machines that need no
         further step."""
-        now = self._latest
+        observed = self._latest
         for each in self._cluster.removed:
-            if now and now.leader and each.id not in {*now.members, *now.machines, *now.unrevoked}:
-                if each.id in now.unreachable:
+            if (
+                observed
+                and observed.leader
+                and each.id not in {*observed.members, *observed.machines, *observed.unrevoked}
+            ):
+                if each.id in observed.unreachable:
                     self._say(f"{each.name} can't be reached. If it returns, run `raftkv-machine uninstall` there.")
                 # If no machine was reached, the fault may be on this computer, such as a wrong --ssh-user.
-                if now.reached:
+                if observed.reached:
                     self._history.retired.add(each.id)
         self._history.save()
 
