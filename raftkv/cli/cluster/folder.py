@@ -296,7 +296,8 @@ def other_owner(folder: Path, cluster: Description) -> str:
 
     A new certificate for that profile's key would give the application's rights to everyone who has the key.
     """
-    trusted, own = folder / PROFILE_CA, folder / PROFILE_CERT
+    trusted = folder / PROFILE_CA
+    own = folder / PROFILE_CERT
     if trusted.exists() and {*read_certificates(trusted)}.isdisjoint(known_cas(cluster, CLIENT_CA)):
         return "another cluster"
     user = common_name(read_file(own)) if own.exists() else ""

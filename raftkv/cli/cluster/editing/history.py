@@ -27,7 +27,8 @@ class History:
     """The contents of admin/history.json: each machine's earlier settings, and the retired machines."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory, self._path = directory, directory / ADMIN / "history.json"
+        self._directory = directory
+        self._path = directory / ADMIN / "history.json"
         self._digests: dict[str, set[str]] = {}
         self.retired: set[int] = set()
         """The ids of removed machines that are no longer contacted, since other machines may get their addresses."""

@@ -155,7 +155,8 @@ def _days_in(admin: Path, cluster: Description) -> int:
     """
     for leaf in all_leaves(admin, cluster):
         for certificate in read_certificates(leaf.path)[:1]:
-            end, day = certificate.not_valid_after_utc, timedelta(days=1)
+            end = certificate.not_valid_after_utc
+            day = timedelta(days=1)
             days = round((end - certificate.not_valid_before_utc) / day) - 1  # certificates are backdated by a day
             was_cut = any(abs(each.not_valid_after_utc - end) < day for each in known_cas(cluster, leaf.kind))
             return min(max(days, _DAYS_OF_FORMAT_1) if was_cut or days < 1 else days, CA_DAYS)
@@ -167,7 +168,8 @@ def _domain_in(folder: Path, cluster: Description) -> str:
 
     A certificate that was made by hand may fit several domains. Then the one that the manifest uses is chosen.
     """
-    prefix, manifest = f"*.kv.{cluster.namespace}.svc.", folder / "nodes.yaml"
+    prefix = f"*.kv.{cluster.namespace}.svc."
+    manifest = folder / "nodes.yaml"
     hosts = [host for each in read_certificates(folder / TLS_FILES["TLS_CERT"])[:1] for host in hosts_of(each)]
     domains = [host.removeprefix(prefix) for host in hosts if host.startswith(prefix)]
     text = read_file(manifest) if manifest.exists() else b""
@@ -179,7 +181,8 @@ def _names_in(leaves: Sequence[Leaf], names: Sequence[str], cluster: Description
 
     A recorded certificate is skipped, since it may still have a name that has just been dropped.
     """
-    recorded, found = {int(each.serial, 16) for each in cluster.issued}, [*names]
+    recorded = {int(each.serial, 16) for each in cluster.issued}
+    found = [*names]
     for leaf in leaves:
         for certificate in read_certificates(leaf.path)[:1]:
             if certificate.serial_number not in recorded:
@@ -199,7 +202,8 @@ def _issued_in(admin: Path, cluster: Description) -> tuple[Issued, ...]:
     for folder in admin, *(each.folder for each in node_leaves(_directory_of(admin), cluster)):
         for kind, name in REVOCATION_LISTS.items():
             for entry in (entry for each in read_revocation_lists(folder / name) for entry in each):
-                serial, since = f"{entry.serial_number:x}", int(entry.revocation_date_utc.timestamp())
+                serial = f"{entry.serial_number:x}"
+                since = int(entry.revocation_date_utc.timestamp())
                 known = found.get(serial, Issued(serial, kind))
                 if entry.serial_number > 0 and not known.revoked_at:
                     found[serial] = replace(known, revoked_at=max(since, 1))

@@ -78,7 +78,8 @@ def write_cas(admin: Path, step: str) -> None:
     for kind in KINDS if step else ():
         # AT_ONCE is used after a leak, which also exposes the next CAs of an unfinished replacement. So it creates new
         # ones.
-        path, new = admin / f"{kind}.pem", _new_ca(kind) if step == AT_ONCE else read_next_ca(admin, kind)
+        path = admin / f"{kind}.pem"
+        new = _new_ca(kind) if step == AT_ONCE else read_next_ca(admin, kind)
         if step in _WITH_BOTH:
             write_file(path, as_pem(*dict.fromkeys([*read_certificates(path), new.certificate])))
         else:
@@ -118,7 +119,9 @@ class Issuer:
 
     def __init__(self, admin: Path, cluster: Description, renews: bool = False) -> None:
         """`cluster` must already list the folder's certificates, as `with_inventory` returns it."""
-        self._admin, self._cluster, self._renews = admin, cluster, renews
+        self._admin = admin
+        self._cluster = cluster
+        self._renews = renews
         self._present = self._next = {kind: read_ca(admin, kind) for kind in KINDS}
         if cluster.ca_step in _WITH_BOTH:
             self._next = {kind: read_next_ca(admin, kind) for kind in KINDS}
@@ -135,7 +138,8 @@ class Issuer:
 
         A CA that the operator has added to the profile, such as a proxy's, stays until the CAs are replaced.
         """
-        path, known = leaf.path.with_name(PROFILE_CA), known_cas(self._cluster, CLIENT_CA)
+        path = leaf.path.with_name(PROFILE_CA)
+        known = known_cas(self._cluster, CLIENT_CA)
         found = [] if self._cluster.ca_step in ("drop", AT_ONCE) else read_certificates(path)
         write_file(path, as_pem(*self._trusted(CLIENT_CA), *(each for each in found if each not in known)))
         self.certify(leaf)
@@ -143,7 +147,9 @@ class Issuer:
 
     def certify(self, leaf: Leaf) -> None:
         """Write the certificate, unless the existing one matches the description."""
-        ca, days, key = self._signer(leaf), self._cluster.days, read_key(leaf.path.with_suffix(".key"))
+        ca = self._signer(leaf)
+        days = self._cluster.days
+        key = read_key(leaf.path.with_suffix(".key"))
         if key is not None and self._is_retired(key, leaf):
             _replace_pair(self._admin, leaf.path, new_certificate(leaf.name, leaf.hosts, min(days, ca.days_left()), ca))
         elif key is None or self._renews or not self._fits(leaf, key):
@@ -169,7 +175,8 @@ class Issuer:
 
         Certificates are public, so a new certificate for a key that may have leaked would serve the thief as well.
         """
-        id, removed = key_id(key), {each.holder for each in self._cluster.removed}
+        id = key_id(key)
+        removed = {each.holder for each in self._cluster.removed}
         records = [each for each in self._cluster.issued if each.key == id]
         if any(each.revoked_at or each.holder in removed for each in records):
             return True

@@ -142,7 +142,8 @@ def _with_moves(cluster: Description, moves: Sequence[Sequence[str]]) -> Descrip
     if twice := [name for name in names if names.count(name) > 1]:
         raise WrongUsage(f"--move names {twice[0]} twice; a machine can move only to an address that no member has")
     for old, new in moves:
-        machine, target = find_machine(cluster.members, old), find_machine(cluster.members, new)
+        machine = find_machine(cluster.members, old)
+        target = find_machine(cluster.members, new)
         if machine and target:
             raise WrongUsage(f"{target.name} is member {target.id}; move or remove that first")
         if machine:

@@ -123,7 +123,8 @@ def _missing_names(directory: Path, cluster: Description) -> Iterator[str]:
 
 def _rename_folders(directory: Path, cluster: Description, before: Description) -> None:
     """Rename the folders of machines that have moved, so that they keep their keys and the operator's edits."""
-    names, kept = {each.id: each.name for each in before.members}, directory / ADMIN / REPLACED
+    names = {each.id: each.name for each in before.members}
+    kept = directory / ADMIN / REPLACED
     for machine in cluster.members:
         old, new = directory / names.get(machine.id, machine.name), directory / machine.name
         if old != new and old.exists():

@@ -35,11 +35,14 @@ class Members:
 
     def __init__(self, admin: Path, cluster: Description, timeout: float) -> None:
         """`timeout`: how long to wait for an election, or for the nodes to read files that were just installed."""
-        self._admin, self._cluster, self._deadline = admin, cluster, time.monotonic() + timeout
+        self._admin = admin
+        self._cluster = cluster
+        self._deadline = time.monotonic() + timeout
 
     def require_ready_for(self, step: str) -> None:
         """Wait until this step of the CAs' replacement would lock nobody out. Raises Failed after the timeout."""
-        admin, cluster = self._admin, self._cluster
+        admin = self._admin
+        cluster = self._cluster
         if step != "drop":
             # Check the CAs first: an expired one would otherwise show only as a failed handshake.
             prepare_cas(admin, cluster.ca_step, cluster.ca_step)

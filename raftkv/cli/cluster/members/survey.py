@@ -55,12 +55,15 @@ class Surveyor:
         A node without data lists all founders. So a member in `removed` is asked only if a member that has a leader
         still lists it.
         """
-        found, errors, began = Survey(), {}, monotonic()
+        found = Survey()
+        errors = {}
+        began = monotonic()
         for address, call in [(each, start(self._ask, each)) for each in self._addresses]:
             if isinstance(reply := call.result(), RpcError):
                 errors[address] = reply
             else:
-                found.replies[reply.status.id], found.direct[reply.status.id] = reply, address
+                found.replies[reply.status.id] = reply
+                found.direct[reply.status.id] = address
         if not found.replies:
             self._addresses = self._all
             raise NoResponse(errors)
@@ -73,7 +76,8 @@ class Surveyor:
             for member in reply.status.members
             if reply.status.leader_id or member.id not in removed
         }
-        missing, relay = sorted({*members, *listed} - found.replies.keys()), _relay(found)
+        missing = sorted({*members, *listed} - found.replies.keys())
+        relay = _relay(found)
         for member, call in [(each, start(self._ask, relay, each)) for each in missing]:
             if isinstance(reply := call.result(), RpcError):
                 found.errors[member] = reply.details

@@ -38,7 +38,9 @@ def plan(observed: ObservedState) -> Plan:
     """Return the steps that make the cluster match its folder, as far as that is safe."""
     if refusals := [*_refusals(observed)]:
         return Plan([], [], refusals, is_refused=True)
-    steps, warnings, expected = [], [*observed.notes], observed
+    steps = []
+    warnings = [*observed.notes]
+    expected = observed
     while step := next(_possible_steps(expected), None):
         steps.append(step)
         if (
@@ -154,7 +156,8 @@ def _installations(observed: ObservedState) -> Iterator[Step]:
 
 def _changes_of_members(observed: ObservedState) -> Iterator[Step]:
     for machine, state in observed.reached:
-        step, member = Step(Action.AWAIT_VOTE, machine), observed.members.get(machine.id)
+        step = Step(Action.AWAIT_VOTE, machine)
+        member = observed.members.get(machine.id)
         lacks_vote = member is not None and (member.is_learner or not member.has_vote)
         if lacks_vote and observed.is_member(machine) and state.is_running and step not in observed.done:
             yield step
@@ -265,7 +268,8 @@ def _problems(observed: ObservedState) -> Iterator[str]:
 
 
 def _after(observed: ObservedState, step: Step) -> ObservedState:
-    id, observed = step.machine.id, replace(observed, done=(*observed.done, step))
+    id = step.machine.id
+    observed = replace(observed, done=(*observed.done, step))
     match step.action:
         case Action.PREPARE:
             return observed.with_machine(id, is_prepared=True)

@@ -49,7 +49,8 @@ class Texts:
 
     def __init__(self, directory: Path, cluster: Description, before: Description | None) -> None:
         before = before or cluster
-        self._directory, self._cluster = directory, cluster
+        self._directory = directory
+        self._cluster = cluster
         self._pod_settings: PodSettings | None = None
         plain = kubernetes.files(before, {}) if cluster.form == "kubernetes" else machines.files(before, ())
         self._first = {_key(name, before): first_text(name, text) for name, text in plain.items()}
@@ -82,9 +83,12 @@ class Texts:
         All changes go through `write`, so a caller can pass a function that only collects them.
         """
         directory = self._directory
-        written, notes = read_record(directory) or {**self._first}, list[str]()
+        written = read_record(directory) or {**self._first}
+        notes = list[str]()
         for name, text in self._new.items():
-            path, key, is_script = directory / name, _key(name, self._cluster), text.startswith("#!")
+            path = directory / name
+            key = _key(name, self._cluster)
+            is_script = text.startswith("#!")
             base = written.get(key, "")
             if not base and path.exists() and (found := read_text(path)) in written.values():
                 base = found  # the unedited text of a removed machine with this name
@@ -165,7 +169,8 @@ def _update(path: Path, text: str, base: str, former: str, write: Write) -> Iter
     description, and `text` from the present template and the new description.
     """
     generated, line, own = read_text(path).partition(f"{machines.OWN_SETTINGS}\n")
-    edited, merged = generated + line, text
+    edited = generated + line
+    merged = text
     if edited not in (base, text):
         _, has_conflict = _merged(path, base, edited, text, edit_wins=False)
         merged = indented_like(base, edited) if has_conflict and path.suffix == ".yaml" else edited

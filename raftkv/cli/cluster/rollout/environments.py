@@ -106,7 +106,8 @@ def choose_environment(package: Package, facts: Mapping[str, str]) -> Target:
             f"keeps its installation of raftkv {current.version}, since the wheels do not fit its {current.python}"
         )
         return Target(current.name, package.version, current.python, warnings=(warning,))
-    base, taken = package.for_python(python).name, {each.name for each in environments}
+    base = package.for_python(python).name
+    taken = {each.name for each in environments}
     names = chain([base], (f"{base}_{number}" for number in count(2)))
     return _replacing(current, next(name for name in names if name not in taken), package, python)
 

@@ -53,7 +53,9 @@ class Rollout:
 
     def __init__(self, site: Site, say: Callable[[str], None], confirm: Callable[[], None]) -> None:
         """`confirm` raises an exception unless the operator agrees."""
-        self._site, self._say, self._confirm = site, say, confirm
+        self._site = site
+        self._say = say
+        self._confirm = confirm
         self._done: list[Step] = []
         self._lease_s = 0.0
         self._last_start = site.time()  # an interrupted run may just have restarted a node

@@ -28,7 +28,9 @@ def with_members(observed: ObservedState, admin: Path) -> ObservedState:
     except WrongValue:
         raise
     except Error:
-        view, addresses, committed = ExaminedCluster([]), {}, 0
+        view = ExaminedCluster([])
+        addresses = {}
+        committed = 0
     cas = read_certificates(admin / f"{CLIENT_CA}.pem")
     observed = replace(observed, lockouts=(*lockouts(observed.cluster, cas, [*map(reported_by, view.responding)]),))
     if not view.responding and not observed.awaits_init and any(state.is_running for _, state in observed.reached):
@@ -41,7 +43,8 @@ def with_members(observed: ObservedState, admin: Path) -> ObservedState:
     up = {each.id for each in view.out_of_reach if each.failure.kind is not Cause.CONNECTION_REFUSED}
     up |= {each.id for each in view.responding if each.reply.leader_id == leader.id}
     up -= {id for id, state in observed.machines.items() if not state.is_running}
-    replies, wiped = {each.id: each.reply for each in view.responding}, {each.id for each in view.wiped}
+    replies = {each.id: each.reply for each in view.responding}
+    wiped = {each.id for each in view.wiped}
     members = {
         each.id: MemberState(
             address=addresses[each.id],
@@ -80,7 +83,8 @@ def lockouts(
     leaving = {(int(each.serial, 16), hosts[each.holder]) for each in cluster.issued if each.holder in hosts}
     sides = [each.for_clients for each in members if each.for_clients]
     for client in recent_clients(members):
-        certificate, serial = client.certificate, client.certificate.serial_number
+        certificate = client.certificate
+        serial = client.certificate.serial_number
         trusted_now = [ca for side in sides if serial not in (side.revoked or ()) for ca in side.cas]
         trusted_then = () if serial in revoked else cas[-1:] if cluster.ca_step == "servers" else cas
         is_served, will_be = (any(is_issued_by(certificate, ca) for ca in each) for each in (trusted_now, trusted_then))

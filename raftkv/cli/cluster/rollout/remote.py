@@ -42,7 +42,8 @@ class Remote:
     """One machine, on which `raftkv apply` runs its agent."""
 
     def __init__(self, machine: Machine, connections: Connections, passwords: SudoPasswords) -> None:
-        self._machine, self._trace = machine, connections.trace
+        self._machine = machine
+        self._trace = connections.trace
         self._shell = RootShell(None if is_loopback(machine.peer_address) else machine.host, connections, passwords)
         self._holder: subprocess.Popen[bytes] | None = None
         self._is_closed = threading.Event()
@@ -115,6 +116,7 @@ def _archive(files: Mapping[str, bytes]) -> bytes:
     with tarfile.open(fileobj=(buffer := io.BytesIO()), mode="w") as archive:
         for name, content in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.mode = len(content), 0o600
+            entry.size = len(content)
+            entry.mode = 0o600
             archive.addfile(entry, io.BytesIO(content))
     return buffer.getvalue()

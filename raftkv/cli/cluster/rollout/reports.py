@@ -104,7 +104,8 @@ def compare(
 def blocked_ports(probes: Mapping[Machine, Facts]) -> Iterator[str]:
     """Describe each member port that its own machine can connect to, but others cannot."""
     for machine, own in probes.items():
-        key, port = f"port:{machine.peer_address}", machine.peer_address.rpartition(":")[2]
+        key = f"port:{machine.peer_address}"
+        port = machine.peer_address.rpartition(":")[2]
         blocked = [other.name for other, facts in probes.items() if facts.get(key) == "closed"]
         if blocked and own.get(key) == "open":
             yield (

@@ -74,12 +74,16 @@ class SshSite:
     """
 
     def __init__(self, directory: Path, options: Options, say: Callable[[str], None]) -> None:
-        self._directory, self._admin, self._options, self._say = directory, directory / ADMIN, options, say
+        self._directory = directory
+        self._admin = directory / ADMIN
+        self._options = options
+        self._say = say
         self._read_folder()
         cluster = self._cluster
         leaving = [each for each in cluster.removed if each.id not in self._history.retired]
         machines = sorted((*cluster.members, *leaving), key=lambda each: each.id)
-        self._connections, passwords = Connections(options.ssh_user, options.is_verbose), SudoPasswords()
+        self._connections = Connections(options.ssh_user, options.is_verbose)
+        passwords = SudoPasswords()
         self._remotes = {each: Remote(each, self._connections, passwords) for each in machines}
         self._tunnels: Tunnels | None = None
         self._targets: dict[Machine, Target] = {}
@@ -94,7 +98,8 @@ class SshSite:
 
         Edits that the operator makes during the run are left to the next run.
         """
-        directory, updated = self._directory, dict[Path, bytes]()
+        directory = self._directory
+        updated = dict[Path, bytes]()
 
         def keep(path: Path, content: bytes, mode: int = 0) -> None:
             updated[path] = content
@@ -116,7 +121,8 @@ class SshSite:
 
     def gather_facts(self) -> ObservedState:
         """Ask the machines and the members for their present state. The first call logs in."""
-        cluster, machines = self._cluster, [each for each in self._remotes if each.id not in self._unreachable]
+        cluster = self._cluster
+        machines = [each for each in self._remotes if each.id not in self._unreachable]
         if self._latest is None:  # one at a time, since ssh and sudo may ask questions
             states = [*map(self._state_of, machines)]
             self._open_tunnels()
@@ -154,7 +160,9 @@ class SshSite:
         return self._tunnels is not None and self._tunnels.is_used
 
     def _state_of(self, machine: Machine) -> MachineState | None:
-        is_removed, files, options = machine in self._cluster.removed, self._files[machine], self._options
+        is_removed = machine in self._cluster.removed
+        files = self._files[machine]
+        options = self._options
         verb = "report" if is_removed or (self._has_taken_step and machine not in self._broken) else "check"
         try:
             if options.package and not is_removed and machine not in self._targets:
@@ -198,7 +206,8 @@ class SshSite:
 
         This reads the revocation lists, since an interrupted revocation may have changed only the description.
         """
-        cluster, holders = self._cluster, set[str]()
+        cluster = self._cluster
+        holders = set[str]()
         for machine in cluster.members:
             paths = (self._directory / machine.name / name for name in REVOCATION_LISTS.values())
             listed = {entry.serial_number for path in paths for each in read_revocation_lists(path) for entry in each}
@@ -231,7 +240,8 @@ class SshSite:
             ) from None
 
     def _take(self, step: Step) -> None:
-        action, machine = step.action, step.machine
+        action = step.action
+        machine = step.machine
         if action in (Action.ADD, Action.AWAIT_VOTE, Action.REMOVE):
             with Client(profile=self._admin, timeout=self._options.timeout_s) as client:
                 if action is Action.ADD:
@@ -243,17 +253,21 @@ class SshSite:
         elif action is Action.REVOKE:
             self._revoke(machine)
         else:
-            files, words, package = self._public_files(machine), [], self._options.package
+            files = self._public_files(machine)
+            words = []
+            package = self._options.package
             verb = "install_outdated" if step.leaves_outdated_node else action.name.lower()
             if action in INSTALLING:
-                files, words = self._files[machine], ["--force"] * self._options.overwrites
+                files = self._files[machine]
+                words = ["--force"] * self._options.overwrites
                 if action is Action.INSTALL_PARTLY:
                     files = {**files, **self._installed_settings[machine]}
             elif step.resumes_upgrade:
                 words = ["--resumed"]
             elif action is Action.PREPARE and package and (python := self._targets[machine].python):
                 wheels = {f"wheels/{each.file_name}": each.content for each in package.for_python(python).wheels}
-                files, words = {**files, **wheels}, [python.path, *["--no-index"] * package.is_complete]
+                files = {**files, **wheels}
+                words = [python.path, *["--no-index"] * package.is_complete]
             for line in dict.fromkeys(self._run(machine, verb, files, *words).splitlines()):
                 if action not in INSTALLING or "warning" in line:
                     self._say(f"    {line}")
@@ -263,19 +277,23 @@ class SshSite:
 
         The timeout is not an error here: the next plan reports what could not be done.
         """
-        least, deadline = math.inf, math.inf
+        least = math.inf
+        deadline = math.inf
         while self.time() < deadline:
             if any(each.id == machine.id and not (each.is_learner or each.is_wiped) for each in client.members()):
                 return
             rows = client.status()
             lag = max(row.commit_index for row in rows) - sum(row.applied_index for row in rows if row.id == machine.id)
             if lag < least:
-                least, deadline = lag, self.time() + self._options.timeout_s
+                least = lag
+                deadline = self.time() + self._options.timeout_s
             self.sleep(0.5)
 
     def _revoke(self, machine: Machine) -> None:
-        before, timeout_s = with_inventory(self._admin, self._cluster), self._options.timeout_s
-        members, deadline = Members(self._admin, before, timeout_s), self.time() + timeout_s
+        before = with_inventory(self._admin, self._cluster)
+        timeout_s = self._options.timeout_s
+        members = Members(self._admin, before, timeout_s)
+        deadline = self.time() + timeout_s
         while why := members.why_not_gone([machine])[machine]:
             # STILL_A_MEMBER is retried, since the removal may not be committed yet.
             if why != STILL_A_MEMBER or self.time() >= deadline:
@@ -311,7 +329,9 @@ class SshSite:
         return {name: each for name, each in self._files[machine].items() if name.endswith((".pem", "node.env"))}
 
     def _run(self, machine: Machine, verb: str, files: Files, *words: str) -> str:
-        remote, options, form = self._remotes[machine], self._options, self._cluster.form
+        remote = self._remotes[machine]
+        options = self._options
+        form = self._cluster.form
         if self._has_begun and not remote.is_locked:
             raise SshFailed("the ssh session that held its lock was lost")
         wanted = self._targets[machine].name if machine in self._targets else ""

@@ -69,8 +69,11 @@ class RootShell:
 
     def __init__(self, host: str | None, connections: Connections, passwords: SudoPasswords) -> None:
         """`host` is None for this computer."""
-        self._host, self._connections, self._passwords = host, connections, passwords
-        self._password, self._has_logged_in = "", False
+        self._host = host
+        self._connections = connections
+        self._passwords = passwords
+        self._password = ""
+        self._has_logged_in = False
         self.connection: Connection | None = None
 
     def start(self, code: str, *arguments: str) -> subprocess.Popen[bytes]:
@@ -127,7 +130,9 @@ class RootShell:
         assert process.stdin is not None
         assert process.stdout is not None
         assert process.stderr is not None
-        output, errors, prompts = bytearray(), bytearray(), 0
+        output = bytearray()
+        errors = bytearray()
+        prompts = 0
         with selectors.DefaultSelector() as selector:
             selector.register(process.stdout, selectors.EVENT_READ, output)
             selector.register(process.stderr, selectors.EVENT_READ, errors)

@@ -161,7 +161,8 @@ def _open_tunnel(connection: Connection, place: Place, seconds: float) -> socket
 
     Raises PermissionError if the server forbids forwarding, and another OSError if it cannot connect.
     """
-    earlier, is_open = len(connection.log()), Future[bool]()
+    earlier = len(connection.log())
+    is_open = Future[bool]()
     near, far = _tcp_pair()
     with far, ExitStack() as on_failure:
         on_failure.enter_context(near)
