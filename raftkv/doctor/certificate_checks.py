@@ -63,10 +63,8 @@ def _check_recent_clients(view: ExaminedCluster) -> Iterator[Finding]:
     first = [_days_left(member, end) for member in view.responding if (end := member.metric(_OF_CLIENTS))]
     if not first or (days := min(first)) >= WARNING_DAYS:
         return
-    problem, advice = (
-        f"a client's certificate {_expires(days)}",
-        "Run DOCTOR as an administrator to see which client uses it.",
-    )
+    problem = f"a client's certificate {_expires(days)}"
+    advice = "Run DOCTOR as an administrator to see which client uses it."
     if any(member.reply.certificates.clients for member in view.responding):
         if not (near := _expiring_clients(view)):
             return  # another member has seen the renewed certificate
@@ -98,7 +96,8 @@ def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
     files = [profile / PROFILE_CERT for profile in other_profiles(view)]
     if view.client is not None and not any(member.reply.certificates.clients for member in view.responding):
         files += filter(None, [cluster_of(view.client).access.arguments.get("cert")])
-    soon, ending = time.time() + WARNING_DAYS * _DAY_S, []
+    soon = time.time() + WARNING_DAYS * _DAY_S
+    ending = []
     for file in files:
         try:
             if min((each.not_after for each in parse_pem(file.read_bytes())), default=0) < soon:
@@ -123,7 +122,8 @@ def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Fin
         report = member.reply.certificates
         side = report.for_clients if setting == "TLS_CRL" else report.for_members
         if revoked and not member.reply.HasField("certificates"):
-            problem, advice = f"is too old to tell whether it uses {file.name}", "Upgrade it."
+            problem = f"is too old to tell whether it uses {file.name}"
+            advice = "Upgrade it."
         elif side.chain and not side.crl_file:
             problem = f"was started without {setting}, so it ignores the revocations in {file.name}"
             advice = "Install its folder (raftkv apply DIR), and restart it once."

@@ -74,7 +74,8 @@ def describe_denials(rows: Iterable[ClientRow]) -> list[str]:
     denied = sorted((row for row in rows if row.denied), key=lambda row: row.denied_age)
     lines = []
     for program, group in _by_program(denied).items():
-        last, total = group[0], sum(row.denied for row in group)
+        last = group[0]
+        total = sum(row.denied for row in group)
         who = describe_client(last.address, last.host, last.pid, last.program, last.library)
         count = "1 operation" if total == 1 else f"{total} operations"
         user = f" as user {program.user!r}" if program.user else ""

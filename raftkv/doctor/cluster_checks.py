@@ -72,11 +72,13 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     # That leader has a majority, and only it knows which members are down.
     if view.hidden_leader is not None:
         return
-    voters, running = view.voters, [*view.out_of_reach, *full]
+    voters = view.voters
+    running = [*view.out_of_reach, *full]
     down = [member for member in view.silent if member not in running]
     silent = [member for member in down if member.id in voters]
     wiped = view.wiped
-    needed, working = len(voters) // 2 + 1, len(voters) - len(silent) - len(wiped)
+    needed = len(voters) // 2 + 1
+    working = len(voters) - len(silent) - len(wiped)
     if working < needed and view.leader is None:
         reasons = [f"{_names(silent)} {'does' if len(silent) == 1 else 'do'} not respond"] if silent else []
         reasons += [f"{member.name} has lost its vote" for member in wiped]
@@ -110,7 +112,8 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
     """Members that run, but that this program can't reach at their addresses."""
-    hidden, relayed = view.out_of_reach, [member for member in view.responding if member.relayed_by]
+    hidden = view.out_of_reach
+    relayed = [member for member in view.responding if member.relayed_by]
     if hidden and all(member.failure.kind in AT_LIMIT for member in view.silent):
         return
     fix = next((sentence(member.failure.advice) for member in hidden if member.failure.advice), "")

@@ -54,7 +54,8 @@ class Findings:
         return {"summary": report.summary, "findings": [asdict(finding) for finding in report.findings]}
 
     def _examine(self, id: int, address: str) -> ExaminedMember:
-        member, ours = examine(id, address, self._status), self._cluster_id()
+        member = examine(id, address, self._status)
+        ours = self._cluster_id()
         is_foreign = ours and member.reply.cluster_id not in (b"", ours)
         return ExaminedMember(id, address, failure=OTHER_CLUSTER) if is_foreign else member
 

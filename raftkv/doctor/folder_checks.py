@@ -22,7 +22,8 @@ def check_folder(view: ExaminedCluster) -> Iterator[Finding]:
         return
     try:
         description = json.loads((admin / DESCRIPTION).read_bytes())
-        recorded, running = description["cluster_id"], view.leader.reply.cluster_id.hex()
+        recorded = description["cluster_id"]
+        running = view.leader.reply.cluster_id.hex()
         if recorded and recorded != running:
             problem = f"the members run cluster {running[:8]}, but the folder records cluster {recorded[:8]}"
             yield Finding.of("folder", problem, "After a recovery, run `raftkv init`, which records the new id.")
@@ -54,8 +55,10 @@ def differences(description: Mapping[str, Any], members: Mapping[int, str]) -> I
     valid = {each["holder"] for each in description.get("issued", ()) if not each["revoked_at"]}
     has_pods = description["form"] == KUBERNETES
     for id in sorted({*machines, *removed, *members}):
-        machine, address = machines.get(id) or removed.get(id) or {}, members.get(id)
-        name, expected = machine.get("name"), machine.get("peer_address", "")
+        machine = machines.get(id) or removed.get(id) or {}
+        address = members.get(id)
+        name = machine.get("name")
+        expected = machine.get("peer_address", "")
         if not machine:
             problem = f"member {id} is not in the folder, so its certificates are not renewed"
             fix = f"Use the latest copy of the folder, or run `MEMBER REMOVE {id}`."

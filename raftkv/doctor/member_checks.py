@@ -112,7 +112,8 @@ def check_history(view: ExaminedCluster) -> Iterator[Finding]:
     """
     leader = view.leader
     if leader is not None and leader.metric("raftkv_history_cut_short"):
-        seconds, size = leader.metric("raftkv_history_seconds"), leader.metric("raftkv_history_bytes")
+        seconds = leader.metric("raftkv_history_seconds")
+        size = leader.metric("raftkv_history_bytes")
         fix = "Raise MAX_HISTORY_BYTES, and MAX_HISTORY_REVISIONS if it is set, on all members if they have the memory."
         if shortage := leader.shortage("raftkv_history_limited_by"):
             advice = shortage_fix(shortage, "MAX_HISTORY_BYTES", leader.derives("MAX_HISTORY_BYTES"))
@@ -133,7 +134,8 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
     """
     for member in view.responding:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
-        free, needed = member.metric("raftkv_disk_free_bytes", math.inf), _GIB + 3 * size
+        free = member.metric("raftkv_disk_free_bytes", math.inf)
+        needed = _GIB + 3 * size
         if member.derives("MAX_STATE_BYTES") and member.derives("MAX_HISTORY_BYTES"):
             needed = min(
                 needed, max(member.metric("raftkv_disk_size_bytes") / 8, member.metric("raftkv_snapshot_size_bytes"))

@@ -97,7 +97,8 @@ def _check_tls(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _check_nodes(view: ExaminedCluster) -> Iterator[Finding]:
-    nodes, hidden = _deployments(view), view.out_of_reach
+    nodes = _deployments(view)
+    hidden = view.out_of_reach
     yield from _about(
         [m for m in view.members if not m.reply.examination.HasField("deployment") and m not in hidden],
         Finding.of(
@@ -149,7 +150,8 @@ def _is_ephemeral(address: str) -> bool:
 def _check_machines(view: ExaminedCluster) -> Iterator[Finding]:
     addresses = {m.id: found.member_address for m, found in _deployments(view) if m.id in view.voters}
     hosts = {id: canonical(address).rpartition(":")[0] for id, address in addresses.items()}
-    counts, is_trial = Counter(hosts.values()), all(map(is_loopback, addresses.values()))
+    counts = Counter(hosts.values())
+    is_trial = all(map(is_loopback, addresses.values()))
     yield from _about(
         [m for m in view.members if m.id in hosts and counts[hosts[m.id]] > 1],
         Finding.of(
@@ -207,7 +209,8 @@ def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding
 
 def _check_rights(client: Client, users: dict[str, list[str]], leader: ExaminedMember) -> Iterator[Finding]:
     store_bytes = leader.reply.quota_bytes
-    roles, quotas = client.users.roles() if users else {}, client.quotas()
+    roles = client.users.roles() if users else {}
+    quotas = client.quotas()
     rights = {user: [each for role in own for each in roles.get(role, ())] for user, own in users.items()}
     broad = {user for user, own in users.items() if "root" in own}
     broad |= {user for user, own in rights.items() if any(r.key <= b"\0" and r.end == NO_END for r in own)}

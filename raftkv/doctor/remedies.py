@@ -44,7 +44,8 @@ def with_command(advice: str, client: Client | None, command: str, *names: bytes
 
 
 def _connection_arguments(client: Client) -> list[str]:
-    access, settings = cluster_of(client).access, settings_of(client)
+    access = cluster_of(client).access
+    settings = settings_of(client)
     given = access.arguments
     scheme = "https://" if given.get("tls") else ""
     words = [] if access.profile else [scheme + address for address in settings.addresses]

@@ -72,7 +72,8 @@ def check_capacities(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _check_lowered_limit(view: ExaminedCluster, leader: ExaminedMember) -> Iterator[Finding]:
-    shortage, limit = leader.shortage("raftkv_state_limited_by"), leader.reply.quota_bytes
+    shortage = leader.shortage("raftkv_state_limited_by")
+    limit = leader.reply.quota_bytes
     if shortage and limit < leader.setting("MAX_STATE_BYTES"):
         sizes = [
             each.reply.examination.deployment.memory_bytes
@@ -91,7 +92,8 @@ def _check_memory(member: ExaminedMember) -> Iterator[Finding]:
     """Report a member whose memory is too small for a full store, by the formula in docs/operating/sizing.md."""
     from raftkv.config.memory import memory_needed  # imported here, as in `_check_set_limits`
 
-    history, unsent = member.setting("MAX_HISTORY_BYTES"), member.setting("MAX_UNSENT_BYTES")
+    history = member.setting("MAX_HISTORY_BYTES")
+    unsent = member.setting("MAX_UNSENT_BYTES")
     needed = memory_needed(member.reply.quota_bytes, history, unsent)
     if 0 < (memory := member.reply.examination.deployment.memory_bytes) < _USABLE_MEMORY * needed:
         problem = f"{member.name} has {show_bytes(memory)} of memory, but a full store needs {show_bytes(needed)}"

@@ -28,7 +28,8 @@ def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
     newest = view.newest.reply
     if newest.quota_bytes and newest.state_bytes > _FULL * newest.quota_bytes:
         part = newest.state_bytes / newest.quota_bytes
-        limit, fix = "their limit", "raise MAX_STATE_BYTES on all members if they have the memory"
+        limit = "their limit"
+        fix = "raise MAX_STATE_BYTES on all members if they have the memory"
         is_derived = view.newest.derives("MAX_STATE_BYTES")
         if shortage := view.newest.shortage("raftkv_state_limited_by"):
             limit = f"the {show_bytes(newest.quota_bytes)} that fit {describe_shortage(shortage)}"

@@ -52,7 +52,8 @@ class _Histogram:
         limit = min((le for le in self._buckets if le >= self.usual_limit + allowance), default=0.0)
         if self.count < _FEW_DURATIONS or not (limit and self.usual_limit):
             return ""
-        share, allowed = 1 - self._buckets[limit] / self.count, 0.01 if self.count >= _MIN_DURATIONS else 0.5
+        share = 1 - self._buckets[limit] / self.count
+        allowed = 0.01 if self.count >= _MIN_DURATIONS else 0.5
         return f"more than {1000 * limit:g} ms for {100 * share:.0f}%" if round(share, 6) > allowed else ""
 
 
@@ -94,7 +95,8 @@ def _is_starved(view: ExaminedCluster, member: ExaminedMember) -> bool:
     """
     if not (stall := _stall_of(member)):
         return False
-    delays, syncs = _Histogram(member, _DELAYS), _Histogram(member, _SYNCS)
+    delays = _Histogram(member, _DELAYS)
+    syncs = _Histogram(member, _SYNCS)
     peers = view.responding if member is view.leader else [member]
     pairs = [(syncs.slow_part(), syncs.slow_part(stall)), *(_heartbeats(view, peer) for peer in peers)]
     is_frequent = delays.count >= _MIN_DURATIONS and delays.quantile(0.9) > 2 * _STARVED_S
@@ -147,7 +149,8 @@ def check_lease(view: ExaminedCluster) -> Iterator[Finding]:
     if leader is None or leader.settings.get("LEASES") == "off":
         return
     trips = sorted(0.0 if id == leader.id else round_trip(leader, id) or math.inf for id in view.voters)
-    trip, lease = trips[len(trips) // 2] if trips else 0.0, leader.setting("LEASE_DURATION")
+    trip = trips[len(trips) // 2] if trips else 0.0
+    lease = leader.setting("LEASE_DURATION")
     needed = trip + leader.setting("HEARTBEAT_INTERVAL")
     if _DISTANT_S <= trip < math.inf and lease < needed:
         yield Finding.of(

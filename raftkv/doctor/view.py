@@ -149,7 +149,8 @@ class ExaminedCluster:
     @property
     def out_of_reach(self) -> list[ExaminedMember]:
         """The members that do not respond to this program, although another member is in contact with them."""
-        seen, leader = set(witnesses([member.reply for member in self.responding])), self.leader
+        seen = set(witnesses([member.reply for member in self.responding]))
+        leader = self.leader
         if leader is not None and not leader.reply.HasField("reachability"):
             seen |= {m.id for m in self.silent if leader.metric("raftkv_peer_reachable", peer=m.id)}
         return [member for member in self.silent if member.id in seen]
