@@ -173,7 +173,8 @@ class Cluster:
 
     def _finish(self, before: State, commit_rule: str | None = None) -> None:
         id = before.id
-        node, effects = self.states[id], self.effects(id)
+        node = self.states[id]
+        effects = self.effects(id)
         for peer, sent in effects.sent:
             self._post("request_vote" if isinstance(sent, RequestVote) else "append_entries", peer, id, sent, None)
         for read, _ in effects.answered:
@@ -181,7 +182,8 @@ class Cluster:
                 raise Violation("Python", f"self.answer takes what on_read has got, not {read!r}.")
             self.reads[id].discard(read)
         if before.role != node.role == LEADER:
-            self.writes[id], self.reads[id] = [], set()
+            self.writes[id] = []
+            self.reads[id] = set()
         self.promises.check_step(before, node, effects, commit_rule)
 
     def _post(self, kind: str, recipient: int, sender: int, request: Request, reply: Reply | None) -> None:

@@ -53,7 +53,9 @@ def judge(program: Program, last_stage: int = READS, seed: int = 0) -> tuple[Fin
     """Run the stages in order. Returns the shortest finding of the first stage that fails, or None, and the hints."""
     hints: dict[str, str] = {}
     for stage in range(1, last_stage + 1):
-        findings, work, source = [], 0, random.Random(seed * 10 + stage)
+        findings = []
+        work = 0
+        source = random.Random(seed * 10 + stage)
         for scenario, size in schedule(stage):
             cluster = Cluster(program, stage, size)
             if finding := play(cluster, Scenarios(cluster, source).steps(scenario)):
@@ -83,7 +85,8 @@ def _shrink(program: Program, best: Finding) -> Finding:
             return False
         cluster = Cluster(program, run.stage, run.size)
         finding = play(cluster, run.steps)
-        best, work = finding or best, work + cluster.work
+        best = finding or best
+        work = work + cluster.work
         return finding is not None
 
     while True:

@@ -107,7 +107,8 @@ def _check(program: str, options: argparse.Namespace) -> int:
                 raise WrongUsage(f"the story would overwrite your solution {output}; choose another name")
             if (old := read_text(output)) and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
                 raise WrongUsage(f"{output} exists, and is no story of the lab; choose another name")
-    replay, seed = options.replay and _read_story(options.replay), options.seed or 0
+    replay = options.replay and _read_story(options.replay)
+    seed = options.seed or 0
     # Keep the solution's output, such as that of pprint, out of the JSON.
     with redirect_stdout(sys.stderr if options.json else sys.stdout):
         verdict = check(source, options.stage or READS, replay, seed=seed)

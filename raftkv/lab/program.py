@@ -148,7 +148,8 @@ class Program:
 
     def call(self, node: Server, name: str, *arguments: object) -> tuple[Any, Effects]:
         """Call a handler, and return its result and its effects. Raises SolutionError."""
-        effects, handler = node._lab_effects, None
+        effects = node._lab_effects
+        handler = None
         effects.clear()
         self.iterations = 0
         try:

@@ -100,7 +100,8 @@ class _HealedCluster:
             heartbeats -= 1 if self._lead("heartbeat_timeout") else 20
 
     def _stall(self) -> Violation | None:
-        leader, properties = self._leader, self._cluster.properties
+        leader = self._leader
+        properties = self._cluster.properties
         start = "Nothing fails any more, but"
         for command in self._cluster.writes[leader]:
             if not 0 < properties.writes[command] <= properties.applied[leader]:
@@ -116,7 +117,8 @@ class _HealedCluster:
 
     def _idle(self) -> None:
         """Let an election timeout pass. A timer that was not reset meanwhile runs out."""
-        self._reached, self._have_reset = set(), {self._leader}
+        self._reached = set()
+        self._have_reset = {self._leader}
         for _ in range(_HEARTBEATS_PER_ELECTION_TIMEOUT):
             self._lead("heartbeat_timeout")
             if len(self._have_reset) == len(self._ids):

@@ -48,7 +48,8 @@ class Promises:
         self.hints[text] = rule
 
     def check_restart(self, node: State) -> None:
-        id, rule = node.id, "Persistent state"
+        id = node.id
+        rule = "Persistent state"
         for voter, term in self._votes:
             if voter == id and (term > node.term or (term == node.term and node.vote is None)):
                 raise Violation(rule, f"S{id} has forgotten its vote in term {term}.")
@@ -119,7 +120,9 @@ class Promises:
             self._check_sent(before, node, sent)
 
     def _check_elected(self, before: State, node: State) -> None:
-        id, term, size = node.id, node.term, len(self._states)
+        id = node.id
+        term = node.term
+        size = len(self._states)
         if before.role == LEADER:
             raise Violation("All servers 2", f"S{id} adopts term {term}, but goes on leading.")
         self._properties.check_new_leader(node)
@@ -166,7 +169,8 @@ class Promises:
             raise Violation("Stale read", f"S{node.id} answers read {read}, but {text}")
 
     def _check_sent(self, before: State, node: State, request: Request) -> None:
-        id, term = node.id, request.term
+        id = node.id
+        term = request.term
         self._reads_at_last_message[id] = len(self._properties.reads)
         if term > node.term:
             raise Violation("Terms", f"S{id} is in term {node.term}, but its request says {term}.")
@@ -189,8 +193,10 @@ class Promises:
     def _check_vote(
         self, before: State, node: State, peer: int, request: RequestVote, reply: VoteReply, effects: Effects
     ) -> None:
-        id, term = node.id, request.term
-        vote, winner = self._votes.get((id, term)), self._properties.leaders.get(term)
+        id = node.id
+        term = request.term
+        vote = self._votes.get((id, term))
+        winner = self._properties.leaders.get(term)
         is_behind = (request.last_log_term, request.last_log_index) < before.last
         if not reply.granted:
             if term > before.term and not is_behind:
@@ -215,7 +221,8 @@ class Promises:
     def _check_append(
         self, before: State, node: State, request: AppendEntries, reply: AppendReply, effects: Effects
     ) -> None:
-        id, (term, prev, prev_term, entries, _, _) = node.id, request
+        id = node.id
+        term, prev, prev_term, entries, _, _ = request
         if term < before.term:
             if node.log is not before.log:
                 raise Violation(

@@ -89,7 +89,8 @@ class Properties:
         if not has_only_grown and node.role == before.role == LEADER:
             raise Violation("Leader Append-Only", f"S{node.id} leads, and has changed entries of its log.")
         for index in range(len(before.log) if has_only_grown else 1, len(log)):
-            pair, term = log[index - 1 : index + 1], log[index].term
+            pair = log[index - 1 : index + 1]
+            term = log[index].term
             if (index, term) not in self._entries and (term != node.term or self.leaders.get(term) != node.id):
                 text = f"S{node.id} has an entry of term {term} at index {index}, where no leader of that term put one."
                 raise Violation("Log Matching", text)
@@ -102,14 +103,16 @@ class Properties:
         self.check_commit_is_final("Leader Completeness")
 
     def check_commit(self, node: State, rule: str) -> None:
-        known, applied = len(self._committed), self.applied[node.id]
+        known = len(self._committed)
+        applied = self.applied[node.id]
         self.applied[node.id] = max(applied, node.commit)
         self._check_applied(node, applied + 1)
         if len(self._committed) > known:
             self.check_commit_is_final(rule)
 
     def _check_applied(self, node: State, first: int) -> None:
-        id, applied = node.id, self.applied[node.id]
+        id = node.id
+        applied = self.applied[node.id]
         if applied >= len(node.log):
             raise Violation("State Machine Safety", f"S{id} has committed entry {applied}, which is not in its log.")
         for index, entry in enumerate(node.log[first : applied + 1], first):

@@ -60,7 +60,9 @@ def _traffic(message: Message) -> list[object]:
 
 
 def _record(node: State, state: str = "up") -> dict[str, Any]:
-    log, last, commit = node.log, len(node.log) - 1, node.commit
+    log = node.log
+    last = len(node.log) - 1
+    commit = node.commit
     terms = [(log[index].term, index) for index in range(1, last + 1) if log[index].term != log[index - 1].term]
     vote = node.vote if isinstance(node.vote, int) else 0
     member = {

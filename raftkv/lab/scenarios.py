@@ -130,7 +130,9 @@ class Scenarios:
         If the rival has reached nobody, this is figure 8. Otherwise S1's log is no longer the one that it had sent.
         """
         ids = self._cluster.ids
-        minority, majority, rival = ids[: (len(ids) - 1) // 2], ids[(len(ids) - 1) // 2 :], ids[-1]
+        minority = ids[: (len(ids) - 1) // 2]
+        majority = ids[(len(ids) - 1) // 2 :]
+        rival = ids[-1]
         yield from self._elect(1, ids)
         if self._draw() < 0.3:
             yield from self._clients(1, self._pick((1, 2)))
@@ -154,7 +156,8 @@ class Scenarios:
 
         Old and new leaders get reads.
         """
-        cluster, ids = self._cluster, self._cluster.ids
+        cluster = self._cluster
+        ids = self._cluster.ids
         for id in (1, 2, self._pick((1, 1, 3))):
             absent = self._pick([0, 0, *cluster.leaders()])
             others = [each for each in ids if each != absent]
@@ -211,7 +214,8 @@ class Scenarios:
 
     def reads_across_terms(self) -> Steps:
         """S1 gets reads while S2 has replaced it. It leads again before it knows what S2 has committed."""
-        cluster, ids = self._cluster, self._cluster.ids
+        cluster = self._cluster
+        ids = self._cluster.ids
         yield from self._elect(1, ids)
         yield from self._clients(1, self._pick((0, 1)))
         yield from self._replicate(1, ids, rounds=3)
@@ -312,11 +316,18 @@ class Scenarios:
 
         Each call draws its own fault rates.
         """
-        cluster, pick, draw = self._cluster, self._pick, self._draw
-        losses, repeats, cuts, delays = pick((0, 0.2, 0.4)), pick((0, 0.05, 0.2)), pick((0, 0.4)), pick((0, 0.05, 0.25))
+        cluster = self._cluster
+        pick = self._pick
+        draw = self._draw
+        losses = pick((0, 0.2, 0.4))
+        repeats = pick((0, 0.05, 0.2))
+        cuts = pick((0, 0.4))
+        delays = pick((0, 0.05, 0.25))
         events = ["heartbeat_timeout"] * 2 + ["write"] * pick((1, 3)) * (cluster.stage >= LOG)
         events += ["read"] * 3 * (cluster.stage >= READS)
-        in_flight, known, isolated = cluster.sent[-4:], len(cluster.sent), 0
+        in_flight = cluster.sent[-4:]
+        known = len(cluster.sent)
+        isolated = 0
         for _ in range(length):
             in_flight += cluster.sent[known:]
             known = len(cluster.sent)

@@ -88,11 +88,13 @@ class Story(Cluster):
         self._first_attributes = {id: self._attributes(id) for id in self.ids}
 
     def take(self, step: Step) -> None:
-        text, known = self._cause(step), len(self.sent)
+        text = self._cause(step)
+        known = len(self.sent)
         message = self.message(step) if step.peer else None
         printed = self.program.printed = []
         self.promises.hints.clear()
-        state_before, attributes_before = self.states.get(step.node), self._attributes(step.node)
+        state_before = self.states.get(step.node)
+        attributes_before = self._attributes(step.node)
         try:
             super().take(step)
             if message and not message.reply and not any(each.reply for each in self.sent[known:]):
@@ -110,7 +112,8 @@ class Story(Cluster):
                 if message and message.reply and message.request.term < state.term and state.role != FOLLOWER:
                     self._hint_at_old_reply(message, (state, attributes) != (state_before, attributes_before))
             hints = {hint: (rule, step.node) for hint, rule in self.promises.hints.items()}
-            sent, states = self.sent[known:], dict(self.states)
+            sent = self.sent[known:]
+            states = dict(self.states)
             self._scenes.append(Scene(step, text, printed[:_MAX_PRINTED], states, message, sent, hints, attributes))
 
     def _attributes(self, id: int) -> dict[str, str]:
@@ -163,7 +166,8 @@ class Story(Cluster):
         return {at: scenes[at] for at in sorted(told)}
 
     def paragraphs(self, violation: Violation | None) -> Iterator[Paragraph]:
-        scenes, shown = self.scenes(violation), dict(self._first_attributes)
+        scenes = self.scenes(violation)
+        shown = dict(self._first_attributes)
         shows_losses = violation is not None and violation.rule.startswith("Progress")
         for at, scene in scenes.items():
             shows_losses &= scene.step.kind != "heal"
@@ -250,7 +254,8 @@ def _with_short_elections(scenes: list[Scene]) -> Iterator[Scene]:
 
 def _plain_votes(timeout: Scene, later: list[Scene]) -> list[Scene]:
     """Return the scenes up to the candidate's victory if they only request and deliver its votes; otherwise none."""
-    id, granted = timeout.step.node, set()
+    id = timeout.step.node
+    granted = set()
     for count, (step, _, printed, states, *_) in enumerate(later, 1):
         if printed or step.age:
             break
