@@ -1,7 +1,7 @@
-"""Encodes and decodes AppendEntries, which each write needs at the leader and at a follower.
+"""Encodes and decodes AppendEntries, which the leader and a follower do for each write.
 
-The compiled form uses protocol/protobuf.py. In plain Python, protobuf's library is faster, except for large entries,
-which it copies three times more.
+The compiled form uses protocol/protobuf.py. In plain Python, protobuf's library is faster, except for large entries, of
+which it makes three more copies.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class KnownLeader:
 
 
 def encode_request(request: AppendEntries, identity: bytes) -> bytes:
-    """`identity` is the encoded field of that name."""
+    """Encode an AppendEntries request. `identity` is the request's field `identity`, already encoded."""
     entries: list[protobuf.LogEntry] = []
     for entry in request.entries:
         if entry.kind is _TEXT:
@@ -78,8 +78,8 @@ def encode_request(request: AppendEntries, identity: bytes) -> bytes:
 
 
 def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> AppendEntries | None:
-    """Decode a request of this leader. Returns None for all others, for malformed data, and perhaps for an unusual
-    form. The caller still has to call `check_append_entries`."""
+    """Decode a request of this leader. Returns None for another sender's request, for malformed data, and possibly for
+    a valid but unusual encoding. The caller still has to call `check_append_entries`."""
     end = len(data) - len(leader.identity)
     if end < 0 or data[end:] != leader.identity:
         return None
@@ -123,8 +123,8 @@ def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> Appe
 def append_request_from_wire(
     request: wire.AppendEntriesRequest, me: int, call: int, incarnation: bytes, joined: int
 ) -> AppendEntries:
-    """`incarnation` and `joined` are from the sender's identity. The caller still has to call
-    `check_append_entries`."""
+    """Convert a request from protobuf. `incarnation` and `joined` are from the sender's identity. The caller still has
+    to call `check_append_entries`."""
     prev = LogPosition(request.prev_log_term, request.prev_log_index)
     return AppendEntries(
         sender=request.leader_id,

@@ -33,11 +33,14 @@ log = logging.getLogger("raftkv")
 _REFUSAL_INTERVAL_S: Final = 60.0
 """The time before the same refusal of the same peer is logged again."""
 _CALLER: Final = -(1 << 30)
-"""In place of the id of the member at `ClusterIdentity._caller`."""
+"""The placeholder id of the member at `ClusterIdentity._caller`, whose real id is not in the membership."""
 
 
 class ClusterIdentity:
-    """Only the thread that holds the replica's lock may call `update` and `accepts`. Any thread may call the rest."""
+    """Tracks which cluster a running member belongs to, and whether it may vote or found a cluster.
+
+    Only the thread that holds the replica's lock may call `update` and `accepts`. Any thread may call the rest.
+    """
 
     def __init__(
         self,
@@ -56,16 +59,17 @@ class ClusterIdentity:
         self._empty = EmptyMember(storage.identity, state, listen_s, needs_init)
         self._needs_init = needs_init
         self._caller = ""
-        """With FOUNDING = init: the address of a member that is no founder, and has called this empty one. After its
-        recovery, no founder knows of the cluster."""
+        """With FOUNDING = init: the address of a member that is no founder, and has contacted this empty member. If the
+        cluster was recovered from that member, no founder knows of it, so the member has to be polled too."""
         self.awaits_init = False
-        """With FOUNDING = init: the member has no data, and knows of no cluster."""
+        """With FOUNDING = init: whether the member has no data and knows of no cluster, and so waits for
+        `raftkv init`."""
         self.obstacle = ""
-        """`EmptyMember.obstacle`, likewise."""
+        """With FOUNDING = init: why the member could not found a cluster (`EmptyMember.obstacle`)."""
         self._succession = Succession(
             is_new_cluster(storage.identity, raft.configuration, raft.voted_for), ask_s, raft.now
         )
-        if not raft.log.last_index:  # only a leader can give it data
+        if not raft.log.last_index:  # an empty member gets data only from a leader, so it never has to give way
             self._succession.phase = Phase.ESTABLISHED
         self._now = raft.now
         self._news: deque[Callable[[], None]] = deque()
@@ -81,10 +85,10 @@ class ClusterIdentity:
         self._refusals: dict[int, tuple[str, float]] = {}
         """Peer -> the reason for a refusal that was logged last, and when. 0 stands for all ids that no member has."""
         self._former_peers = {-number: each for number, each in enumerate(storage.identity.former_peers, 1)}
-        """They are no members, so they have negative ids."""
+        """The addresses of the former peers. They are not members, so they get negative ids."""
         self.action = Action.SERVE
         self.warnings: set[str] = set()
-        """What this member has logged about its wait."""
+        """The warnings that this member has logged about why it waits for a cluster."""
         self._tell_algorithm()
 
     # ---- safe from any thread ----------------------------------------------------------------------------------------
@@ -96,12 +100,12 @@ class ClusterIdentity:
 
     @property
     def is_asking(self) -> bool:
-        """Whether the member's vote waits for its peers' responses."""
+        """Whether the member abstains from voting until its peers have reported their status."""
         return self._succession.phase is Phase.ASKING
 
     @property
     def needs_update(self) -> bool:
-        """Whether `update` should not wait for the replica's next round, which may be that of an election."""
+        """Whether to call `update` now. The replica's next round may come only with the next election."""
         return self.is_asking or (self._succession.phase is Phase.ELECTING and bool(self._news))
 
     def awaited_peers(self) -> set[int]:
@@ -111,15 +115,16 @@ class ClusterIdentity:
         return self.peers_to_ask() if self.action is Action.LISTEN else set()
 
     def peers_to_ask(self, refusing: Iterable[int] = ()) -> set[int]:
-        """The peers whose status is needed now; none in a healthy cluster. `refusing` have refused this member, or have
-        no connection with it."""
+        """The peers whose status is needed now; none in a healthy cluster. `refusing` are the peers that have refused
+        this member, or have no connection with it."""
         raft, configuration = self._raft, self._raft.configuration
         others = self._peers.membership.addresses.keys() - {raft.id}
         if raft.is_removal_committed and not raft.leader_id:
             return set()
         asked = {*self._suspects, *self._rivals, *refusing} if raft.leader_id else others
         if raft.leader_id == raft.id:
-            # A peer with the data of another cluster sends no requests if it has no vote there, or we are no member.
+            # Poll the peers that were never heard from. One may have the data of another cluster, and sends no requests
+            # if it has no vote there, or if this node is no member there.
             asked.update(peer for peer in others if configuration.incarnation_of(peer) == NO_INCARNATION)
         callers = {_CALLER} if self._caller and not raft.log.last_index else set()
         return (others & asked) | self._former_peers.keys() | callers
@@ -130,7 +135,8 @@ class ClusterIdentity:
         return self._former_peers.get(peer) or self._peers.membership.address_of(peer)
 
     def admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
-        """Call this before the request is queued for the replica."""
+        """Note what an accepted request shows about its sender's cluster. Call this before the request is queued for
+        the replica."""
         sender, cluster_id = sender_of(request), request.identity.cluster_id
         names_another_incarnation = False
         if isinstance(request, wire.RequestVoteRequest):
@@ -158,7 +164,11 @@ class ClusterIdentity:
             log.warning("refuses node %d at %s: %s", sender, where, why)
 
     def pinged(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
-        """A member that was added later may send nothing else, and this one has no address at which to ask it."""
+        """Note what a peer's ping shows about its cluster.
+
+        A member that was added later may send nothing but pings, and an empty founder has no address at which to poll
+        it.
+        """
         if self._needs_init and not self._raft.log.last_index and not self.address_of(request.candidate_id):
             self._note_caller(request.address)
         if self._raft.log.last_index:
@@ -172,7 +182,7 @@ class ClusterIdentity:
     def _note_caller(self, address: str) -> None:
         try:
             check_address(address)
-        except AddressError:  # only members with LISTEN name theirs
+        except AddressError:  # a ping does not always name its sender's address
             return
         self._caller = address
 
@@ -200,7 +210,8 @@ class ClusterIdentity:
             self._check_succession()
 
     def accepts(self, item: Input) -> bool:
-        """False for a request that was admitted just before this member adopted the id of another cluster."""
+        """Whether the algorithm may get this input. False for a request that was admitted just before this member
+        adopted the id of another cluster."""
         if not self._has_adopted_id or not isinstance(item, AppendEntries | SnapshotReceived):
             return True
         ours = self._peers.membership.cluster_id
@@ -218,7 +229,8 @@ class ClusterIdentity:
         if self._needs_init:
             self._follow_init(before)
         is_first_election = self.action is Action.FOUND and before is Action.LISTEN and not raft.current_term
-        # Founders finish listening at nearly the same moment. One that stood beside another would split the votes.
+        # Founders finish listening at nearly the same moment. Two that stood for election at once would split the
+        # votes.
         if is_first_election and not self._knows_candidate:
             raft.expect_no_leader(self._now)
 
@@ -255,7 +267,7 @@ class ClusterIdentity:
         try:
             check_place(stored, self._peers.membership, status)
         except Misplaced:
-            self._peers.change_identity(replace(stored, former_peers=(self._caller,)))  # for the next start
+            self._peers.change_identity(replace(stored, former_peers=(self._caller,)))  # the next start asks it
             raise
 
     def _take_status(self, peer: int, status: wire.StatusReply | None) -> None:
@@ -306,7 +318,8 @@ class ClusterIdentity:
         if status is None or not (text := describe_rival(self._peers.membership, has_leader, peer, address, status)):
             self._rivals.pop(peer, None)
             return
-        # A cluster that has not begun gives way by itself. If the operator overrules that, it is a successor.
+        # Record a rival only if both clusters have had a leader. One that has had none gives way by itself. If the
+        # operator overrules that, it is a successor.
         both_have_served = has_leader and has_begun(status)
         if (
             both_have_served

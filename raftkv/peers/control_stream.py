@@ -27,7 +27,10 @@ Open = Callable[[str, Callable[[bytes], None], Ended, float], TimedStream]
 
 
 class ControlStream:
-    """Safe from any thread, but only one at a time may call `ping` and `send`."""
+    """The stream to one peer for pings, votes and TimeoutNow.
+
+    Safe from any thread, but only one thread at a time may call `ping` and `send`.
+    """
 
     def __init__(
         self,
@@ -39,8 +42,8 @@ class ControlStream:
         connected: Callable[[], None],
         broken: Callable[[RpcError, bool], None],
     ) -> None:
-        """`connected` is called when a new connection has proved to work, and `broken` when such a one ends or TLS
-        refuses a new one: with its status, and whether that counts as a failed request."""
+        """`connected` is called when a new connection has proved to work. `broken` is called when a working connection
+        ends, or when TLS refuses a new one. It gets the status, and whether to count this as a failed request."""
         self._open = open_stream
         self._timeout = SilenceTimeout(timeout)
         self._estimate = estimate

@@ -55,7 +55,8 @@ def encoded_identity(identity: wire.Identity) -> bytes:
 
 
 def request_to_wire(request: Request, identity: wire.Identity, address: str = "", process: bytes = b"") -> WireRequest:
-    """`address` and `process`: `Membership.claimed_address` and `Membership.process` of the sender."""
+    """Convert a request to protobuf. `address` and `process` are the sender's `Membership.claimed_address` and
+    `Membership.process`."""
     if isinstance(request, AppendEntries):  # streams need only the bytes, and call `encode_request` themselves
         return wire.AppendEntriesRequest.FromString(encode_request(request, encoded_identity(identity)))
     if isinstance(request, TimeoutNow):
@@ -93,7 +94,7 @@ def request_from_wire(request: WireRequest, me: int, call: int) -> Request:
 
 
 def append_entries_from_wire(request: wire.AppendEntriesRequest, me: int, call: int) -> AppendEntries:
-    """Raises MalformedMessage."""
+    """Convert an AppendEntries request from protobuf, and check it. Raises MalformedMessage."""
     identity = request.identity
     return check_append_entries(append_request_from_wire(request, me, call, identity.incarnation, identity.joined))
 
@@ -170,8 +171,11 @@ def reply_to_wire(
     wall_clock_ms: int = 0,
     budget: bytes = b"",
 ) -> WireReply:
-    """`incarnation` is the random id of the replying member's data directory, and `joined` the index of the entry that
-    added the member. `budget` is the result of `encode_budget`."""
+    """Convert a reply to protobuf.
+
+    `incarnation` is the random id of the replying member's data directory, and `joined` the index of the entry that
+    added the member. `budget` is the result of `encode_budget`.
+    """
     if isinstance(reply, AppendEntriesReply):
         return wire.AppendEntriesReply(
             term=reply.term,
@@ -208,7 +212,7 @@ def reply_to_wire(
 
 
 def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
-    """Raises MalformedMessage."""
+    """Convert a peer's reply from protobuf. Raises MalformedMessage."""
     require_possible(reply.term)
     if isinstance(reply, wire.AppendEntriesReply):
         return AppendEntriesReply(

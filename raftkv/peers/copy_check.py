@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 from raftkv.peers.link import SilenceTimeout
 
 _VALID_S: Final = 30.0
-"""For how long a result holds. The address may pass to another process, for example when a host name changes."""
+"""For how long the result of a check stays valid. The address may pass to another process, for example when a host name
+changes."""
 _RENEW_AFTER_S: Final = 10.0
 
 Identify = Callable[[str, float, Callable[[bytes], None]], None]
@@ -24,7 +25,7 @@ Done = Callable[[str], None]
 
 
 class Claim(NamedTuple):
-    """A process says that it listens at a member's address."""
+    """A process's claim that it listens at a member's address."""
 
     member: int
     address: str
@@ -32,7 +33,7 @@ class Claim(NamedTuple):
 
 
 class CopyCheck:
-    """Safe from any thread. No method blocks."""
+    """Checks the claims of candidates, and caches the results. Safe from any thread. No method blocks."""
 
     def __init__(self, identify: Identify, timeout: float, clock: Callable[[], float]) -> None:
         self._identify = identify
@@ -50,7 +51,7 @@ class CopyCheck:
             self._call(claim, lambda refusal: None)
 
     def check(self, claim: Claim, done: Done) -> None:
-        """Call `done`, at once if the claim has been checked."""
+        """Check the claim, and pass the result to `done`. That happens at once if the claim was confirmed recently."""
         if self._holds(claim, _VALID_S):
             done("")
         else:

@@ -23,8 +23,8 @@ _MAX_REPLY_BYTES: Final = 1024
 
 
 def hash_request_from_wire(request: wire.CompareStateRequest, membership: Membership) -> HashRequest | None:
-    """None if the hashes of the sender and of this member must not be compared, or the sender takes this member for
-    another one."""
+    """Convert a request from protobuf. Returns None if the sender is of another cluster, uses another version of the
+    hash, or meant the request for another member."""
     identity = request.identity
     is_of_cluster = bool(membership.cluster_id) and identity.cluster_id == membership.cluster_id
     if not is_of_cluster or identity.recipient != membership.me or request.hash_version != HASH_VERSION:
@@ -43,7 +43,8 @@ class HashSender:
         """Peer -> whether the last call to it has ended."""
 
     def ask(self, membership: Membership, peer: int, request: HashRequest) -> None:
-        """Never blocks. A mere repetition is dropped while the peer has not responded."""
+        """Send a request to a peer, without blocking. While the peer's last call is pending, a request that neither
+        `invites` nor `stops` is dropped."""
         if peer in self._ended and not self._ended[peer].is_set() and not (request.invites or request.stops):
             return
         if not membership.address_of(peer):

@@ -11,7 +11,7 @@ from raftkv.raft.tracker.timeout import MARGIN, MAX_GROWTH
 _HALF_LIFE_S: Final = 5.0
 _ROUND_TRIPS: Final = 5
 _MEASURABLE_BYTES: Final = 1 << 15
-"""The time of a smaller request says nothing about the link's rate."""
+"""The smallest request that counts for the link's rate. The time of a smaller one says nothing about it."""
 _RATE_WINDOW_BYTES: Final = 8 << 20
 
 

@@ -66,8 +66,8 @@ class Membership:
     process: bytes = b""
     """Random for each start of the node. A copy of the data directory has the same incarnation, but another process."""
     claimed_address: str = ""
-    """The address at which this process has to respond before it gets a vote. Empty if the system has bound the process
-    to its member's address, so that no copy can run beside it."""
+    """The address at which this process has to respond before it gets a vote. Empty if the process is bound to its
+    member's own IP address: the operating system then lets no copy run beside it."""
     founders: Mapping[int, str] | None = None
     """The list of addresses with which the founding members were started; None: the same as `addresses`. Empty for a
     member that joined later."""
@@ -89,7 +89,7 @@ class Membership:
     ancestors: tuple[bytes, ...] = ()
     former_lists: tuple[bytes, ...] = ()
     replaces_original: bool = False
-    """All six as in the stored `Identity`."""
+    """This field and the five above are copies of those in the stored `Identity`."""
     reached_at: Mapping[int, str] = field(default_factory=dict)
     """Member that has moved -> the address at which it has responded last."""
     digest: bytes = field(init=False)
@@ -189,7 +189,8 @@ class Membership:
         )
 
     def _advice_on_kin(self, header: wire.Identity) -> str:
-        """Empty unless the request is from another cluster with the same origin."""
+        """Return advice to append to a refusal if the request is from another cluster with the same origin, or else
+        ""."""
         ours, theirs = self.cluster_id, header.cluster_id
         if ours == theirs or origin_of(ours) != origin_of(theirs):
             return ""
@@ -199,10 +200,15 @@ class Membership:
         )
 
     def _require_same_restore(self, sender: int, header: wire.Identity, is_vote: bool) -> None:
-        """Two restores of one file may have the same cluster id. A restored directory is the first one of its member,
-        so a log that names another one is not its cluster's. A repair would silently undo the later restore.
+        """Raise MisdirectedRequest if the sender and this member come from different restores with the same cluster id.
 
-        A vacant vote names no other directory: one that has served, and then lost entries, has to be repaired."""
+        Two restores of one file may have the same cluster id. A restored directory is its member's first incarnation,
+        so a log that names another incarnation for the member comes from another restore. A repair would silently undo
+        the later restore.
+
+        LOST_INCARNATION does not always count as another incarnation: a restored directory that has served, and then
+        lost entries, has to be repaired.
+        """
         ours, theirs = header.recipient_incarnation, self.incarnations.get(sender, b"")
         if ours == LOST_INCARNATION and self.incarnations.get(self.me) in (self.incarnation, LOST_INCARNATION):
             ours = b""
@@ -221,8 +227,11 @@ class Membership:
         )
 
     def _require_known_leader(self, leader: int, incarnation: bytes) -> None:
-        """Check a leader that does not know the cluster's id. One that has yet to learn of the first commit is known by
-        its directory. Any other was elected by empty members, and its log would replace this member's."""
+        """Check a leader that does not know the cluster's id. Raises MisdirectedRequest.
+
+        A leader that has yet to learn of the first commit has an incarnation that this member's log names. Any other
+        was elected by empty members, and its log would replace this member's.
+        """
         if incarnation and self.incarnations.get(leader) != incarnation:
             cluster = self.cluster_id.hex()[:8]
             raise MisdirectedRequest(f"{self._here} follows no leader that does not know its cluster ({cluster})")
@@ -262,7 +271,8 @@ def hash_token(token: str) -> bytes:
 
 
 def tokens_differ(one: bytes, other: bytes) -> bool:
-    """A member without a token fits any: `raftkv-node` and directories of release 0.1.0 have none."""
+    """Whether both tokens are set, and differ. A missing token matches any: `raftkv-node` and directories of release
+    0.1.0 have none."""
     return bool(one and other) and one != other
 
 
@@ -275,7 +285,8 @@ def entry_at(address: str, status: wire.StatusReply) -> wire.Member | None:
 
 
 def is_related(membership: Membership, status: wire.StatusReply) -> bool:
-    """False for a node of an unrelated cluster, to which a peer's host name may lead."""
+    """Whether the status has this member's cluster id or founders, or lists this member. A peer's host name may lead to
+    a node of an unrelated cluster."""
     return (
         (bool(membership.cluster_id) and status.cluster_id == membership.cluster_id)
         or (bool(membership.digest) and status.members_digest == membership.digest)

@@ -26,12 +26,16 @@ OLD_REPLY: Final = RpcError(StatusCode.FAILED_PRECONDITION, TOO_OLD)
 
 
 def is_old_vote(reply: wire.RequestVoteReply) -> bool:
-    """A vote names no version. But every member names its incarnation in it, and since 1.2.0 also its wall clock."""
+    """Whether a vote comes from a release before 1.2.0.
+
+    A vote names no version. But every member names its incarnation in it, and since 1.2.0 also its wall clock.
+    """
     return bool(reply.incarnation) and not reply.wall_clock_ms
 
 
 def shows_old_peer(status: RpcError) -> bool:
-    """Whether a request has failed because the peer is too old. The first two releases say so only in words."""
+    """Whether a request has failed because the peer is too old. The first two releases show this only in the text of
+    their refusal."""
     return status is OLD_REPLY or "is of an earlier version (protocol" in status.details
 
 

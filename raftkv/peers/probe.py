@@ -17,7 +17,7 @@ from raftkv.wire import raft_pb2 as wire
 
 _TIMEOUT_S: Final = 0.3
 _CONNECT_S: Final = 2.0 + REFUSAL_DELAY_S
-"""A refusal takes a round trip."""
+"""The timeout for connecting. It has to allow for a round trip, which a refused connection takes too."""
 _ATTEMPTS: Final = 3
 
 

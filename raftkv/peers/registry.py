@@ -87,7 +87,7 @@ class PeerRegistry:
         self._old_senders: dict[int, PeerSender] = {}
         """Senders to the old address of a member that moves, until it has responded at the new one."""
         self._old_failures: dict[int, int] = {}
-        """How often each of them had failed when the new address was last tried."""
+        """How often each of `_old_senders` had failed when the new address was last tried."""
         self._former_addresses = raft.log.configurations.latest.addresses
         """The addresses in the log when this node was started."""
         self._configuration: Configuration | None = None
@@ -127,7 +127,8 @@ class PeerRegistry:
             self.membership = replace(self.membership, reached_at={**self.membership.reached_at, peer: address})
 
     def _try_new_address(self, peer: int) -> None:
-        """A follower sends no requests, so only pings show it that a member listens at its new address by now."""
+        """Ping a member that moves at its new address, and close the old sender once it responds there. A follower
+        sends no requests, so only its pings can find that out."""
         self.senders[peer].keep_connected(self._raft.current_term)
         if self.senders[peer].is_connected:
             self._old_senders.pop(peer).close()
@@ -137,12 +138,13 @@ class PeerRegistry:
         self.change_identity(replace(self._storage.identity, cluster_id=cluster_id, founders_with_data=frozenset()))
 
     def learn_ancestors(self, ancestors: tuple[bytes, ...]) -> None:
-        """Store those of a snapshot: a start needs them before it has loaded one."""
+        """Store a snapshot's ancestors in the identity, since a starting node needs them before it loads the
+        snapshot."""
         if ancestors and not self.membership.ancestors:
             self.change_identity(replace(self._storage.identity, ancestors=ancestors))
 
     def change_identity(self, identity: Identity) -> None:
-        """Store it, and use it in requests from now on."""
+        """Store the identity, and use it in requests from now on."""
         if identity.cluster_id not in (b"", self.membership.cluster_id):
             log.info("belongs to cluster %s", identity.cluster_id.hex())
         self._storage.change_identity(identity)
@@ -193,7 +195,7 @@ class PeerRegistry:
             incarnations=configuration.incarnations,
             claimed_address=self._claimed_address(address),
         )
-        if is_first:  # senders that exist have the addresses and the claim from before this node had a log
+        if is_first:  # existing senders have the addresses and the claim from before this node had a log
             for peer in [*self.senders]:
                 self._close_senders(peer)
         else:
@@ -203,8 +205,10 @@ class PeerRegistry:
             self._announce(new)
 
     def _claimed_address(self, address: str) -> str:
-        """`Membership.claimed_address`, if the cluster has this member at `address`. A host name may mean another
-        machine for each machine that resolves it."""
+        """Return the value for `Membership.claimed_address`, given that the cluster has this member at `address`.
+
+        A node that listens at a host name claims it too, since the name may resolve differently on each machine.
+        """
         if self._listens_apart:
             return address
         return "" if is_numeric(self._address) else self._address
@@ -274,8 +278,8 @@ class PeerRegistry:
         self._old_senders[peer], self._old_failures[peer] = sender, sender.failures
 
     def accepts(self, item: Input) -> bool:
-        """Whether the algorithm may get this input. Until the log names a founding member's directory, its vote counts
-        only from the one that an earlier version has met."""
+        """Whether the algorithm may get this input. Until the log names a founding member's incarnation, its vote
+        counts only from the incarnation that an earlier release has stored in `Identity.peers`, if there is one."""
         if not isinstance(item, RequestVoteReply) or self._raft.configuration.incarnation_of(item.sender):
             return True
         joined, incarnation = self._storage.identity.peers.get(item.sender, (0, item.incarnation))

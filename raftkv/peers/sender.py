@@ -52,10 +52,10 @@ APPEND_ENTRIES_STREAM: Final = "/RaftNode/AppendEntriesStream"
 
 @dataclass(frozen=True, slots=True)
 class SendingLimits:
-    """Times in seconds."""
+    """The timeouts and limits of a `PeerSender`. Times are in seconds."""
 
     timeout: float
-    """For connecting, and the shortest `SilenceTimeout`."""
+    """The timeout for connecting, which is also the shortest `SilenceTimeout`."""
     max_backoff: float
     """The longest pause after a failure."""
     max_message_bytes: int
@@ -63,7 +63,7 @@ class SendingLimits:
 
 
 _FIRST_BACKOFF: Final = 0.05
-"""Seconds; doubled by each further failure."""
+"""The pause after a first failure, in seconds. Each further failure doubles it."""
 
 _LACKS_OPERATIONS: Final = f"its version lacks operations that the cluster may use: upgrade it to raftkv {__version__}"
 _UNREACHABLE: Final = "can't be reached"
@@ -108,12 +108,12 @@ class _PendingAppend(NamedTuple):
 class _AppendStream(_Call):
     path: _Path = field(kw_only=True)
     term: int = 0
-    """That of the last request."""
+    """The term of the last request."""
     pending: deque[_PendingAppend] = field(default_factory=deque)
-    """The peer responds in order. Guarded by the sender's lock."""
+    """The requests that have no reply yet, oldest first. The peer responds in order. Guarded by the sender's lock."""
     replied_at: float = 0.0
     ended: RpcError | None = None
-    """The status with which it ended. Guarded by the sender's lock."""
+    """The status with which the stream ended. Guarded by the sender's lock."""
 
 
 @dataclass(slots=True, eq=False)
@@ -128,7 +128,7 @@ class _Path:
     is most likely the same."""
     backoff: float = 0.0
     paused_until: float = 0.0
-    """0 if the peer has been heard from since the last failure."""
+    """Until when to pause after a failure; 0 if the peer has been heard from since."""
     failure: str = ""
     """The failure that was last logged; empty while the path works."""
     is_refused: bool = False
@@ -184,7 +184,7 @@ class PeerSender:
         self.round_trips = Durations(FINE_LIMITS_S)
         """How long the peer took to respond to heartbeats."""
         self.sent_bytes = self.received_bytes = 0
-        """Of AppendEntries and their replies, for metrics. Changed under the lock."""
+        """The bytes of AppendEntries and of their replies, for metrics. Changed under the lock."""
         self.state_version = 0
         """The latest version of the state machine that the peer supports, as of its last reply; 0: not known yet."""
         self._version_term = 0
@@ -303,8 +303,9 @@ class PeerSender:
         own_path = path
         self._abandon_entries_before(request.term)
         if request.is_notice:
-            # It goes with the entries, unless it would be the first request of that stream, which shows the purpose.
-            # The thread that reads entries also applies them, which saves a switch of threads.
+            # A notice goes on the stream for entries: the follower's thread that reads entries also applies them, which
+            # saves a thread switch. But it must not be that stream's first request, from which the follower tells what
+            # the stream is for.
             entries = self._entries.appends
             path = self._entries if entries is not None and entries.term > 0 else self._heartbeats
         interruption, appends = path.interruptions, path.appends
@@ -313,7 +314,7 @@ class PeerSender:
         if appends is None and not is_paused and path is own_path:
             appends = self._open_stream(path)
             if path.interruptions and not path.paused_until and self._entries.appends is None:
-                self._open_stream(self._entries)  # a member that is back lacks entries: the handshakes overlap
+                self._open_stream(self._entries)  # a returning member needs entries: do both handshakes at once
         if appends is None or appends.stream is None:
             if request.entries:
                 self._report_unreachable(self._peer)  # else the leader would wait for a reply to the dropped request
@@ -350,8 +351,8 @@ class PeerSender:
         return appends
 
     def _abandon_entries_before(self, term: int) -> None:
-        """End the stream for entries if it still carries some of an earlier term. On a thin link, they would delay
-        those of this term for long, only to be rejected."""
+        """End the stream for entries if it still carries entries of an earlier term. On a slow link, they would delay
+        those of this term for a long time, only to be rejected."""
         appends = self._entries.appends
         if appends is None or appends.term >= term or not appends.pending:
             return
@@ -380,7 +381,7 @@ class PeerSender:
             self._recover(self._heartbeats)
 
     def _control_broken(self, status: RpcError, has_failed: bool) -> None:
-        # If the peer's machine has failed, an idle stream would not notice that before it is needed.
+        # Close the idle streams too. If the peer's machine has failed, they would not notice before they are needed.
         idle_since = self._clock() - self._limits.timeout
         for appends in self._streams():
             if appends.sent_at < idle_since and not appends.pending:
@@ -404,7 +405,7 @@ class PeerSender:
             self._interrupted(self._heartbeats, status, call.interruption, call.sent_at)
 
     def _end_call(self, call: _Call) -> bool:
-        """Returns whether the call was still waiting for its reply."""
+        """Forget a single call. Returns whether it was still waiting for its reply."""
         with self._lock:
             was_waiting = call in self._calls
             self._calls.discard(call)
@@ -479,7 +480,7 @@ class PeerSender:
             failure, is_refused = TOO_OLD, False
         elif status.code is StatusCode.PERMISSION_DENIED:
             failure += f": {status.details}"  # the TLS settings or certificates of the two nodes do not match
-            if self._has_tls and status.details.startswith(NOT_A_MEMBER):  # 1.7.0 says so only in words
+            if self._has_tls and status.details.startswith(NOT_A_MEMBER):  # 1.7.0 shows this only in the text
                 failure += f"; {SAME_TRANSPORT}"
         if failure != _UNREACHABLE:
             avoid(self.address)
@@ -493,7 +494,8 @@ class PeerSender:
             is_new_failure = all(failure != each.failure for each in self._paths)
             path.failure, path.is_refused = failure, is_refused
             entries = self._entries.appends
-            # The leader would send them again. If they are lost too, their own stream reports that.
+            # While entries are in flight, do not report a failed heartbeat: the leader would send the entries again. If
+            # they are lost too, their own stream reports that.
             has_entries_in_flight = path is self._heartbeats and entries is not None and bool(entries.pending)
         if is_new_failure:
             self._note(f"{self._name} {failure}")

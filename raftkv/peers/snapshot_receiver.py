@@ -43,7 +43,7 @@ from raftkv.wire import raft_pb2 as wire
 _INSTALL_TIMEOUT: Final = 60.0
 """Seconds that the replica may take to install a snapshot that is durable."""
 _SPACE_TIMEOUT: Final = 4.0
-"""Seconds for which an offer waits for disk space. The leader tolerates a little more silence, and then tries again."""
+"""Seconds for which an offer waits for disk space. The leader's timeout is a little longer, and then tries again."""
 _SPACE_POLL: Final = 0.05
 
 
@@ -123,8 +123,10 @@ class SnapshotReceiver:
                 self._own.room.incoming_bytes = 0
 
     def _make_space(self, size: int) -> None:
-        """On a small disk, let a save of this member end first, which frees the space of its log. If the leader's
-        snapshot did not fit, the leader would wait for a minute. Raises TransferAborted."""
+        """Wait while this member's own save is freeing the disk space that the leader's snapshot needs.
+
+        If the snapshot did not fit, the leader would wait for a minute before its next attempt. Raises TransferAborted.
+        """
         if self._own is None:
             return
         self._own.room.incoming_bytes = size

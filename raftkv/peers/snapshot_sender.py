@@ -40,9 +40,10 @@ MAX_TRANSFERS: Final = 2
 """Limit on the transfers at the same time, so that the other followers still get their entries."""
 
 _INSTALL_TIMEOUT: Final = 600.0
-"""Seconds that the follower may take to sync the snapshot and to load it. It goes on if the leader gives up."""
+"""Seconds that the follower may take to sync the snapshot and to load it. The follower continues even if the leader
+gives up."""
 _SYNC_TIMEOUTS: Final = 2
-"""A follower may be silent for longer than in other calls, since it may have to sync a chunk."""
+"""The silence timeout of a transfer, as a multiple of that of other calls. The follower may have to sync a chunk."""
 _PAUSE_AFTER_REFUSAL: Final = 60.0
 """Seconds in which a follower that has refused a snapshot gets no other one: it would most likely refuse again."""
 
@@ -115,7 +116,7 @@ class SnapshotSenders:
                 transfer = _Transfer(self._host, message, address, reader, timeout)
                 try:
                     threading.Thread(target=self._run, args=(transfer,), name=f"transfer-{peer}", daemon=True).start()
-                    self._in_progress[peer] = transfer  # not too late: the thread needs the lock to remove it
+                    self._in_progress[peer] = transfer  # safe after the start: the thread needs the lock to remove it
                 except RuntimeError as error:  # the system cannot start another thread
                     self._note(f"the snapshot for {transfer.name} has not arrived: {error}")
                     transfer.close()
@@ -223,7 +224,10 @@ class _Transfer:
         return outgoing.final_reply
 
     def _next_response(self, is_installing: bool) -> bytes:
-        """The time of the installation says nothing about the link, so it does not lengthen the timeout."""
+        """Wait for the follower's next response. Raises _TransferFailed.
+
+        The time for installing the snapshot says nothing about the link, so it does not lengthen the timeout.
+        """
         began = time.monotonic()
         try:
             event = self._events.get(timeout=_INSTALL_TIMEOUT)

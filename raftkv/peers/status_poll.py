@@ -22,7 +22,7 @@ from raftkv.wire import raft_pb2 as wire
 INTERVAL_S: Final = 1.0
 _MAX_REPLY_BYTES: Final = 1 << 20
 _METADATA: Final = ((MEMBER_HEADER, JOINING),)
-"""An empty or removed member has no valid proof of membership."""
+"""The headers of a poll. They say JOINING, since an empty or removed member has no valid proof of membership."""
 
 
 def status_for_peers(membership: Membership, status: ReplicaStatus) -> wire.StatusReply:
@@ -49,7 +49,7 @@ def status_for_peers(membership: Membership, status: ReplicaStatus) -> wire.Stat
 
 
 class StatusPoll:
-    """One thread at a time may call the methods."""
+    """Polls the peers for their status, with at most one call to each. One thread at a time may call the methods."""
 
     def __init__(self, timeout: float, on_status: Callable[[int, wire.StatusReply | None], None] | None = None) -> None:
         """`on_status` gets a peer and its status, or None. Any thread may call it, so it must not block."""
@@ -58,10 +58,11 @@ class StatusPoll:
         self._streams: dict[int, OpenedStream] = {}
         self._waiting: set[int] = set()
         self.outcomes: dict[int, wire.StatusReply | RpcError] = {}
-        """Peer -> the result of the latest call that has ended. Single operations on a dict are atomic."""
+        """Peer -> the result of the latest call that has ended. The dict needs no lock, since each operation on it is
+        atomic."""
 
     def ask(self, membership: Membership, addresses: Mapping[int, str]) -> None:
-        """Call those of the peers whose last call has ended. Never blocks."""
+        """Ask these peers for their status, except those whose last call is still pending. Never blocks."""
         for peer, address in addresses.items():
             if address and peer not in self._waiting:
                 self._call(membership, peer, address)
@@ -75,7 +76,8 @@ class StatusPoll:
 
         def end(status: RpcError) -> None:
             reply = None
-            # If TLS refuses this host since it has no member, the status is attached to the refusal.
+            # With TLS, a peer may refuse this host because it has no member here. It then attaches its status to the
+            # refusal.
             if data := messages[0] if status.code is StatusCode.OK and messages else status.attachment:
                 with suppress(DecodeError):
                     reply = wire.StatusReply.FromString(data)

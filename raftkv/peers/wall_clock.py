@@ -11,14 +11,17 @@ _LATEST_MS: Final = 1 << 53
 
 
 class PeerClock:
-    """Safe from any thread. If two threads add a reading at once, one is lost, which does no harm."""
+    """Bounds on the offset of one peer's wall clock from this member's monotonic clock.
+
+    Safe from any thread. If two threads add a reading at once, one is lost, which does no harm.
+    """
 
     def __init__(self) -> None:
         self._estimate = 0, -math.inf, 0.0, 0.0
         """The term and the time of the last reading, and the result of `ahead`."""
 
     def add(self, wall_ms: int, term: int, sent_at: float, now: float) -> None:
-        """The peer has read its clock between `sent_at` and `now`."""
+        """Add a reading of the peer's wall clock, which the peer has taken between `sent_at` and `now`."""
         last_term, last_at, known_least, known_most = self._estimate
         if (term == last_term and now < last_at + _INTERVAL_S) or not 0 < wall_ms < _LATEST_MS:
             return

@@ -79,7 +79,7 @@ class EmptyMember:
         """A line for the log that says why the member waits, and what the operator can do."""
 
     def action(self, stored: Identity, now: float) -> Action:
-        """FOUND, LISTEN or WAIT."""
+        """Return what this empty member does now: FOUND, LISTEN or WAIT."""
         if self.expects_cluster(stored, now):
             self._permitted_until = -math.inf
             return Action.WAIT
@@ -107,7 +107,8 @@ class EmptyMember:
         self._permitted_until = now + PERMISSION_S
 
     def obstacle(self, stored: Identity, now: float) -> str:
-        """Why a permission would not let this member found a cluster; empty if it would."""
+        """Return why this member could not found a cluster even with the permission of `raftkv init`; empty if it
+        could."""
         if self._state is State.JOIN:
             return "only joins: it has --join, or data that were set aside in a folder replaced-* of its directory"
         if later := sorted(stored.later_members):

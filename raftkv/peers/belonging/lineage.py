@@ -22,7 +22,7 @@ class Lineage:
     former_lists: tuple[bytes, ...] = ()
     replaces_original: bool = False
     ancestors: tuple[bytes, ...] = ()
-    """`Identity` describes these four fields."""
+    """This field and the three above are stored in `Identity`, which describes them."""
 
     def descending_from(self, *cluster_ids: bytes) -> Lineage:
         return replace(self, ancestors=tuple(dict.fromkeys(filter(any, (*self.ancestors, *cluster_ids)))))
@@ -110,8 +110,9 @@ def check_force(stored: Identity, configuration: Configuration, peers: Peers) ->
 
 
 def check_recovery(own: str, lineage: Lineage, peers: Peers) -> None:
-    """Raise Stop if `raftkv recover` at the address `own` would create a second running cluster. The first one may be
-    the original, even if it has removed this member, or a new one that empty members have founded."""
+    """Raise Stop if `raftkv recover` at the address `own` would create a second running cluster. The cluster that
+    already runs may be the original, even if it has removed this member, or a new one that empty members have
+    founded."""
     origins = {*map(origin_of, lineage.ancestors)}
     responses = {
         address: status

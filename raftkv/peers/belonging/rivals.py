@@ -12,7 +12,8 @@ from raftkv.wire import raft_pb2 as wire
 
 
 def describe_rival(membership: Membership, has_leader: bool, peer: int, address: str, status: wire.StatusReply) -> str:
-    """A line for the log and for DOCTOR; empty unless the status from this peer or former peer is that of a rival."""
+    """Return a line about a rival, for the log and for DOCTOR. It is empty unless this peer or former peer is in
+    one."""
     if not _is_rival(membership, peer, address, status):
         return ""
     ours, theirs = membership.cluster_id.hex()[:8], status.cluster_id.hex()[:8]
@@ -31,7 +32,7 @@ def _is_rival(membership: Membership, peer: int, address: str, status: wire.Stat
         return False
     if peer not in membership.addresses:  # a former peer's machine is free for other uses, such as a test of a backup
         if entry_at(membership.address_of(membership.me), status) is not None:
-            return bool(status.leader_id)  # whatever its origin, since empty members may have founded it
+            return bool(status.leader_id)  # the origin is ignored: empty members may have founded that cluster
         is_original = membership.replaces_original and theirs in membership.ancestors
         return share_origin(ours, theirs) and bool(status.leader_id) and (is_original or not is_marked_as_copy(theirs))
     # If the founders have lost their data and founded a new cluster, it lacks the members that were added later.

@@ -31,7 +31,11 @@ from raftkv.wire import raft_pb2 as wire
 
 
 def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, peers: Peers) -> Place:
-    """`stored` is None if there is no directory; `is_empty`: it has no entries. Raises CannotJoin or Superseded."""
+    """Return the `Place` at which a node starts.
+
+    `stored` is None if there is no data directory, and `is_empty` says that it has no entries. Raises CannotJoin or
+    Superseded.
+    """
     member, founders = command.member, command.founders
     if stored is None or stored.member_id != member:
         if founders is None:
@@ -42,7 +46,7 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
     if is_empty:
         command = replace(command, callers=stored.former_peers)
         statuses = _ask_founders(command, founders, peers)
-        with suppress(CannotJoin):  # it can wait for a leader, or to be added
+        with suppress(CannotJoin):  # the node can start anyway, and wait for a leader or to be added
             place = _place_of_founder(command, founders, statuses, peers)
             if place.founders is None and is_another_place(stored, place.cluster_id, place.joined):
                 return place
@@ -181,8 +185,11 @@ def _join(stored: Identity | None, is_empty: bool, command: CommandLine, peers: 
 def _find_leader(
     stored: Identity | None, command: CommandLine, peers: Peers, search: Search, confirms: int
 ) -> tuple[str, wire.StatusReply]:
-    """An address in the command line may now belong to another cluster. So prefer the leader of the stored cluster id,
-    or if none is stored, a leader that lists this member."""
+    """Return the address and the status of the leader that this node should join.
+
+    An address in the command line may now belong to another cluster. So this prefers the leader of the stored cluster
+    id, or if none is stored, a leader that lists this member.
+    """
 
     def is_own(status: wire.StatusReply) -> bool:
         if stored is not None and stored.cluster_id:
@@ -244,8 +251,8 @@ def _new_place(entry: wire.Member, status: wire.StatusReply) -> Place:
 def decide_repair(
     stored: Identity | None, incarnations: Collection[bytes], address: str, command: CommandLine, peers: Peers
 ) -> Place:
-    """The place of a damaged node that listens at `address`, if a leader can repair it. `incarnations` are those in its
-    log files. Raises CannotJoin."""
+    """Return the `Place` of a damaged node that listens at `address`. `incarnations` are those that its log files name.
+    Raises CannotJoin unless a leader can repair the node."""
     member = command.member
     try:
         _, status = _find_leader(stored, command, peers, Search.REPAIR, member)

@@ -67,8 +67,8 @@ class Superseded(Stop):
 
 
 class Misplaced(Stop):
-    """The empty node assumed to be a different member than the one that the cluster has at its address. It has to
-    restart, and join as that member."""
+    """An empty node was started as another member than the one that the cluster has at its address. It has to restart,
+    and join as that member."""
 
 
 class NoLeader(Exception):
@@ -101,7 +101,7 @@ class Peers(Protocol):
 class CommandLine:
     member: int
     founders: Mapping[int, str] | None
-    """None: the node joins a running cluster."""
+    """The founding members' addresses, by id. None if the node joins a running cluster."""
     addresses: Collection[str]
     """The addresses at which the node looks for its cluster."""
     token: bytes = b""
@@ -131,6 +131,6 @@ class Place:
     founders: Mapping[int, str] | None = None
     """The founding members' addresses; None: the node is not one of them, or does not know them."""
     token: bytes = b""
-    """`Identity.token` of the cluster, if that has responded."""
+    """`Identity.token` of the cluster, if the cluster has responded."""
     action: Action = field(default=Action.SERVE, compare=False)
     warning: str = field(default="", compare=False)
