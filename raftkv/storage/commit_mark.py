@@ -34,7 +34,7 @@ def read_commit_mark(disk: Disk, path: str, incarnation: bytes) -> LogPosition:
 
 
 class CommitMark:
-    """Writes the file. Raises StorageError."""
+    """Keeps the file `committed` open, and overwrites the mark in it. Raises StorageError."""
 
     def __init__(self, disk: Disk, path: str, incarnation: bytes, index: int, term: int) -> None:
         self._path = path

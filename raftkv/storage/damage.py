@@ -27,14 +27,15 @@ from raftkv.storage.segment_format import HEADER_BYTES, SegmentHeader, damaged, 
 from raftkv.storage.segmented_log import SegmentedLog
 
 _DAMAGE: Final = {errno.ENOENT, errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
-"""Other errors, such as a lack of file descriptors, say nothing about the file."""
+"""The error numbers that show damage. Others, such as a lack of file descriptors, say nothing about the file."""
 _STEP_BATCHES: Final = 200
-"""Checking this many small batches takes about a millisecond."""
+"""The number of batches that one step checks. For small batches, this takes about a millisecond."""
 _LOOK_AHEAD: Final = 1 << 16
 
 
 def is_damage(error: StorageError) -> bool:
-    """For an error in reading. A bad sector, or a file system with checksums, reports damage as an I/O error."""
+    """Whether a failed read shows that the file is damaged. A bad sector, or a file system with checksums, reports
+    damage as an I/O error."""
     return isinstance(error, Damaged) or (isinstance(error.__cause__, OSError) and error.__cause__.errno in _DAMAGE)
 
 
@@ -105,7 +106,7 @@ class DamagedFiles:
             yield
 
     def report(self, file: StoredFile, error: StorageError) -> None:
-        """Reading the file has failed. Safe from any thread."""
+        """Report a failed read of a file, for `confirm` to process. Safe from any thread."""
         if not isinstance(error.__cause__, OSError) or error.__cause__.errno in _DAMAGE:
             self._reports.append((file, str(error).partition("; ")[0]))
             self.is_pending = True
@@ -264,7 +265,7 @@ def _check_segment(file: File, stored: StoredFile) -> Iterator[None]:
         if frame is None or frame[0].batch != batch:
             raise damaged(stored.path, offset, f"batch {batch} can't be read")
         offset += frame[0].frame_bytes
-    while not stored.is_growing and (rest := file.read(offset, READ_BYTES)):  # a start would refuse all but zeros
+    while not stored.is_growing and (rest := file.read(offset, READ_BYTES)):  # a starting node allows only zeros here
         if rest != bytes(len(rest)):
             raise damaged(stored.path, offset, "other bytes than zeros follow the last batch")
         offset += len(rest)

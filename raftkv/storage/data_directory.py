@@ -51,7 +51,7 @@ _OWN_DIRECTORY: Final = "give this node a directory of its own, or start the nod
 
 
 class DataDirectory:
-    """One directory. Every method raises StorageError if the disk fails or holds something unexpected."""
+    """One data directory. Every method raises StorageError if the disk fails or holds something unexpected."""
 
     def __init__(self, path: str, disk: Disk = OS_DISK) -> None:
         """Does not access the disk yet."""
@@ -118,7 +118,7 @@ class DataDirectory:
             return self._disk.names(self.path)
 
     def is_empty(self) -> bool:
-        """Whether it is intact, and has never had an entry or a snapshot. It need not be locked."""
+        """Whether the directory is intact, and has never had an entry or a snapshot. It need not be locked."""
         with suppress(StorageError), disk_errors(self.path):
             metadata, names = self.read_metadata(), self.names()
             if metadata.snapshot is None and segment_numbers(names) == [1]:
@@ -145,8 +145,8 @@ class DataDirectory:
                 raise StorageError(f"{self.path}: in use by another process", advice) from None
 
     def refuse_foreign_files(self, names: Sequence[str]) -> None:
-        """Called if the identity is missing. Raises if there is a file that an interrupted first start does not leave:
-        it belongs to another program, or to a member that has lost its identity."""
+        """Raise if a directory without an identity has a file that an interrupted first start does not leave. Such a
+        file belongs to another program, or to a member that has lost its identity."""
         found = [n for n in names if n.removesuffix(TEMPORARY_SUFFIX) not in _BEFORE_IDENTITY and not is_quarantine(n)]
         found = [name for name in without_system_files(found) if not is_replaced(name)]
         for name in found:
@@ -211,7 +211,7 @@ class DataDirectory:
 
     def clear(self) -> str:
         """Move the member's files aside, so that the next start makes a new incarnation. Returns their folder. A crash
-        leaves a directory that is still damaged or already empty, since the metadata go first."""
+        leaves a directory that is still damaged or already empty, since the metadata are moved first."""
         with disk_errors(self.path):
             lock = self._disk.lock(self.path_of(LOCK))
         try:
@@ -248,7 +248,7 @@ def _refuse_interrupted_recovery(path: str, names: Sequence[str]) -> None:
 
 def without_system_files(names: Iterable[str]) -> list[str]:
     """Leave out what file systems, file servers and desktops put into an empty volume, such as .snapshot or .DS_Store.
-    No file of a node or of etcd is hidden."""
+    No file of a node or of etcd has a name that begins with a dot."""
     return [name for name in names if not name.startswith(".") and name not in _OF_VOLUMES + _OF_DESKTOPS]
 
 

@@ -69,16 +69,16 @@ class Disk(Protocol):
     """The files and directories of one machine."""
 
     def names(self, directory: str) -> list[str]:
-        """The names of the files in it. Raises FileNotFoundError, NotADirectoryError."""
+        """Return the names of the files in the directory. Raises FileNotFoundError, NotADirectoryError."""
 
     def make_directory(self, directory: str) -> None:
-        """Create it, with access for the owner only. Raises FileExistsError."""
+        """Create the directory, with access for the owner only. Raises FileExistsError."""
 
     def remove_directory(self, directory: str) -> None:
         """Delete an empty directory."""
 
     def sync_directory(self, directory: str) -> None:
-        """Make the names in it durable."""
+        """Make the names in the directory durable."""
 
     def create(self, path: str) -> File:
         """Create a file, or empty an existing one, to read and write."""
@@ -164,7 +164,7 @@ class _OsFile:
         self._release_pages()
 
     def _release_pages(self) -> bool:
-        """Returns whether the system supports this."""
+        """Tell the kernel that it may drop the file from the page cache. Returns whether the system supports this."""
         if sys.platform != "win32" and sys.platform != "darwin":
             with suppress(AttributeError, OSError):
                 os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
@@ -190,8 +190,9 @@ def lock_descriptor(descriptor: int, *, shared: bool = False) -> None:
 
 @contextmanager
 def locked_directory(directory: Path, on_wait: Callable[[], object] = lambda: None) -> Iterator[None]:
-    """Wait until no other process is in such a block for this directory. Raises OSError if it cannot be opened."""
-    if sys.platform == "win32":  # it can lock only files
+    """Lock the directory against other processes for a `with` block, and wait for the lock if necessary. Raises OSError
+    if the directory cannot be opened."""
+    if sys.platform == "win32":  # Windows can lock only files
         descriptor = open_descriptor(str(directory / ".lock"), os.O_RDWR | os.O_CREAT)
     else:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -211,8 +212,11 @@ def locked_directory(directory: Path, on_wait: Callable[[], object] = lambda: No
 
 
 class _OsLock:
-    """`flock` belongs to the open file, which a forked process shares. So the child closes its copy: otherwise the
-    directory would stay locked until the last child has ended."""
+    """A held lock on a file.
+
+    An `flock` belongs to the open file, which a forked process shares. So the child closes its copy: otherwise the
+    directory would stay locked until the last child has ended.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
@@ -349,7 +353,7 @@ def share_access(model: os.stat_result, path: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
         try:
             with suppress(PermissionError):
-                is_like_tmp = stat.S_IMODE(model.st_mode) == 0o1777  # as the image's /data, whose files are private
+                is_like_tmp = stat.S_IMODE(model.st_mode) == 0o1777  # like the Docker image's /data; files stay private
                 if model.st_mode & stat.S_IWGRP and not is_like_tmp:
                     mode = stat.S_IMODE(os.fstat(descriptor).st_mode)
                     os.fchmod(descriptor, mode | (mode & stat.S_IRWXU) >> 3)

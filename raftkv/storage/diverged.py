@@ -17,7 +17,7 @@ DIVERGED: Final = "diverged"
 
 
 class DivergedDirectory(StorageError):
-    """The member must not run with this directory."""
+    """The directory is marked as diverged, so the member must not run with it."""
 
     def __init__(self, directory: str, reason: str) -> None:
         path, copy = shell.quote(directory), shell.copy_command(directory, f"{directory}.saved")

@@ -15,7 +15,8 @@ has no length, because mypyc compiles the reading of a constant tuple of fixed l
 
 
 class Durations:
-    """Only one thread at a time may call `add`. Any thread may read the fields meanwhile."""
+    """Counts durations in buckets. Only one thread at a time may call `add`. Any thread may read the fields
+    meanwhile."""
 
     def __init__(self, limits_s: tuple[float, ...] = LIMITS_S) -> None:
         self.limits_s = limits_s

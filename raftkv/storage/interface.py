@@ -35,7 +35,8 @@ class StorageError(Exception):
 
 
 class MustRestart(StorageError):
-    """The files are intact, and ahead of the state in memory. Only a new start can load them."""
+    """The node has to restart: its files are intact, but ahead of the state in memory, and only a start can load
+    them."""
 
 
 class Damaged(StorageError):
@@ -97,12 +98,13 @@ class Identity:
     removed_by: int = 0
     """A committed entry at which, according to a peer, this member was removed; 0: none."""
     caught_up_at: int = 0
-    """The entry from which on the state may be shown (raft/catch_up.py); 0: the log tells."""
+    """The index that this member has to apply before it may show its state (raft/catch_up.py). 0 if the log suffices to
+    tell that."""
     founders_with_data: frozenset[int] = frozenset()
     """The founding members at whose addresses this empty member has found data, while it knows no cluster's id."""
     former_peers: tuple[str, ...] = ()
-    """If this member was made of a cluster's data: those of that cluster's addresses that the new one lacks, until it
-    has a leader and a second voter. In an empty directory: `CommandLine.callers`."""
+    """In a derived cluster: the original cluster's addresses that the new one lacks, kept until the new one has a
+    leader and a second voter. In an empty directory: `CommandLine.callers`."""
     rivals: tuple[bytes, ...] = ()
     """The ids of other clusters of the same origin that this member has met while its own had a leader."""
     is_restored: bool = False
@@ -110,13 +112,18 @@ class Identity:
     ancestors: tuple[bytes, ...] = ()
     """The ids of the clusters from which this one descends by force, restore or recovery."""
     former_lists: tuple[bytes, ...] = ()
-    """The digests of the lists of members that this member had in those clusters. An empty one fits any list: the
-    member had joined."""
+    """The digests of the lists of founding members that this member had in its ancestors. An empty digest matches any
+    list: the member had joined that cluster, and had no list."""
     replaces_original: bool = False
     """Whether the operator has said that no cluster may run at `former_peers`. They are then kept for ever."""
 
     def may_give_way_to(self, cluster_id: bytes) -> bool:
-        """Releases up to 1.2.0 recorded no ancestors, but the founded cluster of an origin is always one."""
+        """Whether the cluster with this id may supersede this member's. The member's own cluster, its ancestors and its
+        rivals may not.
+
+        Releases up to 1.2.0 recorded no ancestors, but the cluster that was founded first is an ancestor of all derived
+        clusters of its origin.
+        """
         ours = self.cluster_id
         is_first = share_origin(ours, cluster_id) and is_derived(ours) and not is_derived(cluster_id)
         return not (is_first or cluster_id == ours or cluster_id in self.ancestors or cluster_id in self.rivals)
@@ -139,7 +146,7 @@ class SnapshotContent(Protocol):
 
     @property
     def name(self) -> str:
-        """For error messages."""
+        """The snapshot's name, for error messages."""
 
     @property
     def size(self) -> int:
@@ -161,13 +168,13 @@ class SnapshotWriter(SnapshotContent, Protocol):
         """CRC32C of the bytes written so far."""
 
     def write(self, data: bytes) -> None:
-        """Append. Raises StorageError; after that only `discard` may be called."""
+        """Append to the snapshot. Raises StorageError; after that only `discard` may be called."""
 
     def finish(self) -> None:
-        """Make it durable and end the writing. Raises StorageError like `write`."""
+        """Make the snapshot durable and end the writing. Raises StorageError like `write`."""
 
     def discard(self) -> None:
-        """Delete it, at any time before it is adopted or installed. Raises nothing."""
+        """Delete the snapshot, at any time before it is adopted or installed. Raises nothing."""
 
 
 class Damage(Protocol):
@@ -213,7 +220,7 @@ class LogStorage(LogStore, Protocol):
 
     @property
     def hard_state(self) -> HardState:
-        """The latest durable one."""
+        """The latest hard state that is durable."""
 
     @property
     def commit_index(self) -> int:
@@ -227,7 +234,7 @@ class LogStorage(LogStore, Protocol):
         """Keep all nodes from starting with these data. Returns the error with which the member has to stop."""
 
     def mark_superseded(self, reason: str) -> StorageError:
-        """The same, for a member whose cluster has given way to another one."""
+        """Like `mark_diverged`, for a member whose cluster has given way to another one."""
 
     @property
     def snapshot_bytes(self) -> int:

@@ -25,7 +25,7 @@ from raftkv.storage.interface import (
 
 
 class MemoryStorage:
-    """See `LogStorage`."""
+    """Keeps a member's log, hard state and snapshot in memory. `LogStorage` describes the methods."""
 
     damage = SimpleNamespace(
         is_pending=False, needs_snapshot=False, affects_snapshot=False, count=0, needed_index=0, count_folders=int

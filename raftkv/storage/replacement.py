@@ -29,7 +29,8 @@ _OLD: Final = "old"
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Keep nodes out, and complete what a crash has interrupted. Raises StorageError."""
+    """Lock the directory against nodes, and complete a replacement that a crash has interrupted. Raises
+    StorageError."""
     with disk_errors(str(directory)):
         try:
             lock = OS_DISK.lock(str(directory / LOCK))
@@ -45,7 +46,8 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def complete_replacement(directory: Path) -> None:
-    """For a node that starts, before it reads its identity. Raises StorageError."""
+    """Complete an interrupted replacement, if there is one. A starting node calls this before it reads its identity.
+    Raises StorageError."""
     if os.path.isdir(directory / RECOVERY):
         with locked(directory):
             pass
@@ -58,15 +60,16 @@ def was_replaced(directory: str | os.PathLike[str]) -> bool:
 
 
 def member_files(directory: Path) -> list[str]:
-    """The identity comes first. No release starts on the rest without it."""
+    """Return the names of the member's files. The identity comes first, so that it is moved away first: no release
+    starts on the other files without it."""
     marks = DIVERGED, SUPERSEDED
     names = [name for name in os.listdir(directory) if is_data(name) or name.removesuffix(".tmp") in marks]
     return sorted(names, key=lambda name: (name != IDENTITY, name))
 
 
 def replace_files(directory: Path, write: Callable[[str], None]) -> Path:
-    """Within `locked`: replace the member's files by those that `write` creates at the given path, if any. Returns the
-    folder of the old files."""
+    """Replace the member's files by those that `write` creates at the given path, if any. Returns the folder of the old
+    files. Call this within `locked`."""
     unfinished, model = directory / _UNFINISHED, _model(directory)
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
@@ -107,6 +110,10 @@ def _move(source: Path, target: Path) -> None:
 
 
 def _model(directory: Path) -> os.stat_result:
-    """A file that the node has written shows its user. The root of a volume may show only its group."""
+    """Return the status of the file whose owner and group new files should get.
+
+    A file that the node has written shows the node's user. The directory, if it is the root of a volume, may show only
+    its group.
+    """
     paths = [*(directory / name for name in member_files(directory)), directory / LOCK, directory]
     return next((found for found in map(os.stat, paths) if found.st_uid), os.stat(directory))

@@ -58,7 +58,8 @@ _MAX_PREALLOCATING_BATCH: Final = 1 << 14
 time, but double the bytes that a busy log writes. With 1,000 writes in flight, the throughput would fall by a third."""
 
 FILLS_PER_PADDING: Final = 16
-"""Padding takes a sync of its own but no space, so it grows in larger steps than the zeros that are written."""
+"""A step of the padding is this many times as large as a step of the preallocation. Padding takes a sync of its own but
+no space, so large steps are cheaper."""
 
 _NAME: Final = re.compile(r"log-([1-9][0-9]*)")
 
@@ -97,13 +98,14 @@ class SegmentedLog:
         self._file_size = 0
         self._torn_bytes = 0
         self.padded_segment = 0
-        """The last segment, once it is padded."""
+        """The number of the last segment, once that is padded."""
         self._last_frame = b""
         """The encoded last batch of the last segment. Set only from `recover` until `repair`."""
         self._writer: File | None = None
         self._reader: tuple[int, File] | None = None
         self._partly_read: tuple[tuple[int, int], list[Entry]] | None = None
-        """The segment and offset of a large batch, which no other batch ever has, and its entries."""
+        """The large batch that is being read in parts: its segment and offset, which identify it for good, and its
+        entries."""
         self.last_read = 0
         """The segment that `read` has used last."""
 
@@ -247,7 +249,7 @@ class SegmentedLog:
         if self._fill_bytes:
             step = self._fill_bytes * FILLS_PER_PADDING
             self._file_size = max(self._file_size, end + FRAME_BYTES + -(end + FRAME_BYTES) % step)
-            # Also if the file seems long enough: after a failed sync, its length may not be durable.
+            # Set the length even if the file seems long enough: after a failed sync, its length may not be durable.
             writer.truncate(self._file_size)
             self.padded_segment = number
         writer.sync()
@@ -340,8 +342,11 @@ class SegmentedLog:
                     yield from _part_of(entries, place)
 
     def _read_large_batch(self, place: EntryLocation) -> Iterator[Entry]:
-        """A follower that catches up writes batches of many megabytes, and applies them in small parts. The checksum
-        covers a whole batch, so the batch stays in memory until its last entry has been read."""
+        """Yield some entries of a large batch, and keep the decoded batch in memory until its last entry has been read.
+
+        A follower that catches up writes batches of many megabytes, and applies them in small parts. The checksum
+        covers a whole batch, so each part would otherwise need a read of all of it.
+        """
         where = place.segment, place.offset
         if self._partly_read is None or self._partly_read[0] != where:
             self._partly_read = where, next(self._read_batches([place]))

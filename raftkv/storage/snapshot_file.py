@@ -58,8 +58,8 @@ class SnapshotFile:
 
     @classmethod
     def create(cls, disk: Disk, path: str, at_disks_pace: bool = True) -> SnapshotFile:
-        """With `at_disks_pace`, `write` syncs the file every _SYNC_BYTES, so that the writer is not faster than the
-        disk."""
+        """Create a new, empty file. With `at_disks_pace`, `write` syncs the file every _SYNC_BYTES, so that the writer
+        is not faster than the disk."""
         with disk_errors(path):
             return cls(disk, path, disk.create(path), size=0, at_disks_pace=at_disks_pace)
 

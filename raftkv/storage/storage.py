@@ -102,7 +102,7 @@ class Storage:
         self._snapshot_checksum = 0
         self._snapshot_numbers = count(1)
         self._marked_index = 0
-        """The commit mark that the start has found."""
+        """The index in the file `committed` when the storage was opened."""
         self._file_remover = FileRemover(disk, piece_bytes)
         member = Identity(member_id, dict(members or {}), incarnation or os.urandom(16), cluster_id, address, joined)
         with ExitStack() as opened:
@@ -131,7 +131,8 @@ class Storage:
         return self._disk.space(self._directory.path)
 
     def disk_usage(self) -> DiskUsage:
-        # A file that is deleted meanwhile must not be missing from both the free space and the sizes.
+        # The free space is measured before and after the sizes, so that a file that is deleted meanwhile is not missing
+        # from both.
         free, obsolete = self.space()[0], self._file_remover.paths
         sizes: dict[str, int] = {}
         for name in self._disk.names(self._directory.path):
@@ -150,8 +151,8 @@ class Storage:
     def _recover(self) -> None:
         metadata = self._directory.read_metadata()
         self._check(metadata)
-        # Only now files are changed. Unfinished ones are removed first: a snapshot may have filled the disk, so that
-        # nothing could be written.
+        # No file is changed before this point. Unfinished ones are removed first: a snapshot may have filled the disk,
+        # so that nothing could be written.
         self._remove([name for name in self._directory.names() if name.endswith(TEMPORARY_SUFFIX)])
         # The small files are written before the log: if the directory is not writable, this raises, and the log stays
         # as it was.
@@ -321,7 +322,7 @@ class Storage:
         assert isinstance(writer, SnapshotFile)
         path = self._snapshot_path(meta)
         old = [] if self.snapshot is None else [self._snapshot_path(self.snapshot)]
-        if old == [path]:  # the same entry again, because of damage
+        if old == [path]:  # a damaged snapshot is replaced by one of the same entry
             self.damage.release([old.pop()])
         writer.move_to(path)
         self.snapshot = meta
@@ -359,7 +360,7 @@ class Storage:
     def mark_superseded(self, reason: str) -> StorageError:
         return mark_superseded(self._directory.path, reason, self._disk)
 
-    # The end
+    # Closing
 
     def close(self) -> None:
         """Close the files and release the lock. Later reads and writes of the files raise StorageError."""

@@ -18,7 +18,7 @@ SUPERSEDED: Final = "superseded"
 
 
 class SupersededDirectory(StorageError):
-    """The member must not run with this directory."""
+    """The directory is marked as superseded, so the member must not run with it."""
 
     def __init__(self, directory: str, reason: str) -> None:
         super().__init__(

@@ -26,9 +26,10 @@ _Result = TypeVar("_Result")
 
 _BUSY_TIMEOUT_S: Final = 5.0
 _LOCK_TIMEOUT_S: Final = 1.0
-"""Windows releases the locks of a killed process a little after its end."""
+"""How long to retry a lock. Windows releases the locks of a killed process a little after its end."""
 _LOCKED_BYTE: Final = 1 << 62
-"""Other programs cannot read a locked range. So the lock lies far beyond the end, and the file can still be copied."""
+"""The offset of the byte that is locked. Other programs cannot read a locked range, so it lies far beyond the end, and
+the file can still be copied."""
 _MAX_TRANSFER_BYTES: Final = 16 << 20
 
 _GENERIC_READ, _GENERIC_WRITE = 1 << 31, 1 << 30
@@ -49,7 +50,8 @@ _DIR_NOT_EMPTY: Final = 145
 _DELETE_PENDING: Final = 303
 _USER_MAPPED_FILE: Final = 1224
 _BUSY: Final = (_ACCESS_DENIED, _SHARING_VIOLATION, _DELETE_PENDING, _USER_MAPPED_FILE)
-"""Access is also denied to the open target of a rename, and to a deleted file that is still open."""
+"""The errors that are retried because a file is in use. "Access denied" is one: Windows reports it for the open target
+of a rename, and for a deleted file that is still open."""
 _ERRNO: Final = {
     19: errno.EROFS,  # ERROR_WRITE_PROTECT
     23: errno.EIO,  # ERROR_CRC
@@ -81,7 +83,8 @@ _kernel.CreateFileW.restype = c_void_p
 
 
 def open(path: str, flags: int, mode: int = 0) -> int:
-    """Supports O_RDONLY, O_RDWR, O_CREAT and O_CREAT | O_TRUNC. A new file has the access rights of its directory."""
+    """Like `os.open`, for O_RDONLY, O_RDWR, O_CREAT and O_CREAT | O_TRUNC. A new file has the access rights of its
+    directory."""
     if os.path.isdir(path):  # Windows would deny access, as if the file were busy
         raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
     _refuse_file_as_directory(os.path.dirname(path), path)
@@ -104,7 +107,7 @@ def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 
 
 def ftruncate(descriptor: int, length: int) -> None:
-    """`os.ftruncate` works at the file's position, which another thread's `pread` may move meanwhile."""
+    """Set a file's length. `os.ftruncate` works at the file's position, which another thread's `pread` may move."""
     handle, end = _handle(descriptor), pointer(c_int64(length))
     _retry(lambda: _check(_kernel.SetFileInformationByHandle(handle, _END_OF_FILE_INFO, end, ctypes.sizeof(c_int64))))
 
@@ -118,7 +121,7 @@ def truncate(path: str, length: int) -> None:
 
 
 def fsync(descriptor: int) -> None:
-    """`os.fsync` reports every failure as EBADF, even a full disk."""
+    """Make a file durable. `os.fsync` would report every failure as EBADF, even a full disk."""
     _check(_kernel.FlushFileBuffers(_handle(descriptor)))
 
 
@@ -157,12 +160,13 @@ def mkdir(path: str, mode: int) -> None:
 
 
 def rmdir(path: str) -> None:
-    """The name of a deleted file may stay in the directory until a virus scanner has closed the file."""
+    """Delete an empty directory, with retries. The name of a deleted file may stay in the directory until a virus
+    scanner has closed the file."""
     _retry(lambda: _check(_kernel.RemoveDirectoryW(os.fspath(path)), path), [*_BUSY, _DIR_NOT_EMPTY])
 
 
 def lock(descriptor: int, shared: bool, seconds: float = _LOCK_TIMEOUT_S) -> None:
-    """Raises BlockingIOError if another lock still conflicts after this time."""
+    """Lock an open file. Raises BlockingIOError if another lock still conflicts after `seconds`."""
     handle, flags = _handle(descriptor), _FAIL_IMMEDIATELY | (0 if shared else _EXCLUSIVE_LOCK)
     place = _at(_LOCKED_BYTE)
     _retry(lambda: _check(_kernel.LockFileEx(handle, flags, 0, 1, 0, place)), [_LOCK_VIOLATION], seconds)
@@ -183,7 +187,8 @@ def _open(path: str, access: int, disposition: int, flags: int = 0) -> int:
 
 
 def _refuse_file_as_directory(directory: str, path: str) -> None:
-    """Windows would report an invalid name, or a missing file, which counts as damage."""
+    """Raise ENOTDIR if `directory` or one of its parents is a file. Windows would report an invalid name, or a missing
+    file, which counts as damage."""
     if not os.path.isdir(directory) and any(map(os.path.isfile, (Path(directory), *Path(directory).parents))):
         raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
 
