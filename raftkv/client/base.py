@@ -67,20 +67,34 @@ class BaseClient:
 
         `profile` is a folder that `raftkv setup` or `raftkv app add` has written. It supplies the addresses, `ca`,
         `cert` and `key`, unless they are given. The default is the variable RAFTKV_PROFILE. Pass `False` to ignore the
-        variable.
+        variable. The client also ignores it if the addresses are all loopback addresses that the profile does not list,
+        as those of `raftkv serve` or of a test cluster. So to use the profile with a forwarded local port, pass it as
+        an argument.
+
+        The addresses come from the first of these that is set: `addresses`, `profile`, RAFTKV_ADDRESSES,
+        RAFTKV_PROFILE. The client rereads a profile's addresses whenever it finds no leader, but new addresses never
+        make it switch to another cluster.
 
         `timeout` is in seconds and applies to each call; with None, calls wait for ever.
         The client connects at the first call.
 
         With `fail_fast`, once the cluster has not responded for a whole timeout, calls raise `NotApplied` at once until
-        it responds again.
+        it responds again. A process that was frozen, as a serverless function is between requests, cannot know whether
+        the outage has ended. So the calls that it begins within a second of waking up wait for the cluster as usual.
 
-        `ca` is a file with the certificates of the CAs that the client trusts; `cert` and `key` are the files
-        of its own certificate, if the cluster asks for one. All are in the PEM format, and are read again when they
-        change. `tls=True` without `ca` trusts the system's CAs. So does `https://` before an address.
+        `ca` is a file with the certificates of the CAs that the client trusts; `cert` and `key` are the files of its
+        own certificate, if the cluster asks for one. All are in the PEM format, and are read again when they change. A
+        relative path is resolved when you create the client. `tls=True` without `ca` trusts the system's CAs, or those
+        in SSL_CERT_FILE and SSL_CERT_DIR. So does `https://` before an address.
+
+        During the last 30 days before its certificate expires, the client logs a daily warning to the logger
+        `raftkv.client.certificate`. If the certificate has expired and the client has reached its cluster before, the
+        calls that wait through outages, such as `acquire` and `take`, wait until it is renewed.
 
         `user` and `password` are the credentials of a user of the cluster. If `password` is a `Path`, the first line of
-        that file is the password. The file is read each time the client logs in.
+        that file is the password. The file is read each time the client logs in. The client logs in again when its
+        token has expired, or when authentication is enabled while it is connected. If the password in a file is wrong,
+        a call that waits through outages keeps rereading the file for two minutes before it raises the error.
 
         `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
         """

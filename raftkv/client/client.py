@@ -101,8 +101,12 @@ class Client(BaseClient):
 
     Keys and values are `bytes`, or `str`, which is encoded as UTF-8. A call that fails raises `NotApplied` if it
     certainly had no effect, and `OutcomeUnknown` if it is a write that may have been applied. A wrong argument raises a
-    `NotApplied` that is also a ValueError or a TypeError. No call takes longer than the timeout, except `backup`, the
-    lists of users and roles, and calls that wait for other clients (locks, semaphores, elections and watches).
+    `NotApplied` that is also a ValueError or a TypeError.
+
+    A call takes at most the client's timeout. Calls that work in several steps, such as `backup`, `delete_prefix` and
+    `users.all`, may take that long for each step. Calls that wait for a lock, a job or an event have their own argument
+    for a timeout. A write that is retried after its session has expired raises `OutcomeUnknown`, and the next write
+    opens a new session.
 
     The methods whose names end in `_async` do not wait. They return a `concurrent.futures.Future` with the same result
     or error. Concurrent calls, from many threads or as futures, are sent together: hundreds cost little more than one.
@@ -113,11 +117,22 @@ class Client(BaseClient):
     larger than 2.6 KiB may use at most 256 MiB in total. A call beyond these limits fails at once (`NotApplied`,
     RESOURCE_EXHAUSTED).
 
-    A thread of the client runs the done-callbacks of futures. A callback may call further
-    `_async` methods, but must not block.
+    A future's `cancel` returns True if the call had not been sent yet, and the call is then never executed.
+    `concurrent.futures.wait` and `as_completed` work, but as with any futures, interrupting them with Ctrl-C can block
+    a later `wait` for the same futures. A thread of the client runs the done-callbacks, so a callback delays other
+    futures while it runs. It may call the `_async` methods, but the blocking methods raise `NotApplied`
+    (FAILED_PRECONDITION) there. An exception of a callback is logged.
+
+    The callbacks `on_lost` and `on_change` run in a separate thread, where they may block and use the client.
 
     A forked process may go on using the client, and a client can be pickled for a spawned process. Each process has a
     session and connections of its own. Held locks, leases, watches and unfinished calls stay with the parent.
+
+    Signal handlers and finalizers may use the same client as the rest of the program, and a client remains usable after
+    Ctrl-C or another exception has interrupted a call. A signal handler should not wait for other threads that use the
+    client: if it has interrupted a call, their calls may time out. Let it set an event, and wait for the threads in the
+    main program. A finalizer that runs on one of the client's own threads can use only the `_async` methods and
+    `close`.
     """
 
     _is_blocking = True
@@ -166,14 +181,19 @@ class Client(BaseClient):
 
     def expire(self, key: str | bytes, ttl: Seconds | None) -> bool:
         """Make the key expire `ttl` seconds from now, or never if `ttl` is None. This replaces the key's lease, and
-        counts as a write of the same value. Returns False if there is no such key."""
+        counts as a write of the same value. Returns False if there is no such key.
+
+        A TTL counts 40 bytes towards MAX_STATE_BYTES. A full store therefore refuses this call for a key that has no
+        TTL yet.
+        """
         operation = ops.Expire(checked_key(key), ttl=0 if ttl is None else checked_ttl(ttl))
         return bool(self._call(*encode_arguments(operation)))
 
     def incr(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> int:
         """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
-        that fits into 64 bits; a missing key counts as 0. The key keeps its time to live. If it has none, it is deleted
-        after `ttl` seconds, so this example counts the calls in one minute:
+        that fits into 64 bits; a missing key counts as 0. Any other value, or a result that does not fit, raises
+        NotApplied. The key keeps its time to live. If it has none, it is deleted after `ttl` seconds, so this example
+        counts the calls in one minute:
 
             client.incr("calls/anna", ttl=60)
         """
@@ -196,7 +216,8 @@ class Client(BaseClient):
         """Add `amount` to the counter of the current time window, and return the count. If no window is open, a new
         window begins now and lasts for `seconds`. Unlike `incr` with a `ttl`, this tells exactly when the window ends:
         the key's value is that Unix time, by the clock of the first caller. The count is in the key
-        `<key>#count/<end>`. Both keys expire."""
+        `<key>#count/<end>`. Both keys expire. A counter that `incr` has created is rejected, so do not use one key with
+        both methods."""
         ttl, now_ms = checked_ttl(seconds, "seconds"), round(time.time() * 1000)
         operation = ops.CountInWindow(checked_key(key), encoded_amount(amount), ttl=ttl, now_ms=now_ms)
         return int(self._call(*encode_arguments(operation)))
@@ -280,6 +301,10 @@ class Client(BaseClient):
             client.view("users/")["anna"] = {"age": 31}
 
         The view of an `AsyncClient` has methods in place of the operators.
+
+        `encode` returns `bytes` or `str`, and `decode` gets `bytes`. The JSON codec can read counters, and refuses NaN
+        and infinity. There is no codec for pickle, because any client that may write a key could then run code in the
+        programs that read it.
         """
         return View(self, prefix, codec)
 
@@ -342,9 +367,18 @@ class Client(BaseClient):
         from `raftkv`. `when`, `then` and `otherwise` may each have as many items as the nodes' setting MAX_TXN_OPS
         allows, by default 128. Neither `then` nor `otherwise` may write a key twice.
 
+        A lock, an election or a job is a condition too, which holds as long as this client has it. If it was lost
+        before the call, the condition is false. If it is lost while the transaction waits to be sent, the call raises
+        NotHeld.
+
         With `reserve=1`, the puts may exceed MAX_STATE_BYTES and a quota by a bounded amount. This is for the writes by
         which a worker finishes a job, so that a full store can drain. `reserve=2` allows a little more, for small
         messages such as a worker's heartbeats.
+
+        The total size of the keys and values is limited to MAX_VALUE_BYTES plus 64 KiB. A transaction that reads more
+        than 2,000,000 keys or about 2 GiB may not get its results in one response. It is still applied, and the client
+        then fetches the keys with separate requests, at the transaction's revision. This is not possible for a read
+        between two writes of the transaction. In that case, the call raises OutcomeUnknown (DATA_LOSS).
         """
         when, is_void = with_holds(when)
         request, timed = transaction_request(when, then, otherwise)
@@ -361,6 +395,9 @@ class Client(BaseClient):
 
         `change` gets None if there is no such key, and returns None to delete it. With `ttl`, the key is deleted that
         many seconds after this write. Otherwise it keeps its time to live or its lease.
+
+        If several threads or tasks of one client update the same key, the client runs their updates one at a time. If
+        other clients change the key before every attempt until the timeout, the call raises NotApplied.
         """
         update = Update(self._store, key, change, may_skip_turn=self._is_blocking, ttl=ttl)
         try:
@@ -392,7 +429,17 @@ class Client(BaseClient):
         existing keys, unless `revision` is given.
 
         If changes were compacted before the watch could deliver them, the iterator raises `Compacted`. With `state`, it
-        begins again with all existing keys instead."""
+        begins again with all existing keys instead.
+
+        If the program cannot keep up, the client buffers at most about 4 MiB of events. The remaining events stay in
+        the cluster's history until they are compacted.
+
+        If the cluster was restored from a backup at the same addresses, the iterator raises NotApplied
+        (FAILED_PRECONDITION) after the client's timeout, since changes that it has reported may have been rolled back.
+        With `state`, it begins again instead. The same happens if the cluster's revision has decreased, because its
+        data directories were replaced by older copies, but the code is then DATA_LOSS. The client does not notice such
+        a rollback if new writes raise the revision to its old value before the client's next check.
+        """
         return Watch(
             self._portal,
             AsyncWatch(feed_opener(self._store, checked_range(key, end, prefix), revision, previous, state)),
@@ -406,16 +453,29 @@ class Client(BaseClient):
 
         After each change, a thread calls `on_change` with the key and its value, or None if the key was deleted. If a
         key changes several times during a call, the next call gets only the last value. With an `AsyncClient`, the
-        event loop calls `on_change`, which may be a coroutine function.
+        event loop calls `on_change`, which may be a coroutine function. If it raises an exception, the mirror logs that
+        and continues.
 
-        While the cluster can't be reached, the mirror keeps its last values, and the client logs a warning. With
-        `max_age`, reads raise NotApplied instead while the mirror may be older than that many seconds."""
+        While the cluster can't be reached, the mirror keeps its last values, and the client logs a warning after 10
+        seconds, and another line when the mirror is current again. With `max_age`, reads raise NotApplied (UNAVAILABLE)
+        instead while the mirror may be older than that many seconds.
+
+        If the cluster refuses to send more changes, for example because the user has lost permission to read the keys,
+        the mirror logs the error, and raises it on every read.
+        """
         begin = feed_opener(self._store, checked_range(None, None, prefix), revision=None, previous=False, state=True)
         return Mirror(self._portal, AsyncMirror(begin, on_change, max_age))
 
     def lease(self, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> Lease:
-        """Return a lease that the client keeps alive until it is revoked. Its TTL is `ttl` seconds, or the cluster's
-        minimum if that is longer. `on_lost` is called if the lease is lost before you revoke it."""
+        """Return a lease that the client keeps alive until it is revoked. Its TTL is `ttl` or one and a half election
+        timeouts, whichever is longer, rounded up to whole seconds. `on_lost` is called if the lease is lost before you
+        revoke it.
+
+        A lease is renewed three times in each `ttl`. Slow disks of the members delay the renewals: with the default
+        `ttl`, a lease lasts as long as every write takes less than 3 s. After `recover`, `restore` or
+        `force-new-cluster`, each lease restarts with its full TTL, since the restored data may lack its latest
+        renewals.
+        """
         return Lease(self._portal, AsyncLease(self._renewer, checked_ttl(ttl), on_lost))
 
     def lock(
@@ -423,7 +483,18 @@ class Client(BaseClient):
     ) -> Lock:
         """Return the lock with this name. If its holder dies, the lock becomes free after `ttl` seconds. `on_lost` is
         called if the lock's lease ends while it is held. With `reentrant`, the thread or task that holds the lock may
-        acquire it again."""
+        acquire it again.
+
+        Do not use a reentrant lock if a `with` block may be entered on one thread and exited on another, as in a
+        FastAPI dependency with `yield`: it would admit every request that runs on the holder's thread. A block that
+        exits on another thread releases its hold, and then raises NotHeld. A reentrant lock that was lost has to be
+        released before its holder can acquire it again.
+
+        The lock's keys begin with `<name>/`, and are those of the holder and of the waiting clients. A lock and an
+        election of the same name exclude each other, but they do not exclude a semaphore, a read lock or a write lock.
+        Avoid names that end in `/queue` or `/holders`, since a read-write lock uses these for its own keys. `ttl` is
+        rounded as for a `lease`.
+        """
         return Lock(self._portal, plain_lock(self._renewer, name, ttl, on_lost, reentrant))
 
     def read_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> Lock:
@@ -465,7 +536,14 @@ class Client(BaseClient):
         self, name: str | bytes, codec: Choice = "json", ttl: Seconds = TTL_S, max_attempts: int | None = None
     ) -> Queue[Any]:
         """Return the work queue with this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is
-        free again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
+        free again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside.
+
+        An attempt also counts if its worker has died. If you close the client during a `take`, no attempt is counted
+        for a job that `take` has not returned yet, provided that the cluster responds within a second.
+
+        The queue's keys begin with `<name>/`. The name may contain slashes, but none of its segments may be `.jobs` or
+        `.taken`.
+        """
         kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
         if kept and kept.codec is codec and kept.ttl is ttl and kept.max_attempts is max_attempts:
             return kept.queue  # type: ignore[no-any-return]
@@ -486,7 +564,7 @@ class Client(BaseClient):
     ) -> QueueGroup[Any]:
         """Return a group of queues with a common `take`, which returns a job with the highest priority and serves the
         queues in round-robin order. With `ordered`, it takes from the first queue that has a waiting job. The other
-        arguments are those of `queue`."""
+        arguments are those of `queue`. A group has at most 1,000 queues."""
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return QueueGroup(
             self._portal,
@@ -514,7 +592,19 @@ class Client(BaseClient):
         No run is repeated, whatever the clocks of the machines show. Missed runs are skipped. If the function raises an
         exception, the exception is logged and the schedule continues. Only Ctrl-C and `sys.exit()` in the main thread
         end it. If the process dies, another process takes over. `ttl` and `on_lost` are as for a lock. With an
-        `AsyncClient`, `function` may be a coroutine function."""
+        `AsyncClient`, `function` may be a coroutine function.
+
+        Two runs begin at least 90% of the interval apart, even if another process takes over or all processes restart.
+        After an outage or a slow run, the function runs once, and the intervals count from that run. The client logs a
+        warning if a run takes at least five intervals and at least a second.
+
+        Each run writes the key `<name>/tick`, which expires just after the interval has passed. Before another process
+        takes over, it waits until both the dead process's lock (`ttl`) and this key have expired. Its first run may
+        therefore be up to two seconds late, or later after an outage.
+
+        If the user loses a permission while the schedule is running, it waits until the permission is granted again.
+        Other errors that waiting cannot fix are logged and raised.
+        """
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
         seconds = checked_duration("interval", interval)
@@ -537,11 +627,19 @@ class Client(BaseClient):
 
         The function begins at most once for each due time, even if the clocks of the machines differ. A missed run is
         made up if it is at most `grace` seconds late, and no later one is due. Skipped runs are logged. A new name does
-        not run for times before its first start. A name whose expression changes may make up a time of the new one.
+        not run for times before its first start. If you change the expression or the zone, a time of the new expression
+        within the last `grace` seconds counts as missed, and is made up. Use a new name to avoid that.
 
-        `timezone` is a name such as "Europe/Berlin". The expression has five fields, as for Debian's cron. With six,
-        the first is the second, and a time is skipped or due twice if daylight saving time skips or repeats it.
-        Raises WrongValue at once for a wrong expression, for one that never matches, and for an unknown zone."""
+        `timezone` is a name such as "Europe/Berlin". The expression has five fields, as for Debian's cron: a job at
+        02:30 runs at 03:00 on the day when daylight saving time skips that hour, and runs once on the day when the hour
+        is repeated. With six fields, the first is the second, and a time is skipped or due twice if daylight saving
+        time skips or repeats it. Raises WrongValue at once for a wrong expression, for one that never matches, and for
+        an unknown zone.
+
+        The due times go by the clock of the process that runs the function. The cluster keeps a claim for `grace`
+        seconds plus a day, or plus 100 intervals if that is shorter, but at least plus an hour. A clock that is wrong
+        by more can repeat a run.
+        """
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
         self._follow(CronSchedule(self._renewer, lock, name, expression, timezone, grace, function, stop))
@@ -569,12 +667,16 @@ class Client(BaseClient):
     ) -> bool:
         """Call `function` in only one of the processes that make this call with this name, while the others wait. If it
         raises, or its process dies, the next process calls it. Once it has returned, no process calls it any more.
-        Returns whether this process has called it. `ttl` and `on_lost` are as for a lock. Raises OutcomeUnknown if the
-        function has returned but this could not be recorded, as when the lock was lost: then another process may call
-        it too. With an `AsyncClient`, `function` may be a coroutine function.
+        Returns whether this process has called it. `ttl` and `on_lost` are as for a lock. With an `AsyncClient`,
+        `function` may be a coroutine function.
 
-        With `keep`, the record of the completed run is deleted after that many seconds, and the function can run
-        again."""
+        When the function has returned, the call records that in the key `<name>/done`. If the cluster is unavailable or
+        the user has lost a permission, it waits as long as it holds the lock. If the lock is lost first, or the cluster
+        refuses the write, it raises OutcomeUnknown: the function has run, and another process may call it too.
+
+        With `keep`, the record of the completed run is deleted after that many seconds, and the function can run again.
+        Unlike a key's `ttl`, this period does not count down while the cluster is unavailable.
+        """
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
         once = Once(self._store, lock, name, function, None if keep is None else checked_ttl(keep, "keep"))
@@ -629,7 +731,7 @@ class Client(BaseClient):
 
     def add_member(self, member: int, address: str) -> None:
         """Add a member with the id `member` that will listen at `address` (`host:port`). It is a learner at first, and
-        becomes a voter once it has been started (`raft_node.py <id> --join <address of another member>`) and has caught
+        becomes a voter once it has been started (`raftkv-node <id> --join <address of another member>`) and has caught
         up. If the member exists already, change its address. Returns once the change is committed."""
         self._in_thread(self._administration.add_member, member, address)
 
@@ -742,7 +844,22 @@ class Client(BaseClient):
             self.close()
 
     def close(self) -> None:
-        """Close the connections. Unfinished calls fail."""
+        """Release the client's locks and leases, and close the connections. Unfinished calls fail, and writes that have
+        not been sent yet are discarded. A client that is never closed closes itself when it is garbage-collected, and
+        emits a ResourceWarning.
+
+        An outage does not hold up a program that is interrupted or cancelled. The client's own cleanup, such as the
+        release of a lock, goes on in the background while the client is open. Whatever is left after that expires with
+        its lease. If the cluster does not respond, the program waits as follows:
+
+        * `close` waits for about a second, and so does the client's `with` block if it ends with an exception.
+        * If the client's block ends normally, it also waits up to the timeout for unfinished calls, and for the
+          acknowledgements of finished jobs.
+        * The block of a lock, a lease, an election or a job waits up to the timeout if it ends normally or with an
+          `Exception`.
+        * After its `stop` is set, `work` waits up to the timeout to acknowledge the job that it has finished.
+        * After Ctrl-C, `sys.exit()` or a cancellation, those blocks, `work` and `every` wait for about a second.
+        """
         try:
             if renewer := self._own_renewer():
                 with suppress(Error):

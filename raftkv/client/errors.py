@@ -28,8 +28,28 @@ class Error(Exception):
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
         self.code = code or self._default_code
-        """The name of a gRPC status: "UNAVAILABLE" (no leader found), "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED",
-        "INVALID_ARGUMENT", "CANCELLED" (the client was closed), ..."""
+        """The name of a gRPC status:
+
+        * `UNAVAILABLE`: no leader was found, or the connection to it was lost.
+        * `DEADLINE_EXCEEDED`: no response arrived within the timeout.
+        * `INVALID_ARGUMENT`: a key or value is too long, the backup file already exists, or the backup's directory does
+          not exist.
+        * `UNAUTHENTICATED`: the password is wrong, the cluster requires a login, or a certificate is not accepted.
+        * `PERMISSION_DENIED`: the user lacks the permission for this call.
+        * `OUT_OF_RANGE`: the cluster no longer keeps the revision that a read or a watch asks for, or a counter would
+          overflow.
+        * `RESOURCE_EXHAUSTED`: the store is full, a quota is reached, a node is overloaded or is already sending two
+          backups, or too many calls are waiting in this client.
+        * `FAILED_PRECONDITION`: the call is not possible in the current state. Examples are an invalid membership
+          change, a blocking call in a callback, a watch that was opened before a fork, and a backup that can't be
+          written.
+        * `ABORTED`: the client's session had expired when it retried a write, users or roles changed while the
+          connection was lost, or a new leader did not take over in time.
+        * `CANCELLED`: the client was closed.
+        * `DATA_LOSS`: a backup arrived damaged, a transaction was applied but its response is lost, or the cluster's
+          data was replaced by an older copy during a watch.
+        * `INTERNAL`: the client cannot understand the response. Check whether the node runs a different version.
+        """
         self._reason = message
         """The message without its last part, which says what the failure means for the caller."""
 

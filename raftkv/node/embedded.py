@@ -56,6 +56,9 @@ class RaftNode:
             node.client().set("key", "value")
 
     The end of the block closes the node.
+
+    The node raises the process's limit on open files, and logs to the logger `raftkv`. A forked child does not inherit
+    the node. Forks are not tested with `TRANSPORT = grpcio`.
     """
 
     def __init__(
@@ -179,8 +182,9 @@ class RaftNode:
         return client
 
     def leave(self, **options: Any) -> None:
-        """Remove this node from its cluster for good, and close it. Its directory can then be deleted. `options` are as
-        for `client`. If the removal fails, this raises its `raftkv.Error`, and the node keeps running."""
+        """Remove this node from its cluster for good, and close it. Its directory can then be deleted, and the node
+        needs an empty one to join again. `options` are as for `client`. If the removal fails, this raises its
+        `raftkv.Error`, and the node keeps running."""
         if not self._runs_here:
             raise OSError(f"node {self.id} does not run in this process: remove it with client.remove_member")
         with self.client(**options) as client:

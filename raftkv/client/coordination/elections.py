@@ -65,8 +65,17 @@ class AsyncElection(AsyncHolding):
 
     async def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
         """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
-        if that is None or -1. Returns whether it leads. If it leads already, this only changes its value. Raises
-        NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned."""
+        if that is None or -1. Returns whether it leads. If it leads already, this only changes its value.
+
+        Raises NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned.
+        That thread may still be in the middle of a step, and would not notice the gap if `is_leader` became true again.
+        This rule matters in three situations:
+
+        * `on_lost` may run in another thread or task. To campaign there, create a new election object.
+        * On Python 3.10 and 3.11, `asyncio.wait_for` runs each call in a new task. Pass `timeout` instead.
+        * A scheduler may run each job in a new thread. If no two jobs run at once, let a job that finds `lost` set
+          begin by calling `resign`. That call raises NotHeld to report the loss, which you can ignore.
+        """
         if self.is_leader and checked_wait(timeout) != -1:
             await self.proclaim(value)
             return True
@@ -132,8 +141,17 @@ class Election(Holding[AsyncElection]):
 
     def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
         """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
-        if that is None or -1. Returns whether it leads. If it leads already, this only changes its value. Raises
-        NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned."""
+        if that is None or -1. Returns whether it leads. If it leads already, this only changes its value.
+
+        Raises NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned.
+        That thread may still be in the middle of a step, and would not notice the gap if `is_leader` became true again.
+        This rule matters in three situations:
+
+        * `on_lost` may run in another thread or task. To campaign there, create a new election object.
+        * On Python 3.10 and 3.11, `asyncio.wait_for` runs each call in a new task. Pass `timeout` instead.
+        * A scheduler may run each job in a new thread. If no two jobs run at once, let a job that finds `lost` set
+          begin by calling `resign`. That call raises NotHeld to report the loss, which you can ignore.
+        """
         return self._acquiring(self._twin.campaign(value, timeout))
 
     def proclaim(self, value: str | bytes) -> None:

@@ -90,7 +90,12 @@ class AsyncHolding(AsyncReleasing):
         return ticket.lease.remaining if (ticket := self._wait_queue.held()) else 0.0
 
     async def set(self, key: str | bytes, value: str | bytes) -> None:
-        """Set the key to this value if the lock, leadership or job is still held. Otherwise raise NotHeld."""
+        """Set the key to this value if the lock, leadership or job is still held. Otherwise raise NotHeld.
+
+        The client stops sending the write as soon as the lock is lost, even if the cluster still has the lock's key
+        after an outage or a restore. If the write was already sent, the call reports the cluster's response, or raises
+        OutcomeUnknown if none arrives. The same applies to `delete`.
+        """
         put = rpc.PutRequest(key=as_bytes("key", key), value=as_bytes("value", value))
         await self.holder().transact(rpc.RequestOp(request_put=put))
 
@@ -285,7 +290,12 @@ class Holding(Releasing[H]):
         return self._twin.remaining
 
     def set(self, key: str | bytes, value: str | bytes) -> None:
-        """Set the key to this value if the lock, leadership or job is still held. Otherwise raise NotHeld."""
+        """Set the key to this value if the lock, leadership or job is still held. Otherwise raise NotHeld.
+
+        The client stops sending the write as soon as the lock is lost, even if the cluster still has the lock's key
+        after an outage or a restore. If the write was already sent, the call reports the cluster's response, or raises
+        OutcomeUnknown if none arrives. The same applies to `delete`.
+        """
         self._portal.call(self._twin.set(key, value))
 
     def delete(self, key: str | bytes) -> bool:

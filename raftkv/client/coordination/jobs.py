@@ -313,7 +313,8 @@ class AsyncJob(AsyncHolding, Generic[V]):
         return self._ticket._name
 
     async def ack(self) -> None:
-        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again."""
+        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again. If one
+        of the attempts to acknowledge a lost job may have been applied, it raises OutcomeUnknown instead."""
         self._is_settled = True
         await closing(self.holder(), self._ticket.ack())
 
@@ -344,7 +345,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
 
 
 class Job(Holding[AsyncJob[V]]):
-    """A job that this worker holds. It has `lost`, `token`, `set` and `delete` like a lock.
+    """A job that this worker holds. It has `lost`, `token`, `remaining`, `set` and `delete` like a lock.
 
         with queue.take() as job:
             handle(job.value)
@@ -380,7 +381,8 @@ class Job(Holding[AsyncJob[V]]):
         return self._twin.queue
 
     def ack(self) -> None:
-        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again."""
+        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again. If one
+        of the attempts to acknowledge a lost job may have been applied, it raises OutcomeUnknown instead."""
         self._portal.call(self._twin.ack())
 
     def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:

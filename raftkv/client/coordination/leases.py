@@ -122,7 +122,8 @@ class KeptLease:
 
     @property
     def id(self) -> int:
-        """The lease's id in the cluster; 0 until it is granted."""
+        """The lease's id in the cluster; 0 until it is granted. The `raftkv` program and etcdctl show it in
+        hexadecimal."""
         return self._id
 
     @property
@@ -686,7 +687,8 @@ class Lease(Blocking[AsyncLease]):
 
     @property
     def id(self) -> int:
-        """The lease's id in the cluster; 0 until it is granted."""
+        """The lease's id in the cluster; 0 until it is granted. The `raftkv` program and etcdctl show it in
+        hexadecimal."""
         return self._twin.id
 
     @property

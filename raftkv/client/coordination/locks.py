@@ -65,7 +65,8 @@ class AsyncLock(AsyncHolding):
         async with client.lock("nightly"):
             ...
 
-    If the lock was lost meanwhile, the end of the block raises NotHeld, unless another exception ends the block.
+    If the lock was lost meanwhile, the end of the block raises NotHeld, unless another exception ends the block. `Lock`
+    describes cancellations, and what happens if the event loop is blocked.
     """
 
     def __init__(
@@ -82,14 +83,27 @@ class AsyncLock(AsyncHolding):
 
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`, and return whether it is held. With the timeout None or -1,
-        this waits for ever, also through outages of the cluster. Even with a shorter timeout, it waits up to a second
-        for the cluster's first response, or up to nine if the leader is reachable but slow, and raises an Error if none
+        this waits for ever, also through outages of the cluster.
+
+        The call may return 50 ms after its timeout. However short the timeout is, it waits up to a second for the
+        cluster's first response, or up to nine if the leader is reachable but slow, and raises an Error if none
         arrives. Without `blocking`, or with the timeout 0, this asks the cluster once, and may take as long as any call
-        of the client."""
+        of the client.
+
+        Waiters get the lock in the order in which they asked for it, with two exceptions. A waiter that cannot reach
+        the cluster for `ttl` seconds goes to the end of the queue. And at most 500 threads or tasks of one client wait
+        in the cluster for the same name, only one for each lock object. The others wait in the client, in order, so
+        other programs can get ahead of them.
+        """
         return await self.take(self._caller(), blocking, timeout)
 
     def locked(self) -> bool:
-        """Whether the lock is held through this object."""
+        """Whether the lock is held through this object.
+
+        This method and `lost` read the clock, so they are correct even immediately after a pause. If a hypervisor has
+        stopped the clock during the pause, they can be wrong for up to `ttl` seconds. `set`, `delete` and transactions
+        with the lock as a condition are still safe then.
+        """
         return self.is_held()
 
     async def _enter_block(self) -> None:
@@ -139,6 +153,14 @@ class Lock(Holding[AsyncLock]):
             ...
 
     If the lock was lost meanwhile, the end of the block raises NotHeld, unless another exception ends the block.
+
+    An exception, Ctrl-C or the cancellation of a task releases the lock, even if it interrupts the release itself. A
+    lock that you never release stays held until the client is closed, even if you drop the object. The same happens if
+    Python raises an interrupt at the very first instruction of `__exit__`, where no library can catch it.
+
+    An `AsyncLock` is renewed as long as the event loop that acquired it keeps running, even if the loop is very busy.
+    If that loop has been blocked or stopped for `ttl` seconds, the lock counts as lost. Other programs can acquire it
+    at most another `ttl` later.
     """
 
     def __enter__(self) -> Lock:
@@ -153,10 +175,18 @@ class Lock(Holding[AsyncLock]):
 
     def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`, and return whether it is held. With the timeout None or -1,
-        this waits for ever, also through outages of the cluster. Even with a shorter timeout, it waits up to a second
-        for the cluster's first response, or up to nine if the leader is reachable but slow, and raises an Error if none
+        this waits for ever, also through outages of the cluster.
+
+        The call may return 50 ms after its timeout. However short the timeout is, it waits up to a second for the
+        cluster's first response, or up to nine if the leader is reachable but slow, and raises an Error if none
         arrives. Without `blocking`, or with the timeout 0, this asks the cluster once, and may take as long as any call
-        of the client."""
+        of the client.
+
+        Waiters get the lock in the order in which they asked for it, with two exceptions. A waiter that cannot reach
+        the cluster for `ttl` seconds goes to the end of the queue. And at most 500 threads or tasks of one client wait
+        in the cluster for the same name, only one for each lock object. The others wait in the client, in order, so
+        other programs can get ahead of them.
+        """
         return self._acquiring(self._twin.acquire(blocking, timeout))
 
     def release(self) -> None:
@@ -165,5 +195,10 @@ class Lock(Holding[AsyncLock]):
         self._portal.call(self._twin.release())
 
     def locked(self) -> bool:
-        """Whether the lock is held through this object."""
+        """Whether the lock is held through this object.
+
+        This method and `lost` read the clock, so they are correct even immediately after a pause. If a hypervisor has
+        stopped the clock during the pause, they can be wrong for up to `ttl` seconds. `set`, `delete` and transactions
+        with the lock as a condition are still safe then.
+        """
         return self._twin.locked()

@@ -177,7 +177,21 @@ class Semaphore(Releasing[AsyncSemaphore]):
         with client.semaphore("downloads", 5):
             ...
 
-    The end of the block releases the permit.
+    The `with` statement returns a permit, which has the methods of a lock and can be lost in the same way. The end of
+    the block releases the permit.
+
+    A permit belongs to the thread or task that entered the block. If a generator entered the block, as in a FastAPI
+    dependency, it belongs to the generator.
+
+    Exiting the block in another thread or task, for example through an `ExitStack`, can release the wrong permit, or
+    release a permit late. If the exiting thread or task has a permit of its own, that one is released. If it has none,
+    the semaphore cannot tell which permit to release. It then waits until the other permits that it held at that time
+    are no longer in use.
+
+    Each call of `asyncio.to_thread` or of FastAPI's thread pool counts as a separate thread, so
+    `contextmanager_in_threadpool` never releases a permit that is in use. However, one long block then delays the
+    release of all blocks that overlap it. To avoid that, pass it a `@contextmanager` function that contains the `with`
+    block.
     """
 
     def __enter__(self) -> Lock:

@@ -169,7 +169,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
         users = client.view("users/")
         users["anna"] = {"age": 31}
 
-    Each access is a call of the client.
+    Each access is a call of the client. `items`, `values`, `pop`, `popitem`, `setdefault` and `clear` are atomic, but
+    `update` is not. Reading a value that can't be decoded raises `WrongValue`.
     """
 
     def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _filter: Filter | None = None) -> None:
@@ -227,7 +228,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
         """Delete the key and return its value. This is atomic, and takes at most two writes however busy the key is.
 
         A value that cannot be decoded stays, and raises `WrongValue`. If another client writes such a value during the
-        call, it may be deleted. It is then put back unless the key exists again, and the error says what happened.
+        call, it may be deleted. It is then put back unless the key exists again, but without its time to live. The
+        error says what happened.
         """
         whole = self._prefix.key(key)
         entry = self._client.entry(whole)
@@ -376,7 +378,8 @@ class AsyncView(Generic[V]):
         """Delete the key and return its value. This is atomic, and takes at most two writes however busy the key is.
 
         A value that cannot be decoded stays, and raises `WrongValue`. If another client writes such a value during the
-        call, it may be deleted. It is then put back unless the key exists again, and the error says what happened.
+        call, it may be deleted. It is then put back unless the key exists again, but without its time to live. The
+        error says what happened.
         """
         whole = self._prefix.key(key)
         entry = await self._client.entry(whole)
