@@ -30,7 +30,7 @@ ON_CLUSTER: Final[Signatures] = {
 """The methods of `Playground` that the page may call, with the types of their arguments."""
 
 RECORDED: Final[Signatures] = {**ON_CLUSTER, "step": {}, "explore": {}}
-"""The actions that determine a run. Only these may stand in a link."""
+"""The actions that determine a run. Only these may appear in a link."""
 
 
 class ActionError(Exception):

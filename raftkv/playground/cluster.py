@@ -1,7 +1,7 @@
-"""The playground's cluster in virtual time, and all that a learner can do to it.
+"""The playground's cluster in virtual time, and everything that a learner can do to it.
 
-Nothing here reads a clock or draws from a shared generator. Times are whole milliseconds, and only `Random.random` is
-used, whose sequence all versions of Python share. So a seed and the actions with their times determine a run.
+Nothing here reads a clock or uses a shared random generator. Times are whole milliseconds, and only `Random.random` is
+used, whose sequence is the same in all versions of Python. So a seed and the actions with their times determine a run.
 """
 
 from __future__ import annotations
@@ -42,21 +42,21 @@ MAX_SIZE: Final = 9
 MAX_WAITING: Final = 20
 NEVER_MS: Final = 1 << 60
 _MAX_BYTES: Final = 1000
-"""The largest size of a key or a value. The page fetches those of the latest requests ten times a second."""
+"""The largest size of a key or a value. It is small because the page fetches the latest requests ten times a second."""
 _MAX_REQUESTS: Final = 30
 _MAX_EVENTS: Final = 500
 _MAX_FLIGHTS: Final = 200
-"""With so many messages on their way, the learner can begin no further election. The page lists each of them."""
+"""With this many messages in flight, the learner cannot start another election. The page lists every message."""
 _MAX_BUFFERED: Final = 8
-"""So many messages wait for a paused node. Later ones are lost."""
+"""The most messages that wait for a paused node. Later ones are lost."""
 _CLUSTER_ID: Final = b"raftkvplayground"
 
 
 class Playground:
-    """A method that can't do its work raises ActionError."""
+    """A cluster of real replicas in virtual time. A method whose action is not possible raises ActionError."""
 
     def __init__(self, size: int, seed: int, off: frozenset[str] = frozenset()) -> None:
-        """`off` has the rules that the nodes lack (switches.py)."""
+        """`off` names the rules that are switched off (switches.py)."""
         self.now_ms = 0
         self.nodes: dict[int, PlayNode] = {}
         self._rng = Random(seed)
@@ -82,7 +82,10 @@ class Playground:
         return self.now_ms / 1000
 
     def leader(self) -> int:
-        """The leader that serves clients, or 0 if none does. If several do, the one of the latest term."""
+        """Return the id of the leader that serves clients, or 0.
+
+        If several serve, the one with the latest term is chosen.
+        """
         serving = [node for node in self.nodes.values() if node.leads and node.raft.is_serving]
         return max(serving, key=lambda node: node.raft.current_term).id if serving else 0
 
@@ -97,11 +100,15 @@ class Playground:
         )
 
     def _note_of_algorithm(self, node: PlayNode, kind: str, peer: int, details: dict[str, Any]) -> None:
-        if kind != "serving" or node.raft.is_serving:  # without the rule of 5.4.2, any first commit is reported so
+        # Without the rule of 5.4.2, the algorithm reports "serving" for any first commit, even of an earlier term.
+        if kind != "serving" or node.raft.is_serving:
             self._note(node.id, kind, peer, **details)
 
     def _note_second_vote(self, vote: RequestVoteReply) -> None:
-        """The algorithm reports only the vote that it stores. Without the rule of one vote, it grants others too."""
+        """Record a second vote in one term, which a node grants if the rule of one vote is switched off.
+
+        The algorithm reports only the vote that it stores.
+        """
         raft = self[vote.sender].raft
         if vote.term == raft.current_term and vote.recipient != raft.voted_for:
             self._note(vote.sender, "vote", vote.recipient)
@@ -146,7 +153,8 @@ class Playground:
             return
         try:
             node.run(self.now)
-        except Exception as error:  # a real node stops too; without a rule, any of its own checks may fail
+        # A real node stops too. With a rule switched off, any of the node's own checks may fail.
+        except Exception as error:
             node.error = str(error) or type(error).__name__
             self._stop(node)
             self._note(node.id, "stop", text=f"Node {node.id} stops itself: {node.error}")
@@ -187,8 +195,11 @@ class Playground:
             self._start(self[node].disk)
 
     def wipe(self, node: int) -> None:
-        """Kill the node, and start it with an empty disk. Only one node at a time may be without its data, since
-        `restore` can't fix a cluster whose majority has lost it."""
+        """Kill the node, and start it with an empty disk.
+
+        Only one node at a time may be without its data, since `restore` can't fix a cluster whose majority has lost its
+        data.
+        """
         identity = self[node].disk.identity
         voters = self[self.leader() or node].raft.configuration.voters
         if len(voters) < 3:
@@ -293,7 +304,7 @@ class Playground:
         return request
 
     def add(self) -> PlaygroundRequest:
-        """Ask the leader to add a member, and start that with an empty disk."""
+        """Ask the leader to add a member, and start the new node with an empty disk."""
         leader, id = self._serving(), len(self.nodes) + 1
         if id > MAX_SIZE:
             raise ActionError(f"the playground has at most {MAX_SIZE} nodes")

@@ -15,8 +15,11 @@ _SCRIPTS: Final = ("session.js", "time.js", "messages.js", "rules.js", "controls
 
 
 def page(*, secret: str = "", downloads: Mapping[str, int] | None = None) -> str:
-    """The page for the local server that has this `secret`; or the static one, which fetches `downloads`, given as
-    paths with their sizes."""
+    """Return the page's HTML.
+
+    The local server passes its `secret`. The static site passes `downloads` instead: the paths of the files that the
+    page fetches, with their sizes.
+    """
     assets = resources.files("raftkv.playground") / "page"
     lessons = [
         {"id": id, "title": lesson.title, "question": lesson.question, "terms": lesson.terms, "rule": lesson.switch}

@@ -23,7 +23,8 @@ COPIED: Final = frozenset(
         *("view.member_view", "view.recorder", "playground.node"),
     }
 )
-"""The edited modules, `raft.member`, whose compiled class allows no subclass, and all that a node imports them by."""
+"""The modules that are copied: the edited ones, every module through which a node imports them, and `raft.member`,
+whose compiled class cannot be subclassed."""
 
 
 @cache

@@ -19,7 +19,7 @@ MAX_LETTERS: Final = 60
 _LABELS: Final = {EntryKind.NO_OP: "no-op", EntryKind.CONFIGURATION: "members"}
 
 Field = tuple[str, int | str, str]
-"""Name, value and meaning."""
+"""A field of a message: its name, its value and its meaning."""
 
 
 def label_of(entry: Entry) -> str:

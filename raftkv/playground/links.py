@@ -34,11 +34,11 @@ class SharedRun(NamedTuple):
     time_ms: int
     """The moment that the link shows."""
     version: str
-    """The release that has made it."""
+    """The release that made the link."""
 
 
 def encode_link(script: Script, time_ms: int) -> str:
-    """Raises ActionError."""
+    """Encode a run up to `time_ms` for a link. Raises ActionError if the run is too long."""
     actions = [timed for timed in script.actions if timed[0] <= time_ms]
     content = [FORMAT, __version__, script.seed, script.size, script.lesson, sorted(script.off), time_ms, actions]
     data = json.dumps(content, separators=(",", ":")).encode()
@@ -49,10 +49,10 @@ def encode_link(script: Script, time_ms: int) -> str:
 
 
 def decode_link(text: str) -> SharedRun:
-    """Raises ActionError."""
+    """Decode and validate a link's text. Raises ActionError."""
     if len(text) > MAX_LETTERS:
         raise ActionError(_TOO_LARGE)
-    if "+" in text or "/" in text:  # the decoder of Python 3.15 would warn
+    if "+" in text or "/" in text:  # not URL-safe Base64; Python 3.15 would warn about these
         raise ActionError(_DAMAGED)
     try:
         stream = zlib.decompressobj()

@@ -41,7 +41,7 @@ def _stop(*_: object) -> NoReturn:
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
-    """Raises WrongUsage."""
+    """Parse the command line. Raises WrongUsage."""
     parser = Parser(
         prog=program,
         description="Runs a Raft cluster in this process, and opens a web page that shows it. On the page you can "
@@ -74,7 +74,8 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _serve(arguments: argparse.Namespace) -> None:
     session = PlaygroundSession(arguments.nodes)
-    replicas = ThreadPoolExecutor(1, "replicas")  # the server has a thread for each connection
+    # The session is not thread-safe, and the server has a thread for each connection.
+    replicas = ThreadPoolExecutor(1, "replicas")
     try:
         server = PageServer(
             arguments.port,

@@ -50,7 +50,7 @@ class Flight:
 class Network:
     def __init__(self, rng: Random) -> None:
         self.flights: list[Flight] = []
-        """In the order of their arrival."""
+        """The messages in flight, in the order of their arrival."""
         self.recent: deque[Flight] = deque(maxlen=_MAX_RECENT)
         self.starved: list[int] = []
         """The nodes that get no entries of the leader's own term."""
@@ -67,7 +67,7 @@ class Network:
                 message = replace(message, entries=earlier)
             else:
                 is_lost = True
-        # A link keeps the order, as TCP does. No two messages arrive together, so a learner can step through them.
+        # A link delivers in order, as TCP does. No two messages arrive at once, so a learner can step through them.
         arrives_ms = max(now_ms + _TRAVEL_MS + int(self._rng.random() * _JITTER_MS), self._last_arrival_ms.get(link, 0))
         for other in self.flights:
             arrives_ms += other.arrives_ms == arrives_ms

@@ -1,4 +1,4 @@
-"""Drives one real `Replica` from its start to its crash, on a storage in memory and by the playground's clock."""
+"""Drives one real `Replica` from its start to its crash, with storage in memory and the playground's clock."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class PlayNode:
         self.state = "up"
         """up, paused or stopped. A stopped node is only shown; a new object takes its place when it starts."""
         self.error = ""
-        """Why it has stopped itself."""
+        """Why the node has stopped itself; empty if it has not."""
         self.inbox: list[Input] = []
         """The inputs that wait for its next round, or for the end of its pause."""
         self._storage = storage = cast(LogStorage, disk)
@@ -82,7 +82,7 @@ class PlayNode:
 
     def run(self, now: float) -> None:
         """Process the inbox, and all that is due."""
-        # The learner's faults look like a slow network. Timeouts that adapt to them would grow to minutes.
+        # The learner's faults look like a slow network, so an adaptive election timeout would grow to minutes.
         self.raft.reset_election_timeout()
         inputs, self.inbox = self.inbox, []
         self.replica.step([item for item in inputs if not self._serve_under_lease(item, now)], now)
@@ -92,7 +92,10 @@ class PlayNode:
         self._set_timer(now)  # the round may have changed its role
 
     def _serve_under_lease(self, item: Input, now: float) -> bool:
-        """As on a real node, such a read does not wait for other inputs."""
+        """Serve a read under the leader's lease if possible, and return whether it was served.
+
+        As on a real node, such a read does not wait for other inputs.
+        """
         if not isinstance(item, Query) or self.replica.read_under_lease(item.keys, lambda: now) is None:
             return False
         item.caller.respond(Served(item.read(self.machine)))
@@ -155,7 +158,7 @@ class PlayNode:
         return self.disk.entries(first, last, sys.maxsize) if first <= last else ()
 
     def describe(self, now: float) -> dict[str, Any]:
-        """An `ObservedMember`, with what its entries and keys hold."""
+        """Return an `ObservedMember`, extended by the contents of the latest entries and of the keys."""
         member = describe_member(self.replica, "in memory", now)
         keys = sorted(self.machine.all_keys())
         pairs = [(key + b"=" + (self.machine.get(key) or b"")).decode()[:MAX_LETTERS] for key in keys[:_KEYS_SHOWN]]

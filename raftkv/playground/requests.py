@@ -11,14 +11,14 @@ from raftkv.replica.inputs import Applied, NotLeader, Outcome, Refused, Served, 
 
 @dataclass
 class PlaygroundRequest:
-    """A `ReplicaCaller`."""
+    """A client's request. It implements `ReplicaCaller`, through which the replica responds."""
 
     number: int
     node: int
     kind: str
     """read, write, add or remove"""
     key: str
-    """For add and remove: the member, in words."""
+    """The key; for add and remove, a name such as "node 6"."""
     value: str | None
     """The value to write, or the one that a read has found; None if it has found none (yet)."""
     on_done: Callable[[PlaygroundRequest], None]

@@ -13,12 +13,12 @@ from raftkv.playground.lessons.lesson import is_settled
 
 _EXAMPLES: Final = {"sky": "blue", "tea": "mint", "pet": "fox"}
 _VOTES_SHOWN_MS: Final = 4500
-"""Until then, the page would draw the votes of the first election."""
+"""The page draws the votes of the first election until this time, so a run begins only after it."""
 
 
 @dataclass(frozen=True)
 class Script:
-    """All that determines a run."""
+    """Everything that determines a run."""
 
     seed: int
     size: int
@@ -27,12 +27,13 @@ class Script:
     off: frozenset[str] = frozenset()
     """Keys of SWITCHES."""
     actions: tuple[tuple[int, Action], ...] = ()
-    """Each after its time in milliseconds. It happens after all else that is due then."""
+    """Pairs of a time in milliseconds and an action. An action happens after everything else that is due at its
+    time."""
 
 
 class Run:
     def __init__(self, script: Script) -> None:
-        """Begins when the first leader serves."""
+        """Found the script's cluster, and run it until the first leader serves."""
         self.cluster = _found_cluster(script)
         self.course = None if script.lesson is None else Course(script.lesson, self.cluster)
         self.began_ms = self.cluster.now_ms
@@ -59,18 +60,18 @@ class Run:
 
     @property
     def departs_from_lesson(self) -> bool:
-        """Whether more has happened than the lesson's texts know of, such as the loss of a message."""
+        """Whether the learner has done something that the lesson's texts do not expect, such as dropping a message."""
         return self.course is not None and any(action["do"] != "step" for _, action in self._past)
 
     @property
     def pace(self) -> float:
-        """How many times as fast as usual to show this part of the run."""
+        """The factor by which the page speeds up this part of the run."""
         return self.course.pace if self.course else 1.0
 
     def act(self, action: Action) -> None:
         """Carry out a new action. It replaces the rest of the script. Raises ActionError."""
         if action["do"] == "step" and not self._awaits_step():
-            return  # a second click
+            return  # the learner has clicked the button twice
         self._carry_out(action)
         self._future.clear()
 
@@ -89,7 +90,8 @@ class Run:
             return False
         alarm_ms = self.course.alarm_ms if self.course else NEVER_MS
         has_changed = self.cluster.advance(min(until_ms, alarm_ms, self._future[0][0] if self._future else NEVER_MS))
-        # A lesson must not look at other moments: they depend on how often the page asks.
+        # The lesson checks its condition only at events and alarms. Other moments depend on how often the page polls,
+        # and would make the run nondeterministic.
         if self.course and (has_changed or self.cluster.now_ms == alarm_ms):
             self.course.follow()
         return True
@@ -105,13 +107,14 @@ class Run:
         else:
             getattr(self.cluster, name)(**arguments)
             if self.course and name != "drop":
-                self.course.is_held = False  # or a program that acts during a lesson would see no effect
+                # Let time run. Otherwise a program that acts during a lesson would see no effect.
+                self.course.is_held = False
         self._past.append((self.cluster.now_ms, action))
 
 
 def _found_cluster(script: Script) -> Playground:
     cluster = Playground(script.size, script.seed, script.off)
-    cluster.expire(1)  # so lessons can name the nodes, and number them as the paper does
+    cluster.expire(1)  # node 1 leads first, so lessons can name the nodes as the paper does
     while not is_settled(cluster):
         cluster.advance()
     if script.lesson is None:

@@ -27,9 +27,10 @@ class SafetyChecks:
         self._report = report
         self._leaders: dict[int, int] = {}
         self._stored: dict[LogPosition, _Sighting] = {}
-        """Each with the term of the entry before it. If these agree, whole logs do, by induction."""
+        """Every entry seen in a log, with the term of the entry before it. If these terms agree, whole logs do, by
+        induction."""
         self._applied: dict[int, _Sighting] = {}
-        """By index, each with the term in which it was first applied."""
+        """The applied entries by index, each with the term in which it was first applied."""
         self._checked: dict[int, tuple[LogPosition, int]] = {}
         """Node -> its last entry and its applied index at the last check."""
         self._acknowledged: set[LogPosition] = set()

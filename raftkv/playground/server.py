@@ -1,4 +1,4 @@
-"""Serves the playground's page on this machine, and carries out what it asks for.
+"""Serves the playground's page on this machine, and carries out the page's actions.
 
 Any website that the user's browser shows can send requests to 127.0.0.1. So the server serves only requests to one of
 its own host names, which prevents DNS rebinding. It carries out actions only for its own page, which knows a secret.
@@ -40,13 +40,18 @@ ShowCluster = Callable[[str, int, float | None], object]
 
 
 class PageServer(ThreadingHTTPServer):
-    allow_reuse_address = False  # `server_bind` decides
+    allow_reuse_address = False  # `server_bind` sets the socket option for this platform
 
     def __init__(self, port: int, page: Callable[[str], str], view: ShowCluster, act: Callable[[object], None]) -> None:
-        """`port` 0: any free one. `page` makes the HTML document with the secret that its requests need. `view` gets
-        the id of a run of the playground, the number of the last event that the page got from this run, and the time of
-        its last state. It returns the present state of the cluster, with all later events and messages. `act` carries
-        out an action, or raises ActionError. Raises OSError if the port can't be used."""
+        """Listen on `port`, or on any free port if it is 0. Raises OSError if the port can't be used.
+
+        `page` returns the HTML document, given the secret that the page's requests need. `act` carries out an action,
+        or raises ActionError.
+
+        `view` returns the present state of the cluster, with the events and messages that the page lacks. It gets the
+        id of a run, the number of the last event that the page has from that run, and the time of the page's last
+        state.
+        """
         super().__init__((HOST, port), _Handler)
         self.secret = secrets.token_urlsafe()
         self.html = page(self.secret)

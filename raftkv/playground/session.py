@@ -1,6 +1,7 @@
-"""What the page of the playground shows, and what it may ask for. Here the learner's clock drives virtual time.
+"""The state that the playground's page shows, and the actions that the page may request.
 
-Time passes only while the page asks. To go back in time, the session plays the run again from its beginning.
+The learner's clock drives virtual time, which advances only while the page polls. To go back in time, the session plays
+the run again from its beginning.
 """
 
 from __future__ import annotations
@@ -34,20 +35,21 @@ _ACTIONS: Final[Signatures] = {
     "share": {},
     "open": {"link": str},
 }
-"""Those that are not recorded are methods of the session, with an underscore."""
+"""All actions of the page. Each one that is not in RECORDED is a method of the session, with a leading underscore."""
 _SEED: Final = 2
-"""The same for every learner, so that a class sees the same lesson."""
+"""The seed is the same for every learner, so that a class sees the same lesson."""
 _DEPARTED: Final = "You have changed this run, so the lesson's text may no longer fit what the nodes do."
 _MAX_JUMP_MS: Final = 30_000
 _MAX_PERCENT: Final = 100_000
 _REPLAYED_AT_ONCE: Final = 1000
-"""A long replay takes several calls, each with so many events, because a browser can't draw during a call."""
+"""The most events that one call replays. A long replay takes several calls, because a browser can't draw during a
+call."""
 _ACTION_COST: Final = 50
-"""An action counts as so many events: the start of a node, for example, applies its whole log."""
+"""How many events an action counts for in that limit. Starting a node, for example, applies its whole log."""
 
 
 class PlaygroundSession:
-    """Only one thread may call the methods."""
+    """One learner's run, with its controls for time. Only one thread may call the methods."""
 
     def __init__(self, size: int = SIZE, clock: Callable[[], float] = time.monotonic) -> None:
         self._size = size
@@ -71,7 +73,7 @@ class PlaygroundSession:
 
     @property
     def _rate(self) -> float:
-        """How many seconds of the cluster pass in one of the learner's."""
+        """How many seconds of virtual time pass in one real second."""
         return 0.0 if self._is_frozen or self._run.is_held else self._run.pace * self._percent / 100
 
     def _catch_up(self) -> None:
@@ -89,8 +91,10 @@ class PlaygroundSession:
         self._horizon_ms = max(self._horizon_ms, run.cluster.now_ms)
 
     def view(self, run: str = "", after: int = 0, since: float | None = None) -> dict[str, Any]:
-        """Return the state of the cluster (a `Moment`), what the learner has done to it, and the progress of the
-        lesson. The arguments say what the caller has got already (see `Observer.moment`)."""
+        """Return the state of the cluster (a `Moment`), the learner's changes to it, and the progress of the lesson.
+
+        The arguments say what the caller already has (see `Observer.moment`).
+        """
         self._catch_up()
         cluster, course = self._run.cluster, self._run.course
         after = after if run == self._name else 0
@@ -127,7 +131,7 @@ class PlaygroundSession:
         }
 
     def act(self, action: object) -> None:
-        """Raises ActionError."""
+        """Carry out an action of the page. Raises ActionError."""
         name, arguments = parse_action(action, _ACTIONS)
         self._catch_up()
         self._link = ""
@@ -159,7 +163,7 @@ class PlaygroundSession:
             self._record("explore")
 
     def _switch(self, rule: str, on: bool) -> None:
-        """A lesson begins again. An experiment is replayed up to the present."""
+        """Switch a rule on or off. A lesson then begins again, and a free experiment is replayed up to the present."""
         if rule not in SWITCHES:
             raise ActionError(f"the rules are {', '.join(SWITCHES)}")
         script, was_frozen = self._run.script, self._is_frozen

@@ -15,7 +15,7 @@ class Excerpt(TypedDict):
 
 class Edit(NamedTuple):
     module: str
-    """Its name below `raftkv`."""
+    """The module's name below `raftkv`."""
     removed: str
     inserted: str = ""
 
@@ -72,9 +72,9 @@ SWITCHES: Final = {
         ),
     ),
 }
-"""Links contain these keys."""
+"""The switches by name. Links contain these names."""
 
 
 def source_of(module: str) -> str:
-    """Read from the file, because a compiled module does not know its source."""
+    """Return a module's source. It is read from the file, because a compiled module does not know its source."""
     return (resources.files("raftkv") / f"{module.replace('.', '/')}.py").read_text("utf-8")

@@ -37,7 +37,8 @@ LESSONS: Final = {
     11: members.LESSON,
     5: lost_disk.LESSON,
 }
-"""In the order of the course. Links and the action `begin` contain the keys, so a lesson keeps its key for ever."""
+"""The lessons, in the order of the course. Links and the action `begin` contain the keys, so a lesson's key never
+changes."""
 _LONGEST_STEP_MS: Final = 45_000
 
 
@@ -51,7 +52,8 @@ class Course:
         self._steps = LESSONS[lesson].steps(cluster)
         self._shown: list[dict[str, Any]] = []
         self.state = "ready"
-        """ready (for the button), running, over, or astray (the learner has prevented what the step waits for)"""
+        """One of: ready (waits for the button), running, over, or astray (the learner has prevented what the step waits
+        for)."""
         self._wait = Wait()
         self._wait_ends_ms = self._step_ends_ms = NEVER_MS
         self._go_on()
@@ -72,7 +74,7 @@ class Course:
         self.follow()
 
     def follow(self) -> None:
-        """Go on as far as the state of the cluster allows."""
+        """Advance the lesson as far as the state of the cluster allows."""
         now_ms = self._cluster.now_ms
         try:
             while self.state == "running" and (now_ms >= self._wait_ends_ms or self._wait.until()):

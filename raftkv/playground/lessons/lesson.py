@@ -19,7 +19,7 @@ SIZE: Final = 5
 FIRST: Final = 3
 """The index of a lesson's first write. The list of members and the first leader's no-op come before it."""
 ELECTION_S: Final = 2.0
-"""Time enough for a round of pre-votes and one of votes."""
+"""Enough time for a round of pre-votes and a round of votes."""
 
 
 class Task(NamedTuple):
@@ -31,20 +31,20 @@ class Task(NamedTuple):
 class Wait(NamedTuple):
     until: Callable[[], object] = bool
     seconds: float = 0.0
-    """The longest wait; 0: no limit."""
+    """The longest wait; 0 means no limit."""
     pace: float = 1.0
-    """How many times as fast as usual the page shows it. This does not change the run."""
+    """The factor by which the page speeds up this wait. It does not change the run."""
 
 
 class Result(NamedTuple):
     text: str
-    """The one thing to see, in one or two sentences."""
+    """The main observation, in one or two sentences."""
     why: str = ""
     """The longer explanation, which the page folds away."""
     rules: tuple[str, ...] = ()
     """Keys of `raftkv.view.rules.RULES`."""
     marked: int = 0
-    """The index of the entries that the text speaks of; 0: none."""
+    """The log index that the text refers to, which the page marks; 0 for none."""
 
 
 Steps = Iterator[Task | Wait | Result]
@@ -54,9 +54,9 @@ class Lesson(NamedTuple):
     title: str
     question: str
     terms: tuple[tuple[str, str], ...]
-    """The words that the lesson relies on, each with its meaning. So a learner can begin with any lesson."""
+    """The terms that the lesson uses, each with its meaning, so that a learner can begin with any lesson."""
     steps: Callable[[Playground], Steps]
-    """Gets a fresh cluster, in which node 1 leads term 1."""
+    """The lesson's generator. It gets a fresh cluster, in which node 1 leads term 1."""
     switch: str = ""
     """The rule that the lesson offers to switch off (switches.py)."""
     has_timers: bool = True
@@ -98,7 +98,10 @@ def is_settled(cluster: Playground, *without: int) -> bool:
 
 
 def silence() -> Wait:
-    """Nodes give no votes until they have heard no leader for an election timeout. There is little to see meanwhile."""
+    """Wait, at high speed, for an election timeout.
+
+    Nodes grant no votes until they have heard no leader for so long.
+    """
     return Wait(seconds=CONFIG.election_timeout + 0.2, pace=3.0)
 
 
