@@ -32,7 +32,8 @@ SCRIPTS: Final = (
     "events.js",
     "explain.js",
 )
-"""In the order in which they run. Each is an immediately invoked function, and shares only the object `raft`."""
+"""The scripts of every page, in the order in which they run. Each is an immediately invoked function, and shares only
+the object `raft`."""
 _FURTHER: Final = {
     "node": (
         "live.js",

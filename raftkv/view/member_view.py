@@ -61,7 +61,10 @@ def encode_view(
 
 
 def describe_member(replica: Replica, address: str, now: float, status: ReplicaStatus | None = None) -> ObservedMember:
-    """`status` is what the node reports, if that may differ from the replica's own status."""
+    """Return the replica's state as an `ObservedMember`.
+
+    Pass `status` if what the node reports may differ from the replica's own status.
+    """
     raft = replica.raft
     status = status or replica.status()
     role, lease, config = raft.role, raft.lease, raft.config

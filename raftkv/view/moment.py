@@ -1,4 +1,4 @@
-"""What can be seen of a cluster at one moment.
+"""The types that describe the observable state of a cluster at one moment.
 
 These dictionaries become JSON for the web page that shows a cluster, for `raftkv top` and for recordings of the
 simulator. Times are in seconds on the clock of the observing process, or of the simulator. Only differences between
@@ -86,9 +86,9 @@ class ObservedMember(TypedDict):
     """voter, learner or none"""
     term: int
     voted_for: int
-    """0: nobody in this term."""
+    """The member that it has voted for in this term, or 0."""
     leader: int
-    """0: not known."""
+    """The id of the leader that it follows, or 0 if it knows none."""
     votes: list[int]
     """The members that have voted for this candidate or leader, or have granted this pre-candidate a pre-vote."""
     log: ObservedLog
@@ -117,7 +117,7 @@ class ObservedEvent(TypedDict):
     """Increases by 1 with each event, whichever member it belongs to."""
     time: float
     member: int
-    """0: no single member."""
+    """The id of the member that the event belongs to, or 0 if it concerns no single member."""
     kind: str
     """One of EVENT_KINDS."""
     term: int
@@ -147,7 +147,7 @@ class Moment(TypedDict):
     """A random name of the observing process. If it changes, the numbers of events begin again."""
     time: float
     members: list[ObservedMember]
-    """In a recording: only those that differ from the moment before."""
+    """The members' states. A recording has only those that differ from the previous moment."""
     events: list[ObservedEvent]
     """The events after the last one that the caller already has, oldest first."""
     traffic: list[Traffic]

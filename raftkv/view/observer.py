@@ -24,19 +24,19 @@ from raftkv.view.moment import ATTENTION_S, Moment, ObservedEvent, ObservedLog, 
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest, ViewRequest
 
 if TYPE_CHECKING:
-    from raftkv.view.member_view import MemberView  # which imports the whole algorithm
+    from raftkv.view.member_view import MemberView  # that module imports the whole algorithm
 
 INTERVAL_S: Final = 0.25
 """The time between two requests to a member."""
 TIMEOUT_S: Final = 1.0
-"""A member that has not responded after this time, and twice that of its last call, is shown as unreachable."""
+"""A member is shown as unreachable if it has not responded after this time plus twice the duration of its last call."""
 _LONGEST_CALL_S: Final = 2.0
 _FIRST_S: Final = 0.5
 """How long the first call of `moment` waits for all members, by default."""
 _MAX_EVENTS: Final = 2000
 _MAX_TRAFFIC: Final = 2000
 _DRIFT: Final = 0.001
-"""By how many seconds the difference between two clocks may change in each second."""
+"""The assumed drift between two clocks, in seconds per second."""
 
 
 class Ask(Protocol):
@@ -50,7 +50,7 @@ class _MemberRecord:
 
     member: ObservedMember
     seen_at: float = 0.0
-    """When the member looked like this, by the observer's clock."""
+    """When the member was in this state, by the observer's clock."""
     run: str = ""
     last_event: int = 0
     offset: float = 0.0
@@ -61,30 +61,30 @@ class _MemberRecord:
     counted_since: float = 0.0
     sent: dict[tuple[int, str, bool], tuple[int, int]] = field(default_factory=dict)
     asked_at: float | None = None
-    """When it was asked, if the response is still missing."""
+    """When the pending request was sent; None if no request is pending."""
     call_s: float = 0.0
-    """How long its last call took, or a guess after a timeout: the member may only be distant."""
+    """How long the last call took. After a timeout it is an estimate, since the member may only be far away."""
     cancel: Callable[[], object] = lambda: None
     is_settled: bool = False
     """Whether it has responded, or failed to, since the observer began to ask."""
 
 
 class Observer:
-    """Safe from any thread."""
+    """Polls the members in the background while `moment` is being called. Safe from any thread."""
 
     def __init__(self, members: Callable[[], Mapping[int, str]], ask: Ask) -> None:
         """`members` returns the addresses of the members to ask, by id."""
         self._members = members
         self._ask = ask
         self._run = os.urandom(8).hex()
-        self._changed = threading.Condition()  # guards the rest
+        self._changed = threading.Condition()  # guards the attributes below
         self._known: dict[int, _MemberRecord] = {}
         self._events: deque[ObservedEvent] = deque(maxlen=_MAX_EVENTS)
         self._new_events: list[ObservedEvent] = []
-        """Events without a number yet. They get it in the order of their times."""
+        """Events that have no number yet. `_show` numbers them in the order of their times."""
         self._last_number = 0
         self._traffic: deque[tuple[float, Traffic]] = deque(maxlen=_MAX_TRAFFIC)
-        """(when the observer heard of the messages, the messages)"""
+        """The observed messages, each group with the time at which the observer learned of it."""
         self._wanted_until = 0.0
         self._is_running = False
         self._closed = threading.Event()
@@ -93,9 +93,12 @@ class Observer:
         self._closed.set()
 
     def moment(self, run: str = "", after: int = 0, since: float | None = None, timeout: float = _FIRST_S) -> Moment:
-        """Return what is known now. `run` and `since` are the `run` and the `time` of the `Moment` that the caller got
-        last. `after` is the number of the last event that it got. The first call, and the first after the observer has
-        stopped, waits for the members, at most `timeout` seconds."""
+        """Return the latest known state of the cluster, with the events and traffic that the caller lacks.
+
+        `run` and `since` are the `run` and the `time` of the caller's last `Moment`, and `after` is the number of its
+        last event. The first call, and the first after the observer has stopped, waits at most `timeout` seconds for
+        the members.
+        """
         with self._changed:
             self._wanted_until = read_clock() + ATTENTION_S
             if not self._is_running:
@@ -103,7 +106,7 @@ class Observer:
                 for known in self._known.values():
                     known.is_settled = False
                 threading.Thread(target=self._observe, name="observer", daemon=True).start()
-                self._is_running = True  # only now: if the system can't start a thread, the next call tries again
+                self._is_running = True  # set last, so that the next call retries if no thread can start
             self._changed.wait_for(lambda: all(known.is_settled for known in self._known.values()), timeout)
             return self._show(after if run == self._run else 0, since)
 
@@ -165,7 +168,7 @@ class Observer:
         def done(message: bytes, status: RpcError) -> None:
             with self._changed:
                 if known.asked_at != asked_at:
-                    return  # given up
+                    return  # the observer has given up on this call
                 if status.code is not StatusCode.OK:
                     self._fail(known, status.details or status.code.name)
                 elif view := StatusReply.FromString(message).view:
@@ -207,7 +210,8 @@ class Observer:
 
     def _add_traffic(self, known: _MemberRecord, view: MemberView, now: float) -> None:
         sent = {(recipient, kind, refuses): (n, entries) for recipient, kind, refuses, n, entries in view["sent"]}
-        if view["run"] == known.run:  # else the first view of the member's process: it may count messages sent long ago
+        # The first view of a member's process is skipped, since it may count messages that were sent long ago.
+        if view["run"] == known.run:
             before = known.sent if view["counted_since"] == known.counted_since else {}
             for (recipient, kind, refuses), (count, entries) in sent.items():
                 old_count, old_entries = before.get((recipient, kind, refuses), (0, 0))

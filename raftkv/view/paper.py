@@ -84,11 +84,11 @@ class Explanations(TypedDict):
     """What the page shows when an event is chosen."""
 
     rules: dict[str, Rule]
-    """By name. In JSON, each value is a list."""
+    """The rules by name. In JSON, each value is a list."""
     code: dict[str, SourceExcerpt]
-    """By function."""
+    """The source code, by the function's name."""
     events: dict[str, _Explained]
-    """By kind of event. In JSON, each value is a list of two lists."""
+    """The explanations by kind of event. In JSON, each value is a list of two lists."""
 
 
 @cache

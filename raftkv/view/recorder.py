@@ -33,7 +33,7 @@ class RecordedEvent(NamedTuple):
     number: int
     """Increases by 1 with each event of this recorder."""
     time: float
-    """By the node's monotonic clock (protocol/clock.py)."""
+    """When the event happened, by the node's monotonic clock (protocol/clock.py)."""
     kind: str
     """One of moment.EVENT_KINDS."""
     term: int
@@ -50,8 +50,10 @@ class Flow(NamedTuple):
 
 
 class Recorder:
-    """Any thread may read it and call `watch`. Only the thread that holds the replica's lock may call the other
-    methods."""
+    """A member's recent events and message counts.
+
+    Any thread may read it and call `watch`. Only the thread that holds the replica's lock may call the other methods.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self.run = os.urandom(8).hex()

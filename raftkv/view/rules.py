@@ -196,4 +196,4 @@ RULES: Final = {
         "A member first asks whether the others would vote for it, and begins a new term only if a majority would.",
     ),
 }
-"""What the paper calls a rule, or what it is about -> the rule."""
+"""The rules, by their names in the paper or by their topics."""
