@@ -42,7 +42,7 @@ def call(
 
 
 class LocalMember(NodeProcess):
-    """A node that can be called."""
+    """A node's process, with methods that call its RPCs."""
 
     access = PLAIN
     """The TLS certificates and the user with which `call` calls the node."""

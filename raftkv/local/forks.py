@@ -63,7 +63,7 @@ class Launcher:
     """Starts the launching process, and sends it the requests to start programs."""
 
     def __init__(self, *modules: str) -> None:
-        """`modules`: what the launching process imports in advance for the programs."""
+        """Start the launching process, which imports `modules` in advance for the programs."""
         self.directory = Path(tempfile.mkdtemp(prefix="raftkv-test-"))
         """A temporary directory for the programs' files."""
         self._lock = threading.Lock()
@@ -154,7 +154,7 @@ class Program:
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            with suppress(ProcessLookupError):  # it has just ended
+            with suppress(ProcessLookupError):  # the program has just ended
                 os.kill(self.pid, number)
 
     def kill(self) -> None:
@@ -284,7 +284,7 @@ def _main(directory: str, *modules: str) -> None:
     program, *arguments = _Service(directory).run()
     if not modules:
         os.execv(sys.executable, _new_interpreter(program, *arguments))
-    random.seed()  # else all forks would have the same random numbers
+    random.seed()  # otherwise all forks would have the same random numbers
     sys.argv[1:] = arguments
     if program.endswith(".py"):
         sys.argv[0] = program

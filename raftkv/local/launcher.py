@@ -29,7 +29,7 @@ def node_launcher() -> Launcher:
 
 
 def _close_launcher() -> None:
-    if _launcher is not None:  # None: in a fork
+    if _launcher is not None:  # it is None in a fork
         _launcher.close()
 
 

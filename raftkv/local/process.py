@@ -15,7 +15,7 @@ from typing import Final, Protocol, TypeVar
 from raftkv.rpc.clock import monotonic
 
 START_SECONDS: Final = 30.0
-"""The limit for a node to start, and for a cluster to have a leader, on a busy machine."""
+"""How long a node may take to start, and a cluster to elect a leader, on a busy machine."""
 STOP_SECONDS: Final = 10.0
 
 # Windows lacks these signals. There they have Linux's numbers, and windows.py imitates them.
@@ -27,7 +27,7 @@ Found = TypeVar("Found")
 
 
 def pause(waited: float) -> None:
-    """Sleep between two looks at a condition. Most looks call nodes, and take processor time from them."""
+    """Sleep between two polls of a condition. The pause grows, since most polls call nodes and cost them CPU time."""
     time.sleep(min(0.005 + waited / 8, 0.05))
 
 
@@ -42,8 +42,8 @@ def wait_until(condition: Callable[[], Found | None], what: str, seconds: float)
 
 
 def process_state(pid: int) -> str:
-    """The letter that ps shows: T is paused, Z has ended. Empty if there is no such process."""
-    if Path("/proc/self/stat").exists():  # ps is not everywhere on Linux
+    """Return a process's state as ps shows it: T if paused, Z if it has ended. Empty if there is no such process."""
+    if Path("/proc/self/stat").exists():  # not every Linux system has ps
         try:
             # The name before the state is in parentheses, and may contain anything.
             return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
@@ -69,8 +69,10 @@ class Process(Protocol):
 
 
 class NodeProcess(ABC):
-    """A subclass says how the process is created. Each method returns when it has taken effect, and does nothing if the
-    process is already in the wanted state."""
+    """Controls the process of one node. A subclass implements `_spawn`, which creates the process.
+
+    Each method returns when it has taken effect, and does nothing if the process is already in the wanted state.
+    """
 
     def __init__(self, node_id: int, address: str, data_dir: Path) -> None:
         self.id = node_id
@@ -199,7 +201,7 @@ class NodeProcess(ABC):
 
     @property
     def last_line(self) -> str:
-        """A node that can't run says why in the last line of its log."""
+        """The last line that the latest process has logged. A node that can't run says why in that line."""
         return self.latest_log.strip().rpartition("\n")[2] or "it has said nothing"
 
 

@@ -46,7 +46,8 @@ sys.path += path
 from {__name__} import run_program
 run_program(shared_socket)
 """
-"""The line is sent once the program is in the job. If this process ends earlier, the program ends by itself."""
+"""The code that starts a program. It waits for a line, which this process sends once the program is in the job. If this
+process ends earlier, the program ends by itself."""
 _CLEAN_UP: Final = """
 import os, shutil, sys, time
 sys.stdin.buffer.read()
@@ -56,7 +57,8 @@ for _ in range(100):
         break
     time.sleep(0.05)
 """
-"""Deletes a directory when its input ends. Killed programs and virus scanners keep files open for a moment."""
+"""The code that deletes a directory when its input ends. It retries, since killed programs and virus scanners keep
+files open for a moment."""
 
 
 class _BasicLimits(ctypes.Structure):
@@ -178,7 +180,7 @@ class Program:
         return -SIGKILL if code == _KILLED else code
 
     def send_signal(self, number: int) -> None:
-        """Raises ValueError for a signal that has no equivalent here."""
+        """Imitate a signal. Raises ValueError for a signal that has no equivalent on Windows."""
         if self.poll() is not None:
             return
         if number in (signal.SIGTERM, signal.SIGINT):
@@ -214,7 +216,8 @@ def run_program(shared_socket: str) -> None:
     if shared_socket:
         _input_socket = socket.fromshare(bytes.fromhex(shared_socket))
     use_utf8()
-    # While a thread reads a pipe, all other calls on it block. Loading a DLL may make such a call on standard input.
+    # Move the pipe away from standard input. While a thread reads a pipe, all other calls on it block, and loading a
+    # DLL may make such a call on standard input.
     pipe = os.dup(0)
     with open(os.devnull) as nothing:
         os.dup2(nothing.fileno(), 0)
