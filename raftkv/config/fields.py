@@ -32,7 +32,7 @@ class Derived(int):
 
 
 def is_derived(value: object) -> bool:
-    """Whether a setting with this value is left to the node, which may use less on a small machine."""
+    """Whether this value is a default that the node may lower on a small machine."""
     return isinstance(value, Derived)
 
 
@@ -66,7 +66,7 @@ def per_member(field: Any) -> Any:
 
 
 def compared_by(comparison: Comparison, field: Any) -> Any:
-    """Let DOCTOR compare this setting in another way than is usual for its kind."""
+    """Choose how DOCTOR compares this setting, in place of the usual way for its kind."""
     return dataclasses.field(default=field.default, metadata={**field.metadata, "comparison": comparison})
 
 
@@ -90,7 +90,7 @@ def switch(default: bool, words: str) -> Any:
 
 
 def choice(choices: Sequence[str], words: str) -> Any:
-    """One of some words in lower case, as a `str`. The first is the default."""
+    """One of several lower-case words, as a `str`. The first is the default."""
     return _field(choices[0], "choice", words, choices=tuple(choices))
 
 
@@ -156,7 +156,7 @@ def parse(key: str, field: Field[Any], written: str) -> Any:
 
 
 def _readable(key: str, written: str) -> Path:
-    if "-----BEGIN" in written:  # not shown, as it may be a secret key
+    if "-----BEGIN" in written:  # the error leaves the value out, since it may be a private key
         raise ConfigError(f"{key} must be the name of a file, not its content")
     try:
         path = parse_path(written)
@@ -169,7 +169,7 @@ def _readable(key: str, written: str) -> Path:
 
 
 def check(key: str, field: Field[Any], value: Any) -> None:
-    """Raises ConfigError, whose text begins with the key, if the setting can't have this value."""
+    """Raise ConfigError if the setting can't have this value. The error's text begins with the key."""
     kind = field.metadata["kind"]
     if kind == "number":
         low, high, unit = field.metadata["low"], field.metadata["high"], field.metadata["unit"]

@@ -16,13 +16,13 @@ from raftkv.config.fields import is_derived
 from raftkv.config.node_config import NodeConfig
 
 _TOLERANCE: Final = 16
-"""A limit that would change by less than this fraction (1/16) stays, so that few log entries are needed."""
+"""A limit is kept if it would change by at most 1/_TOLERANCE of its value, so that few log entries are needed."""
 _TOO_SMALL: Final = 1.1
 """A member is too small if the data exceeds its budget by this factor. The limits themselves allow a small excess."""
 
 
 class StoreUsage(NamedTuple):
-    """The sizes of the keys and of the history, and the limits that are in force; a limit of 0 is none."""
+    """The sizes of the keys and of the history, and the limits that are in force. A limit of 0 means unlimited."""
 
     state_bytes: int
     history_bytes: int
@@ -37,21 +37,24 @@ class FittedLimits:
     """The limits that should be in force."""
     state_shortage: Mapping[int, Resource] = field(default_factory=dict)
     history_shortage: Mapping[int, Resource] = field(default_factory=dict)
-    """The voters that keep this limit from being any higher, each with its scarce resource. Empty if a majority has
-    room for a higher limit."""
+    """For each of the two limits, the voters that keep it from being higher, each with its scarce resource. Empty if a
+    majority has room for a higher limit."""
     too_small: Mapping[int, Resource] = field(default_factory=dict)
     """The members that can't hold the present data."""
     state_of_memory: int = 0
-    """What the limit of the keys would be if disks did not count; 0 if they do not lower it. The number of leases
-    follows this, since a lack of disk space must not refuse locks."""
+    """What the limit of the keys would be if only memory counted; 0 if no disk lowers it. The limit on leases is
+    derived from this, since a lack of disk space must not make locks fail."""
 
 
 def fit_limits(
     config: NodeConfig, usage: StoreUsage, budgets: Mapping[int, Budget | None], voters: Collection[int]
 ) -> FittedLimits:
-    """`budgets` has the latest report of each member that has made one. None stands for a member of 1.7.0 or earlier.
-    While there is such a member, no limit is lowered: it would undo that as the leader, and take a lowered limit for a
-    reason to raise etcd's alarm NOSPACE."""
+    """Return the limits that a majority of the voters can hold, and the members that constrain them.
+
+    `budgets` has the latest report of each member that has made one. None stands for a member of 1.7.0 or earlier.
+    While there is such a member, no limit is lowered: as the leader it would undo the change, and a lowered limit would
+    make it raise etcd's alarm NOSPACE.
+    """
     reported = {id: budget or Budget() for id, budget in budgets.items()}
     known = {id: budget for id, budget in reported.items() if id in voters}
     majority = _Majority(len(voters), may_lower=None not in budgets.values())
@@ -83,7 +86,7 @@ def fit_limits(
 
 
 def _protected_history(config: NodeConfig) -> int:
-    """How much history the user has asked for by a setting, so that it must not give way to the keys."""
+    """Return how much history the user has asked for in a setting. The keys must not take that space."""
     if not is_derived(config.max_history_bytes):
         return config.max_history_bytes
     return 0 if is_derived(config.min_history_bytes) else min(config.min_history_bytes, config.max_history_bytes)
@@ -99,18 +102,18 @@ class _Majority:
     may_lower: bool
 
     def at_least(self, limits: Collection[int]) -> int:
-        """The highest limit that a majority certainly holds, whatever the voters hold that have not reported."""
+        """Return the highest limit that a majority certainly holds, even if voters without a report hold nothing."""
         return self._of([*limits, *[0] * (self.voters - len(limits))])
 
     def at_most(self, limits: Collection[int]) -> int:
-        """The highest limit that a majority may hold."""
+        """Return the highest limit that a majority may hold, if voters without a report are unlimited."""
         return self._of([*limits, *[UNLIMITED] * (self.voters - len(limits))])
 
     def _of(self, limits: list[int]) -> int:
         return sorted(limits, reverse=True)[self.voters // 2] if limits else 0
 
     def choose(self, limits: _Limits, in_force: int, lowest: int, highest: int) -> int:
-        """Change the limit in force only as far as the reports prove that it should change."""
+        """Return the new limit. It departs from `in_force` only as far as the reports prove that it should."""
         sizes = [size for size, _ in limits.values()]
         wanted = max(in_force, self.at_least(sizes))
         if self.may_lower and self.voters:

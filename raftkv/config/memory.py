@@ -12,7 +12,8 @@ from raftkv.config.budget import Budget, memory_budget, memory_capacity
 from raftkv.protocol.units import show_bytes
 
 _COPIES: Final = 2.2
-"""A follower holds a second state while it installs a snapshot."""
+"""The memory per byte of state and history. A follower holds a second copy of the state while it installs a
+snapshot."""
 _IN_MEMORY: Final = "MAX_STATE_BYTES", "MAX_HISTORY_BYTES", "MAX_UNSENT_BYTES", "MAX_WAITING_BYTES"
 EXCESS_ADVICE: Final = (
     "remove these settings, also from a copied config.ini, so that the limits follow the machine; or lower them, or "
@@ -30,8 +31,10 @@ def largest_state(memory: float, history: float, unsent: float) -> float:
 
 
 def describe_excess(memory: int, value_of: Callable[[str], float], is_set: Callable[[str], bool]) -> str:
-    """Say if the limits that are set cannot fit into this memory even without a second copy of the state; otherwise
-    return an empty text. The two functions take the key of a setting."""
+    """Describe the problem if the configured limits exceed this memory even with one copy of the state.
+
+    Returns an empty text if they fit. `value_of` and `is_set` take the key of a setting.
+    """
     limits = {key: value_of(key) for key in _IN_MEMORY if is_set(key)}
     needed = sum(limits.values())
     if is_set("MIN_HISTORY_BYTES"):

@@ -187,7 +187,7 @@ class NodeConfig:
         if not re.fullmatch(r"3\.[0-9]+\.[0-9]+", self.etcd_version):
             raise ConfigError(f"ETCD_VERSION must be a version such as {ETCD_VERSION}, not {self.etcd_version!r}")
         self._check_contradictions()
-        self._check_transport()  # first, since the others may advise settings that grpcio refuses
+        self._check_transport()  # first, since the other checks may advise settings that grpcio refuses
         self._check_ports()
         self._check_tls()
 
@@ -272,7 +272,8 @@ class NodeConfig:
                 f"MAX_BATCH_BYTES {self.max_batch_bytes} is too small for one compare-and-set with a key of "
                 f"MAX_KEY_BYTES and two values of MAX_VALUE_BYTES: it must be at least {largest}"
             )
-        # Up to the default, a small MAX_BATCH_BYTES lowers the limit on requests instead.
+        # If MAX_REQUEST_BYTES is at most its default, a small MAX_BATCH_BYTES is no error: it lowers the limit on
+        # requests.
         largest = self.max_request_bytes + ENCODING_BYTES
         if self.max_request_bytes > MAX_REQUEST_BYTES and largest > self.max_batch_bytes:
             raise ConfigError(

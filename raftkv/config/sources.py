@@ -62,7 +62,7 @@ def load_config(path: Path | None = None, environment: Mapping[str, str] | None 
 
 
 def _causes(error: ConfigError, settings: dict[str, Any], given: dict[str, Any]) -> list[str]:
-    """Those of the `given` settings without which this error would not occur."""
+    """Return the names of the settings in `given` without which this error would not occur."""
     for name in sorted(given):
         others = {other: value for other, value in given.items() if other != name}
         try:
@@ -78,7 +78,10 @@ def parse_config(settings: Mapping[str, object]) -> NodeConfig:
 
 
 def _config_of(settings: dict[str, Any]) -> NodeConfig:
-    """Settings that name a limit of the history, but no time, ask for all revisions that fit into this limit."""
+    """Build the configuration from parsed settings.
+
+    If they limit the history's size but set no HISTORY_RETENTION, all revisions that fit into the limit are kept.
+    """
     if settings.keys() & {"max_history_bytes", "max_history_revisions"} and "history_retention" not in settings:
         settings = {"min_history_bytes": fields.Derived(fields.TIB), **settings}
     return NodeConfig(**settings)
@@ -104,7 +107,10 @@ def _parse_variables(environment: Mapping[str, str]) -> dict[str, Any]:
 
 
 def mistake_in(variable: str, written: str) -> str:
-    """Why a node on another machine would refuse or ignore this variable; empty if nothing is wrong with it alone."""
+    """Return why a node on another machine would refuse or ignore this variable, or an empty text.
+
+    The variable is checked by itself, and files that it names need not exist here.
+    """
     key = variable.upper().removeprefix(PREFIX)
     field = FIELDS.get(key.lower())
     if not variable.startswith(PREFIX):
@@ -129,7 +135,8 @@ def _read(path: Path) -> dict[str, str]:
         for number, line in enumerate(lines, 1):
             if has_foreign_bytes(re.sub(r"(^|\s)[#;].*", "", line)):  # comments may have any bytes
                 raise ConfigError(f"line {number} is not in UTF-8: save the file in that encoding")
-        parser.read_string("\n".join(["[DEFAULT]", *map(_prepared, lines)]))  # so the parser counts one line more
+        # The added line shifts the line numbers in the parser's errors by one.
+        parser.read_string("\n".join(["[DEFAULT]", *map(_prepared, lines)]))
     except OSError as e:
         raise ConfigError(f"cannot be read: {e.strerror}") from None
     except NotText as e:
@@ -147,8 +154,11 @@ def _read(path: Path) -> dict[str, str]:
 
 
 def _prepared(line: str) -> str:
-    """Rewrite what configparser would misread: it takes # and ; for the start of a comment even within quotes, and
-    knows [DEFAULT] only in capitals. A quoted value is passed through it in the encoding of URLs."""
+    """Rewrite a line that configparser would misread.
+
+    configparser takes # and ; for the start of a comment even within quotes, so a quoted value is percent-encoded. It
+    also accepts [DEFAULT] only in capitals.
+    """
     if quoted := _QUOTED.fullmatch(line):
         return f'{quoted["key"]}"{quote(quoted["value"])}"'
     return re.sub(r"(?i)^\s*\[default\]", "[DEFAULT]", line)
