@@ -92,7 +92,7 @@ def load_certificates(encoded: Iterable[bytes]) -> list[x509.Certificate]:
 def recent_clients(members: Iterable[MemberCertificates]) -> list[SeenClient]:
     """Return the recent clients of all members, with each certificate once per host.
 
-    A certificate is left out if any member has since seen the same client with a newer one.
+    A certificate is left out once the client has replaced it, even if only another member has seen the new one.
     """
     by_client: defaultdict[tuple[str, str], list[SeenClient]] = defaultdict(list)
     everywhere = (client for member in members for client in member.clients)
