@@ -17,7 +17,8 @@ _PAUSE_S: Final = 0.05
 
 
 class CommitTimes:
-    """Only the thread that holds the replica's lock may call `after_round`."""
+    """Samples the time from appending an entry to committing it. Only the thread that holds the replica's lock may call
+    `after_round`."""
 
     def __init__(self) -> None:
         self.durations = Durations(FINE_LIMITS_S)

@@ -24,17 +24,18 @@ from raftkv.state.machine import FrozenState
 TICK: Final = 0.25
 """Seconds between two calls of `Comparison.tick`."""
 ALARM_AFTER: Final = 30.0
-"""Seconds for which voters may differ while the hashes of others are missing that could still make a majority."""
+"""Seconds after which a difference between voters raises the alarm CORRUPT, even though the hashes that are still
+missing could make a majority."""
 _TICKS_AHEAD: Final = 2
 """An invitation names the index that the log is expected to reach in this many ticks."""
 _RATE_TICKS: Final = 4
 """The log's growth is averaged over this many ticks. After a single write, one tick alone would name an index that is
 not reached in time."""
 _INDEX_TIMEOUT: Final = 2.0
-"""Seconds to wait for that index. The writes may have ended before it."""
+"""Seconds to wait for the log to reach the index of an invitation. The writes may end before that index."""
 _MAX_SLACK: Final = 8
-"""After each comparison without a result, both of these are doubled, up to this factor: on a slow link, the invitation
-may have come too late."""
+"""After each comparison without a result, `_TICKS_AHEAD` and `_INDEX_TIMEOUT` are doubled, up to this factor: on a slow
+link, the invitation may have come too late."""
 _RESERVATION: Final = _INDEX_TIMEOUT + 2 * TICK
 """Seconds for which an announcement holds back snapshots. It is repeated at each tick until the invitation."""
 _BUSY_TIMEOUT: Final = 30.0
@@ -42,9 +43,10 @@ _BUSY_TIMEOUT: Final = 30.0
 _HASH_TIMEOUT: Final = 10.0
 """Seconds to wait for the others' hashes, plus twice the time that this member's own has taken."""
 _FIRST_RETRY: Final = 1.0
-"""Seconds after a comparison without a result; doubled each time, up to the interval."""
+"""Seconds before a comparison without a result is retried; doubled each time, up to the regular interval."""
 _REST_RATIO: Final = 10
-"""However often the leader changes, a member that agrees rests this many times as long as its hash has taken."""
+"""After a comparison that agrees, a member waits at least this many times as long as its hash has taken, however often
+the leader changes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +109,8 @@ class Verdict(Enum):
 
 
 def compare_hashes(me: int, hashes: Mapping[int, bytes], voters: Set[int]) -> Verdict:
-    """`hashes` has those that are known, by member, with that of `me`. Only the hashes of voters count."""
+    """Return the verdict on the hash of the member `me`. `hashes` has the known hashes by member, including that of
+    `me`. Only the hashes of voters count."""
     counts = Counter(hash for member, hash in hashes.items() if member in voters)
     most, majority = max(counts.values(), default=0), len(voters) // 2 + 1
     if most >= majority:
@@ -134,7 +137,7 @@ class Comparison:
         self.differing: frozenset[int] = frozenset()
         """The other members that differ from the majority, until they agree again or are removed."""
         self.disputed_since: float | None = None
-        """Since when voters differ and no majority agrees."""
+        """The time since which voters have differed without a majority that agrees; None if they do not."""
         self.agreed_index = 0
         """The last index at which a majority had this member's hash; 0: none since the start."""
         self.agreed_at = now
@@ -154,7 +157,8 @@ class Comparison:
         self._index = 0
         self._is_open = False
         self._covers = 0, 0
-        """The leadership under which it began, if it includes the whole log of that moment."""
+        """The term and the leader when the comparison began, if its index covers the whole log of that moment; else (0,
+        0)."""
         self._ends_at = 0.0
         self._job: HashJob | None = None
         self._hash = b""
@@ -176,7 +180,7 @@ class Comparison:
         return 0.0 if self._job is None else self._job.progress
 
     def tick(self, now: float) -> None:
-        """Call this every TICK seconds."""
+        """Begin or continue a comparison. Call this every TICK seconds."""
         self._now, raft = now, self._raft
         growth, self._last_index = max(raft.log.last_index - self._last_index, 0), raft.log.last_index
         self._growths.append(growth)
@@ -185,8 +189,8 @@ class Comparison:
         if not self._peers:
             self.disputed_since, self.agreed_at = None, now
         if before != self._leadership:
-            # Logs diverge only if two leaders have written to them. Wait a tick, so that the entries with which this
-            # member catches up do not count as growth.
+            # Compare after a change of the leader, since logs diverge only if two leaders have written to them. Wait a
+            # tick, so that the entries with which this member catches up do not count as growth.
             self._due_at = min(self._due_at, self.agreed_at + _REST_RATIO * self._hash_seconds)
             self._retry_after = _FIRST_RETRY
         elif self._is_open:

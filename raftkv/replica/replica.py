@@ -79,9 +79,9 @@ class ReplicaStatus:
     configuration: Configuration = NO_MEMBERS
     is_removed: bool = False
     is_removal_committed: bool = False
-    """Otherwise a new leader may still undo the removal."""
+    """Whether this member's removal is committed. Until it is, a new leader may still undo it."""
     committed_configuration: tuple[int, Configuration] = (0, NO_MEMBERS)
-    """The latest committed configuration, after the index of its entry or snapshot."""
+    """The index of the entry or snapshot with the latest committed configuration, and that configuration."""
     has_vote: bool = True
     """Whether this member, with its present data directory, is a voter of `configuration`."""
     wiped: frozenset[int] = frozenset()
@@ -91,7 +91,7 @@ class ReplicaStatus:
     log_time_ms: int = 0
     """The log time (`Entry.time_ms`) of this leader, as of its last input; 0 if it does not lead."""
     has_caught_up: bool = True
-    """Whether it has applied all that a leader had committed, at some time since its data directory was new."""
+    """Whether this member has caught up with a leader's commit index at least once since its data directory was new."""
     is_stalled: bool = False
     """Whether a write to the disk has run for seconds. node/disk_monitor.py sets this field and the next."""
     is_hung: bool = False
@@ -188,7 +188,8 @@ class Replica:
         return self._snapshots
 
     def status(self) -> ReplicaStatus:
-        """Safe from any thread. Without the lock, the values may come from slightly different moments."""
+        """Return the member's status. Safe from any thread, but without the lock, the values may come from slightly
+        different moments."""
         raft = self.raft
         role = raft.role
         lease_wait = max(role.serve_from - raft.now, 0.0) if isinstance(role, Leader) else 0.0
@@ -308,7 +309,8 @@ class Replica:
 
     def _process_saved(self, item: SnapshotSaved, now: float) -> None:
         if self.raft.disk_speed.is_slow:
-            # Adopting takes five syncs. Reads under the lease go on meanwhile only if this round's commits are applied.
+            # Leave the snapshot to the next round. Adopting it takes five syncs, and reads under the lease can go on
+            # meanwhile only if this round's commits have been applied.
             self._saved.append(item)
         else:
             self._snapshots.saved(item)
@@ -334,7 +336,8 @@ class Replica:
         self._writers[position.index] = (position.term, write.caller)
 
     def _may_group(self) -> bool:
-        """Not while writes may be held: their callers may give up meanwhile."""
+        """Whether writes may be joined into groups now. They may not while writes are held, since their callers may
+        give up meanwhile."""
         machine = self.machine
         is_holding = self._held or self._paused_until
         return machine.cluster_version >= GROUPS_VERSION and machine.revision > 0 and not is_holding
@@ -344,7 +347,7 @@ class Replica:
 
     def _process_follower_waits(self, item: FollowerWaits, now: float) -> None:
         self.raft.follower_waits(item.peer, now)
-        if self._held:  # it may wait for one of these writes
+        if self._held:  # the follower may be waiting for one of the held writes
             self._held.append(item)
 
     def _process_change(self, item: ConfigurationChange, now: float) -> None:
@@ -587,4 +590,4 @@ _PROCESSED_BY: Final[dict[type[Input], Callable[[Replica, Any, float], None]]] =
     SnapshotSaved: Replica._process_saved,
     SnapshotFailed: lambda replica, item, now: replica._snapshots.failed(item, now),
 }
-"""All inputs except messages."""
+"""The function that processes each type of input. Messages are not listed: they go to `Raft.step`."""

@@ -21,15 +21,18 @@ _BYTES_PER_REVISION: Final = 300
 
 
 class Room:
-    """Unlimited until a driver reports its measurements. Only the holder of the replica's lock may call the methods,
-    unless they say otherwise."""
+    """The memory and the disk space that one member has left. Both are unlimited until a driver reports measurements.
+
+    Only the holder of the replica's lock may call the methods, unless they say otherwise.
+    """
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
         self.memory = math.inf
         """How many bytes of keys and history fit into memory, with no room to spare. Any thread may set this."""
         self.long_key_bytes = 0
-        """As in `History`, which takes too long for each round. Any thread may set this."""
+        """A cached result of `History.long_key_bytes`, which takes too long to compute in each round. Any thread may
+        set this."""
         self.logged_bytes = 0
         """The size of all entries that were applied since the start."""
         self._disk_full_at = math.inf
@@ -53,7 +56,7 @@ class Room:
 
     @property
     def free_disk(self) -> float:
-        """The last measurement, less the growth of the log since then."""
+        """The free disk space at the last measurement, less the growth of the log since then."""
         return max(self._disk_full_at - self.logged_bytes, 0.0)
 
     @property
@@ -63,7 +66,7 @@ class Room:
 
     @property
     def spare_memory(self) -> float:
-        """Safe from any thread."""
+        """How many more bytes of keys and history fit into memory. Safe from any thread."""
         return self.memory - self.state_size
 
     @property
@@ -86,7 +89,7 @@ class Room:
         return size > LEAST_ROOM and self.free_disk < 0.75 * size + LEAST_ROOM
 
     def fits_incoming(self, beside: int) -> bool:
-        """Whether the leader's snapshot, if one is being sent, fits on the disk beside so many more bytes."""
+        """Whether the leader's snapshot, if one is being sent, fits on the disk together with `beside` more bytes."""
         return not self.incoming_bytes or self.free_disk >= self.incoming_bytes + beside + 2 * LEAST_ROOM
 
     @property
@@ -108,8 +111,8 @@ class Room:
         return present + size > self.memory and present > LEAST_ROOM / 2
 
     def freeze(self, progress: Callable[[], float], backlog_bytes: int) -> None:
-        """The state is being frozen. `progress` returns the fraction of it that its reader has finished.
-        `backlog_bytes` is the size of the log entries that are not applied yet."""
+        """Record that the state is being frozen. `progress` returns the fraction of the state that its reader has
+        finished. `backlog_bytes` is the size of the log entries that are not applied yet."""
         self.is_frozen = True
         self._progress = progress
         self._frozen_bytes = self.state_size
@@ -121,7 +124,7 @@ class Room:
     def thaw(self) -> None:
         self.is_frozen = False
         self.must_hurry = False
-        self._progress = float  # it refers to the frozen state
+        self._progress = float  # the old function would keep the frozen state in memory
 
     def admit(self, size: int) -> None:
         """Count entries of this size that the log gets while the state is frozen."""
@@ -133,7 +136,8 @@ class Room:
         return self._left_of(0.4 + 0.4 * self._progress()) if self.is_frozen else math.inf
 
     def _left_of(self, share: float) -> float:
-        """How many bytes of this share of the room the writes since the freeze have left."""
+        """Return how many bytes the writes since the freeze may still use, if they may use this share of the free disk
+        space and memory."""
         least = max(LEAST_ROOM, self._frozen_bytes / 16)
         left = share * max(self._disk_room, least) - self._admitted_bytes
         if self.is_memory_short:

@@ -15,11 +15,12 @@ KEY_SAVING: Final = 128
 _CHANGE_SAVING: Final = 96
 """About how many bytes less a key and a change take in the file than `state_bytes` and `History.size` count."""
 MOST_COUNTED_PER_BYTE: Final = 5
-"""No state counts more bytes than this for each byte of its file, however short its keys and values are."""
+"""An upper bound on the ratio of a state's counted bytes to the size of its file, however short its keys and values
+are."""
 
 
 def expected_size(state_bytes: int, keys: int, changes: int, history_bytes: int) -> int:
-    """Estimate the size of a snapshot of so many keys and changes, which count so many bytes."""
+    """Estimate the size of a snapshot's file, from the number and the counted bytes of its keys and of its changes."""
     return max(state_bytes + history_bytes - KEY_SAVING * keys - _CHANGE_SAVING * changes, 1)
 
 

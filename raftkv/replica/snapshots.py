@@ -54,15 +54,18 @@ time. A read of a large range copies all keys, which takes several times as long
 _LEAST_ALLOWANCE: Final = 128 << 20
 """A save should end before the log has grown by a quarter of the state, or by this many bytes if that is more."""
 _LEAST_SHRINKAGE: Final = 32 << 20
-"""A save is due if the state has been larger since the last one by half of its size, plus this many bytes. So it is
-if the history's limit has been more than halved, which is how an operator makes a directory fit a smaller memory."""
+"""A save is due if the state's largest size since the last save exceeds 1.5 times its present size by this many bytes.
+
+A save is also due if the history's limit has been more than halved, which is how an operator makes a directory fit a
+smaller memory.
+"""
 _RESTART_S: Final = 120.0
-"""For so long after a transfer has begun, the leader expects that a silent follower is loading the snapshot."""
+"""For this long after a transfer has begun, the leader expects that a silent follower is loading the snapshot."""
 _SPACE_CHECK_BYTES: Final = 1 << 20
 """The rounds check for a lack of space whenever the log has grown by this much."""
 _APPLY_TIMEOUT: Final = 5.0
-"""Seconds for which a member waits until the entries of a damaged segment are applied. The newest ones never are while
-clients write."""
+"""Seconds for which a member waits until the entries of a damaged segment are applied. While clients write, the newest
+entries are always still unapplied."""
 _ENTRY_BYTES: Final = 30
 """The approximate size of an entry in the log without its payload."""
 
@@ -72,7 +75,8 @@ class SnapshotPolicy:
     log_bytes: int = 24 << 20
     """How much the log grows between two saves. If the last snapshot is larger, its size counts instead."""
     log_entries: int = 300_000
-    """The same in entries; the first limit that is reached counts. A restart takes up to 45 us for each entry."""
+    """How many entries the log gets between two saves. The limit that is reached first counts. A restart takes up to 45
+    us for each entry."""
     kept_log_bytes: int = 8 << 20
     """How much of the log to keep for slow followers, though the snapshot includes it."""
     retry_after: float = 10.0
@@ -101,7 +105,7 @@ class Snapshots:
         self._save: Save | None = None
         """The save that is in progress; there is at most one."""
         self._unapplied_since: float | None = None
-        """Since when a damaged segment has entries that are not applied."""
+        """The time since which a damaged segment has had entries that are not applied."""
         self._is_lent = False
         """Whether the state is frozen for another purpose than a save."""
         self._growth = storage.log_bytes(max(storage.first_index(), self._saved_index + 1))
@@ -126,14 +130,14 @@ class Snapshots:
         self.saved_count = 0
         """How many snapshots this member has saved since its start. Any thread may read this."""
         self.failed_count = 0
-        """The same for the attempts that have failed."""
+        """How many saves have failed since this member's start. Any thread may read this."""
         self.room = Room(machine)
         self._check_space_at = 0
         """The value of `Room.logged_bytes` at which a round next checks whether a save is due for space."""
         self._largest_size = max(self._size, storage.snapshot_bytes)
         """The largest size of the keys and the history that a restart would reach."""
         self._largest_history = max(machine.history.size, storage.snapshot_bytes - machine.state_bytes)
-        """The same for the history alone."""
+        """Like `_largest_size`, for the history alone."""
         self._sent_index = 0
         """The last entry of the snapshot that a follower was last sent."""
         self._sent_kept_until = 0.0
@@ -220,7 +224,7 @@ class Snapshots:
             self._machine.merge(_MERGED_AT_ONCE if is_urgent else max(count, min(due, _MERGED_AT_ONCE)))
         elif self.requests or (now >= self._not_before and self._is_due(_MOST_HELD_BACK if is_held else 1)):
             if not self.requests and self.room.lacks_snapshot_space:
-                # The attempt would take the space that the log needs meanwhile.
+                # Do not even try: until it failed, the attempt would take the space that the log needs.
                 self._note_failure(f"No space left on device for about {self.room.snapshot_size} bytes", now)
                 self._lacked_space = True
                 return False

@@ -17,11 +17,12 @@ from raftkv.replica.inputs import FollowerWaits, Input, Write
 from raftkv.replica.room import Room
 
 _MOST_BYTES_PER_ROUND: Final = 4 << 20
-"""The delayed writes are released in steps, while the files that the save has replaced are being deleted."""
+"""The most bytes of delayed writes that one round releases. They are released in steps, while the files that the save
+has replaced are being deleted."""
 
 
 class Throttle:
-    """Only the holder of the replica's lock may call the methods."""
+    """The queue of delayed inputs in front of a replica. Only the holder of the replica's lock may call the methods."""
 
     def __init__(self, room: Room, retry_s: float = 0.005, least_bytes_per_s: float = 1 << 20) -> None:
         """Delayed inputs are reconsidered every `retry_s`. They pass at `least_bytes_per_s` even if the reader of the

@@ -25,9 +25,10 @@ WallClocks = Callable[[], Mapping[int, tuple[float, float]]]
 ahead of the replica's `now`."""
 
 _IDLE_S: Final = 1.0
-"""While there are deadlines, the log gets the time so often. Only the time since depends on wall clocks."""
+"""The interval between clock entries while there are deadlines. Only the time since the last clock entry depends on
+wall clocks."""
 _PAUSE_S: Final = 0.05
-"""The keys that end within this time share a clock entry."""
+"""The pause after a clock entry. The keys that expire within it share the next one."""
 _MOST_IN_ENTRY: Final = 500
 
 
@@ -38,12 +39,12 @@ class Timekeeper:
         self._wall_clocks = wall_clocks
         self._last = LogPosition(0, 0)
         self._term_before = 0
-        """That of the clock entry before the last one. The second one of a term follows the first at once."""
+        """The term of the clock entry before the last one. A term's second clock entry follows its first at once."""
         self._last_at = -math.inf
 
     def keep_time(self, now: float) -> None:
-        """Propose a clock entry if one is due. Call this in each round, and before each write: the first one of a term
-        has to precede it, so that the write finds no key that has ended in the gap."""
+        """Propose a clock entry if one is due. Call this in each round, and before each write: a term's first clock
+        entry has to precede the write, so that the write finds no key that has expired in the gap between the terms."""
         machine, leader = self._machine, self._raft.role
         needs_entries = machine.leases.deadlines.count > 0 or machine.expects_deadline or machine.quotas.has_work
         if not needs_entries and machine.clock.origin_ms is None:
@@ -56,8 +57,10 @@ class Timekeeper:
             self._end_delays(leader, now)
 
     def _end_delays(self, leader: Leader, now: float) -> None:
-        """Let the jobs that are due overtake a mass expiry. A read finds an overdue key by itself, but a waiting worker
-        gets its job only once the delay's key is deleted."""
+        """Propose to end the delays of due jobs ahead of a backlog of expired keys.
+
+        A read finds an overdue key by itself, but a waiting worker gets its job only once the delay's key is deleted.
+        """
         if delays := delays_behind_sweep(self._machine, leader.log_time(now), _MOST_IN_ENTRY):
             # Without bounds, since the entry just before has the same reading of the wall clocks.
             self._last = self._raft.propose(Proposal(EntryKind.SETTINGS, ClockEntry(None, delays).encode()), now)
@@ -65,10 +68,11 @@ class Timekeeper:
     def _is_due(self, leader: Leader, now: float) -> bool:
         if self._machine.applied_index < self._last.index:
             return False
-        if self._last.term != self._term_before or self._machine.quotas.has_work:  # each entry does a step of that
+        # Each entry advances the quotas' work.
+        if self._last.term != self._term_before or self._machine.quotas.has_work:
             return True
         waited = now - self._last_at
-        # During the pause, only the keys count that the last clock entry has left.
+        # During the pause, another entry is due only for keys that were already overdue at the last clock entry.
         until = now if waited >= _PAUSE_S else self._last_at
         return waited >= _IDLE_S or needs_sweep(self._machine, leader.log_time(until))
 
@@ -82,7 +86,8 @@ class Timekeeper:
         return [*map(lease_of, timed)]
 
     def propose_deletion(self, deadlines: Sequence[int], now: float) -> LogPosition:
-        """Returns the position of the last entry. Raises NotLeaderError."""
+        """Propose clock entries that delete the keys with these deadlines. Returns the position of the last entry.
+        Raises NotLeaderError."""
         begins = range(0, len(deadlines), _MOST_IN_ENTRY)
         return [self._propose(deadlines[begin : begin + _MOST_IN_ENTRY], now) for begin in begins][-1]
 
@@ -103,7 +108,7 @@ class Timekeeper:
 
 
 class ReadAfterExpiry:
-    """Serves a query once the entry is applied that deletes its overdue keys (a `ReplicaCaller`)."""
+    """A `ReplicaCaller` that serves a query once the entry that deletes the query's overdue keys is applied."""
 
     def __init__(self, query: Query, machine: StateMachine) -> None:
         self._query = query
