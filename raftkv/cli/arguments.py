@@ -31,6 +31,14 @@ class Parser(argparse.ArgumentParser):
         raise WrongUsage(f"{message} ({syntax_advice(sys.argv[1:]) or '--help tells more'})")
 
 
+class Paragraphs(argparse.HelpFormatter):
+    """Wraps each paragraph of a description or an epilog separately. argparse would join them into one."""
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        fill = super()._fill_text
+        return "\n\n".join(fill(paragraph, width, indent) for paragraph in text.split("\n\n"))
+
+
 def program_name() -> str:
     """The name with which the user has started the program `raftkv`."""
     name = Path(sys.argv[0]).name.removesuffix(".exe")
@@ -97,7 +105,9 @@ def check_is_member(member: int, members: Mapping[int, str]) -> None:
 
 def add_ssh(parser: argparse.ArgumentParser) -> None:
     """Add the options with which a command reaches the members through ssh (cluster/ssh/tunnels.py)."""
-    group = parser.add_argument_group("if the machines are reachable only through ssh")
+    group = parser.add_argument_group(
+        "if the machines are reachable only through ssh", "`raftkv apply --help` explains the details."
+    )
     group.add_argument("--ssh", action="store_true", help="connect to each member through ssh to its machine")
     group.add_argument(
         "--ssh-user",

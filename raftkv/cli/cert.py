@@ -30,7 +30,11 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = Parser(prog=_PROGRAM, description="Creates TLS certificates. It never overwrites a file.")
+    parser = Parser(
+        prog=_PROGRAM,
+        description="Creates TLS certificates, with keys of the curve P-256. It never overwrites a file. A certificate "
+        "never expires later than its CA.",
+    )
     commands = parser.add_subparsers(required=True, metavar="COMMAND", dest="kind")
     authority = commands.add_parser(
         "authority", help="create the CA (ca.pem and ca.key), which signs all other certificates"

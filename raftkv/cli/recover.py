@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.admin import add_replaces_original, notes_on
-from raftkv.cli.arguments import Parser, WrongUsage, default_directory, path
+from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, default_directory, path
 from raftkv.cli.backup_source import doubts, kept_folders, read_source
 from raftkv.cli.daemon.arguments import AUTO, add_node_arguments, with_environment
 from raftkv.cli.program import Failed, exit_status, print_result
@@ -67,6 +67,17 @@ Creates a new one-member cluster after the loss of a majority, from this member'
 the arguments or the environment of the stopped node. The first run only prints a report with a token. To make the
 change, repeat the command with --confirm TOKEN. Recover exactly one member, and run the command with --set-aside
 for all others. The old files are kept."""
+_EPILOG: Final = """\
+A token is valid only for one data directory, and only while the last entry of its log is unchanged. Any attempt uses
+the token up, so a job that accidentally runs again does nothing.
+
+If the log is damaged, the command offers to keep the entries before the damage, and reports what would be lost. If
+the disk reports an I/O error, the whole affected log file counts as damaged. Copying the file with ddrescue may save
+more of it. If a crash or a full disk interrupts the command, the node starts with either the old state or the new
+state.
+
+--backup also reads the backups of older versions, and the files of `etcdctl snapshot save`. If you give it a folder
+of backups, it lists the newest ones."""
 _AGAIN: Final = "run the command without --confirm for a new report"
 _MAY_SERVE: Final = "the old cluster may still serve there: stop it, or give this command the node's TLS settings"
 _UNUSABLE_TLS: Final = (
@@ -121,7 +132,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parser() -> Parser:
-    parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
+    parser = Parser(prog=PROGRAM, description=_DESCRIPTION, epilog=_EPILOG, formatter_class=Paragraphs)
     parser.add_argument(
         "--confirm", metavar="TOKEN", help="carry out the changes described in the report that has this token"
     )

@@ -17,7 +17,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, path, seconds, ssh_options
+from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, path, seconds, ssh_options
 from raftkv.cli.cluster.editing.next_steps import rollout_command
 from raftkv.cli.cluster.folder import AT_ONCE, Description, exposed_keys, file_errors, locked, read_description
 from raftkv.cli.cluster.rollout.loop import Rollout
@@ -36,6 +36,30 @@ _ABOUT: Final = """\
 Installs the folder's configuration on each machine over ssh, starts stopped nodes, adds and removes members, and
 restarts the nodes that need it, one at a time. It shows its plan and asks before it changes anything. If it is
 interrupted, run it again to continue. It never founds or recovers a cluster, and never deletes data."""
+_EPILOG: Final = """\
+It refuses to run while a recovery may be in progress, a machine is being moved, or another apply is running.
+
+Logins: Without --ssh-user, a login that the ssh server or sudo refuses is tried once more: as root, or as your local
+user if the first attempt was as root. A User in your ssh configuration counts only if it differs from your local
+user name. --ssh-user does not apply to a jump host. While a login waits for you, you see what ssh prints, such as a
+link to open.
+
+sudo: The user must be allowed to run all commands, and sudo's option requiretty must be off. You are asked for the
+password once, and again only if a machine rejects it. It goes only to sudo's standard input, and is never stored or
+printed. It is reused for each step, so one-time passwords do not work. Press Enter without a password to give up on
+sudo.
+
+Connections: A command opens one connection to each machine and each jump host, so a second factor is needed once for
+each host. `ufw limit` blocks the sixth connection within 30 seconds. To run many commands, use the client's prompt,
+or open a connection yourself with ControlMaster and ControlPersist. A command waits up to 15 seconds for a machine
+that is down. A ProxyCommand runs once for each machine, and has the same time to connect, unless you raise
+ConnectTimeout. RemoteCommand, RequestTTY and port forwardings in your ssh configuration are ignored. A loopback
+address means this computer, and is reached without ssh, even if your ssh configuration leads to a virtual machine
+there. On Windows, use WSL, because OpenSSH for Windows cannot share connections.
+
+Tunnels: The ssh servers of the machines and of a jump host must allow TCP forwarding; `AllowTcpForwarding local` is
+enough on a machine. Tunnels need no root privileges, always use the built-in transport, and still verify each
+member's certificate. The members see the tunnel's machine as the client's address."""
 _RELOAD_S: Final = 10.0
 """How long the nodes get to read the certificates that were just installed."""
 _UNTIL_RELOAD: Final = ("revocation_list", "certificate", "refused_files")
@@ -48,7 +72,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parser() -> Parser:
-    parser = Parser(prog=_PROGRAM, description=_ABOUT)
+    parser = Parser(prog=_PROGRAM, description=_ABOUT, epilog=_EPILOG, formatter_class=Paragraphs)
     add = parser.add_argument
     add("dir", type=path, metavar="DIR", help="the folder that `raftkv setup` has written")
     add(
@@ -68,7 +92,12 @@ def _parser() -> Parser:
     add("--ssh", "--ss", "--s", nargs="?", help=argparse.SUPPRESS)
     add("--dry-run", action="store_true", help="show the plan, but change nothing")
     add("--yes", action="store_true", help="carry out the plan without asking for confirmation")
-    add("--verbose", action="store_true", help="print each remote command and its output to standard error")
+    add(
+        "--verbose",
+        action="store_true",
+        help="print each remote command and its output to standard error, without the contents of keys and settings "
+        "files",
+    )
     add(
         "--overwrite",
         action="store_true",

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds
+from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, add_ssh, path, seconds
 from raftkv.cli.cluster.editing.inventory import profile_leaf, with_inventory
 from raftkv.cli.cluster.editing.issuing import Issuer
 from raftkv.cli.cluster.folder import (
@@ -50,6 +50,13 @@ _DESCRIPTION: Final = """\
 Gives an application a user, access to the keys NAME/... and NAME.cache/..., a quota for each of these prefixes, and the
 profile DIR/apps/NAME. It prints the settings for Client, Celery and Django. Repeat it to complete an interrupted run,
 to change a quota, or to see the settings again."""
+_EPILOG: Final = """\
+A repeated run keeps the application's private key, and does not change a quota whose option you omit.
+
+The command changes nothing if NAME is root, a member, or a user or role that it did not create; if DIR/apps/NAME
+holds the profile of another user or cluster; if another quota overlaps one of the prefixes; or if NAME.cache/ has
+keys, which the new quota would expose to eviction. It only warns if NAME/ has keys, if another role has access to
+them, or if the sum of all quotas exceeds the store's size limit."""
 _NEEDS_INIT: Final = "run `raftkv init` first"
 
 
@@ -59,10 +66,16 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    parser = Parser(prog=PROGRAM, usage="%(prog)s add NAME --quota SIZE [options]", description=_DESCRIPTION)
+    parser = Parser(
+        prog=PROGRAM,
+        usage="%(prog)s add NAME --quota SIZE [options]",
+        description=_DESCRIPTION,
+        epilog=_EPILOG,
+        formatter_class=Paragraphs,
+    )
     add = parser.add_argument
     add("action", choices=["add"], type=str.lower, help=argparse.SUPPRESS)
-    add("name", metavar="NAME", help="the application's name: lower-case letters, digits and hyphens")
+    add("name", metavar="NAME", help="the application's name: up to 64 lower-case letters, digits and hyphens")
     add("--quota", type=_size, metavar="SIZE", help="size limit of NAME/, such as 1GiB; writes beyond it are refused")
     add(
         "--cache-quota",

@@ -18,7 +18,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds
+from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, add_ssh, path, seconds
 from raftkv.cli.cluster.folder import ADMIN_USER, exposed_keys, locked, read_description, write_description
 from raftkv.cli.cluster.members.survey import NoResponse, Survey, Surveyor
 from raftkv.cli.cluster.ssh.tunnels import through_ssh
@@ -41,6 +41,15 @@ _DESCRIPTION: Final = """\
 Founds the cluster that `raftkv setup` has described, and enables authentication. All founding members must be
 running, and none may have data. The command records the cluster's id in the administrator's folder. It is safe to
 repeat: a later run only completes the setup of the recorded cluster."""
+_EPILOG: Final = """\
+It adds the users root and raftkv.backup. Both log in with their certificates, have no password, and have the role
+root, which BACKUP needs.
+
+The command needs to reach only one member, which relays the calls to the others. That member's certificate must name
+the host that you give.
+
+--abandon deletes nothing, so the members must be empty already. It is valid only for the id that you name, so
+repeating the command cannot abandon the new cluster too."""
 _RECOVER: Final = 'see "Loss of a majority" in the manual'
 _PAUSE_S: Final = 0.2
 _FOLLOWERS_S: Final = 2.0
@@ -62,7 +71,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
+    parser = Parser(prog=PROGRAM, description=_DESCRIPTION, epilog=_EPILOG, formatter_class=Paragraphs)
     add = parser.add_argument
     add(
         "addresses",

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, add_ssh, path, seconds, whole_number
+from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, add_ssh, path, seconds, whole_number
 from raftkv.cli.cluster.editing.inventory import unrevoked_machines, with_inventory, with_revoked
 from raftkv.cli.cluster.editing.issuing import KINDS
 from raftkv.cli.cluster.editing.next_steps import Report
@@ -47,6 +47,17 @@ _ABOUT: Final = """\
 Writes the certificates, settings and services of a secured cluster: a folder for each machine, and one for the
 administrator. It remembers your options, deletes no key, and can be repeated. It changes no machine, but --remove,
 --move and --replace-cas ask the members whether a step is safe."""
+_EPILOG: Final = """\
+Until `raftkv apply` has removed a machine, --add with the same host undoes --remove. Before you add a former machine
+again, move its /etc/raftkv and its data directory away.
+
+--days and --name are saved in the folder, and apply to all later certificates. With --ssh-user, the commands that
+are printed log in as that user, and use sudo.
+
+You may edit the systemd units and the manifests in the folder. When this command updates such a file, it merges its
+changes with yours, reports any conflict, and keeps your version with the suffix .old. If you have changed a
+manifest's indentation, the command restores it in order to merge, and your comments are lost. It also repairs
+scripts that have got CRLF line endings, for example from git."""
 
 
 def main(argv: Sequence[str]) -> int:
@@ -55,7 +66,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parser() -> Parser:
-    parser = Parser(prog=_PROGRAM, description=_ABOUT)
+    parser = Parser(prog=_PROGRAM, description=_ABOUT, epilog=_EPILOG, formatter_class=Paragraphs)
     parser.add_argument("dir", type=path, metavar="DIR", help="a new folder, or one that this command has written")
     parser.add_argument(
         "hosts",

@@ -238,7 +238,7 @@ class Report:
 
     def _without_check(self, arguments: argparse.Namespace) -> Iterator[str]:
         yield "A rollout can cost the quorum while a pod is not ready. To repair such a pod, skip `kubectl wait`, but"
-        yield 'first set the updateStrategy to OnDelete; see "Repair a pod" in the manual, on the page for containers.'
+        yield 'first set the updateStrategy to OnDelete; see "Repair a pod" in the manual, on the page for Kubernetes.'
         if arguments.renew or arguments.revoke or arguments.replace_cas:
             secrets = _word(self._directory / KUBERNETES / "secrets.yaml")
             yield f"The certificates alone need no check and no restart: `kubectl apply -f {secrets}`"

@@ -4,6 +4,7 @@
 #
 # With --force, it installs a folder that seems older than the installed one, or meant for another machine.
 # With DESTDIR=FOLDER, it only copies the files below that folder, and runs no program of raftkv.
+# If you have installed it on the wrong machine, run `raftkv-machine uninstall` there, and move away what that lists.
 set -eu
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 root=${DESTDIR-}

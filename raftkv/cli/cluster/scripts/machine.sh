@@ -10,7 +10,7 @@ usage: raftkv-machine [--member NAME] COMMAND
   status             say whether the node serves (exit status 0), and show the members and the latest backup
   logs [-f] [-n N]   print the node's last 100 or N lines; -f: and all that follow
   start              start the node, and wait until it works
-  stop               stop the node
+  stop               stop the node; warns if the cluster loses its quorum as a result
   restart [--force]  check the settings, restart the node, and wait until it works;
                      --force: even if the cluster may lose its majority meanwhile
   backup             make a backup now
@@ -22,7 +22,8 @@ usage: raftkv-machine [--member NAME] COMMAND
   uninstall          remove the node, its hourly backup and its keys; keep its data and its backups
 
 --member chooses among several members on this machine. With --timeout SECONDS, start and restart give up
-after that time without progress, in place of 60 s.
+after that time without progress, in place of 60 s. They fail if the node exits. They succeed if it only
+waits for `raftkv init`, MEMBER ADD or a quorum, unless the restart itself has caused that.
 END
 }
 

@@ -107,7 +107,10 @@ class Connection:
             cause = "the ProxyCommand has closed the connection"
         if self._jump and "forwarding" in self.log() and not _REFUSED_LOGIN.search(cause):
             why = self._jump.forwarding_failure(earlier) or "it forbids TCP forwarding, or cannot connect"
-            cause = f"the jump host {self._jump.host} does not forward the connection ({why})"
+            cause = (
+                f"the jump host {self._jump.host} does not forward the connection ({why}); allow TCP forwarding there, "
+                "or check that it reaches the machine's ssh port"
+            )
         raise (LoginRefused if _REFUSED_LOGIN.search(cause) else SshFailed)(f"{cause}; try `ssh {self.name}`")
 
     def reopen_if_lost(self) -> bool:
