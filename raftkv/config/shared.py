@@ -1,4 +1,8 @@
-"""Describes the settings that all members should share, so that DOCTOR can compare them."""
+"""Describes the settings that all members should share, so that DOCTOR can compare them.
+
+The members report no paths or names. For a file setting and HTTP_HOSTS, they report only whether it has a value. For a
+list such as CORS, they report a hash of its items.
+"""
 
 from __future__ import annotations
 

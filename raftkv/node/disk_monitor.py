@@ -1,7 +1,9 @@
 """Notices that the replica's write to the disk does not end, and decides whether the member is hung.
 
 A write that has run for `STALL_S` is a stall. The member is hung if a peer also shows that the cluster has advanced
-without it. Only then do its clients have a better member to go to, so a stall alone refuses no call.
+without it. Only then do its clients have a better member to go to, so a stall alone refuses no call. A single
+node is therefore never hung. Neither are members whose disks are all slow: a peer's progress counts only once the
+blocked sync has taken ten times as long as that peer's latest one.
 
 A leader asks its peers sooner, and tells its clients if it has been deposed. Behind a load balancer, they would
 otherwise keep finding it, and at `STALL_S` they have little time left to renew their locks.

@@ -18,6 +18,7 @@ from raftkv.raft.transfer import begin_transfer
 _HEALTHY_TIMEOUTS: Final = 10
 """For how many configured election timeouts a voter has to be healthy before the first attempt."""
 _MAX_DOUBLINGS: Final = 8
+"""With the default election timeout, the longest wait between two attempts is 21 minutes."""
 
 
 def review_priorities(member: Member, leader: Leader) -> None:

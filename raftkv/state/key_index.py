@@ -5,6 +5,10 @@ only appends it to `changed`. A read of a range inserts the changed keys of that
 while it is idle (`merge`). After a start, `changed` has all keys. If there are very many, another thread sorts them
 without holding the replica's lock (`sort_keys`). The index is derived from the records and is not part of the
 replicated state.
+
+Reads of ranges wait for the sorting. `keys`, `usage`, and a view's `len`, truth value and `popitem` scan all keys
+instead, although a frequent `popitem` waits too. A node that is never idle sorts only on demand, so rare calls of these
+may scan at any time. A write that reads or deletes a range cannot wait, so it searches the unsorted keys.
 """
 
 from __future__ import annotations

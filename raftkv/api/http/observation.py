@@ -2,6 +2,10 @@
 
 The data are a `Moment`: what can be seen of the cluster at one time (raftkv/view/moment.py). A member that gets a
 request for /raft.json asks the other members for their state. The page reads keys through the JSON gateway.
+
+The member asks at most four times a second, and only while requests arrive. To get only new events from /raft.json, a
+program adds two query parameters: `run` from the previous response, and `after` with the number of its last event. To
+get only new `traffic`, it passes that response's `time` as `since`.
 """
 
 from __future__ import annotations

@@ -25,6 +25,8 @@ _RECOVERY_WEIGHT: Final = 2
 _RESIGNATION_FACTOR: Final = 5
 """After a handover, the member declines the leadership for this many times as long as its disk had to lag."""
 _MAX_DOUBLINGS: Final = 6
+"""A disk may be slow only because of the load on a leader. So each handover doubles the time for which the disk has to
+lag before the next one, up to about an hour by default."""
 _BACKOFF_TIMEOUTS: Final = 1440 * _LAG_TIMEOUTS
 """After this many configured election timeouts without a handover, a day by default, the back-off ends."""
 

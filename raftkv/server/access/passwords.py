@@ -5,6 +5,7 @@ hashes, and the number of waiting requests is limited. So other calls are not bl
 
 After an outage, all processes of an application log in together. So a member remembers each user's last correct login,
 as a digest whose key exists only in this process. The digest covers the stored hash, so no change has to invalidate it.
+A wrong password always costs a full hash.
 """
 
 from __future__ import annotations

@@ -8,6 +8,11 @@ exist only for their keys do not count (`Leases.counted`).
 A reserve counts the leases that this member has admitted to it, not the excess over the limit. Otherwise a store that
 is far above the limit, as after an upgrade, would refuse all locks and jobs. Each user has a reserve too, so a program
 that leaks leases stops only itself. The log names no users: a new leader begins with empty reserves.
+
+The four reserves are for the library's locks, elections and jobs; for its transactions with a `ttl`; for Celery's
+queues with `expires`, its retries and its chains; and for other short leases, such as those of etcd's locks. Full
+reserves take 27 MB of memory, plus 2 MB for each user. The leases that Celery and `run_once` attach to keys do not
+count, because the store's size already limits those keys. Each takes about 700 bytes beyond MAX_STATE_BYTES.
 """
 
 from __future__ import annotations
