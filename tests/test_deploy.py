@@ -99,7 +99,7 @@ def test_manual_states_the_memory_for_the_default_limits():
     config = load_config(None, {})
     needed = memory_needed(config.max_state_bytes, config.max_history_bytes, config.max_unsent_bytes) / 1e9
     manual = (DEPLOY.parent / "docs/operating/sizing.md").read_text()
-    assert f"{needed:.1f} GB of [memory]" in manual
+    assert f"{needed:.1f} GB of memory" in " ".join(manual.split())
     parts = [float(line.split()[-3]) for line in manual.splitlines() if line.endswith(" GB |")]
     assert sum(parts) == pytest.approx(needed, abs=0.1)
 

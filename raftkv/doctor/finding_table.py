@@ -75,7 +75,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "quota_full": Row(
         WARNING,
         Exit.FAILS,
-        "A prefix is close to [its quota](sizing.md#quotas-and-eviction), and the quota cannot evict its keys",
+        "A prefix is close to [its quota](quotas.md), and the quota cannot evict its keys",
         other_level="critical at the limit",
     ),
     "limit_near": Row(
@@ -90,7 +90,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "task_data_evictable": Row(
         WARNING,
         Exit.FAILS,
-        "An evicting quota covers [data of Celery or of Django's tasks](sizing.md#what-eviction-spares)",
+        "An evicting quota covers [data of Celery or of Django's tasks](quotas.md#what-eviction-spares)",
     ),
     "certificate": Row(
         WARNING,
@@ -248,7 +248,7 @@ FOR_PRODUCTION: Final[Mapping[str, Row]] = {
     "no_quota": Row(
         WARNING,
         Exit.FAILS,
-        "A user may write a range of keys that has no [quota](sizing.md#quotas-and-eviction)",
+        "A user may write a range of keys that has no [quota](quotas.md)",
         other_level="notice if clients may write all keys and there is no quota at all",
     ),
     "shared_machine": Row(
