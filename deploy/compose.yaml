@@ -1,5 +1,7 @@
 # Three nodes on one machine, to try raftkv out: docker compose -f deploy/compose.yaml up --build --wait
 # The client: docker compose -f deploy/compose.yaml exec kv1 raftkv
+# If the members and clients of a running cluster share one port, follow "Give members a port of their own" in the
+# manual before you apply this file.
 name: raftkv
 
 x-node: &node

@@ -2,6 +2,8 @@
 # volumes never start a new, empty cluster.
 # Apply a later change only while all pods are ready: a rollout does not wait for a pod that is already down.
 # If you enable TLS, add `appProtocol: tls` to the services' ports named grpc, which Istio takes for plain text.
+# If the members and clients of a running cluster share one port, follow "Give members a port of their own" in the
+# manual before you apply this file.
 apiVersion: v1
 kind: Service
 metadata:

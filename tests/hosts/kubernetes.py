@@ -27,7 +27,7 @@ def _fetch_tools(place):
 
 
 def _first_steps():
-    return blocks("containers.md", "Kubernetes")[0].replace("8GiB", "1GiB") + ROLLED_OUT
+    return blocks("kubernetes.md", "Start the cluster")[0].replace("8GiB", "1GiB") + ROLLED_OUT
 
 
 class Kubernetes(Computer):

@@ -33,7 +33,7 @@ def test_node_stops_and_starts_from_any_directory_and_its_log_is_rotated(cluster
 
 def test_file_in_deploy_runs_a_cluster(cluster):
     shutil.copytree(ROOT / "deploy", cluster.network.share / "deploy")
-    _, start, client = commands("containers.md", "Docker")
+    start, client = commands("containers.md", "Docker")
     host = cluster.boot(1)
     host.run(f"cd /mnt/share; docker tag {IMAGE} raftkv; {start.replace('--build', '--no-build')}")
     host.run(f"cd /mnt/share; {client} --timeout 60 SET colour blue")

@@ -101,7 +101,7 @@ def test_member_is_moved_to_a_new_volume(node):
     volume = f"{KUBECTL} get pvc data-kv-1 -o jsonpath={{.spec.volumeName}}"
     before = node.run(volume)
     with node.writer():
-        for block in blocks("containers.md", "Replace or move a member"):
+        for block in blocks("kubernetes.md", "Replace or move a member"):
             node.run(block, 400)
         wait_for_voters(node)
         assert_all_pods_respond(node)
@@ -109,8 +109,8 @@ def test_member_is_moved_to_a_new_volume(node):
 
 
 def test_pod_of_an_application_gets_its_renewed_profile(node):
-    [secret] = blocks("containers.md", "Connect an application")
-    pod = yaml.safe_load(*blocks("containers.md", "Connect an application", "yaml"))
+    [secret] = blocks("kubernetes.md", "Connect an application")
+    pod = yaml.safe_load(*blocks("kubernetes.md", "Connect an application", "yaml"))
     pod["spec"]["containers"][0] |= {"image": IMAGE, "command": ["sleep", "infinity"]}
     node.run("kubectl create secret generic raftkv-shop --from-file cluster/apps/shop")
     node.run(f"kubectl apply -f - <<<'{json.dumps(pod)}'; kubectl wait --for condition=Ready pod shop --timeout 120s")

@@ -47,7 +47,7 @@ def test_upgrade_keeps_the_edits_and_brings_common_env_into_effect(node):
     with node.writer():
         node.run(blocks("upgrading.md", "A cluster in Kubernetes")[0])
         node.run(f"raftkv setup cluster --image {IMAGE}")
-        node.run(blocks("containers.md", "Roll out a change")[0], 600)
+        node.run(blocks("kubernetes.md", "Roll out a change")[0], 600)
     assert node.run(f"{KUBECTL} get pods -l app=raftkv -o jsonpath={{..containers[0].image}}").split() == [IMAGE] * 3
     assert_dns_caches_could_expire(node, "kv-2", "kv-1", "kv-0")
     found = node.run(f"{KUBECTL} exec kv-0 -- printenv RAFTKV_LEASES RAFTKV_MAX_WATCHES NOTE")
@@ -66,10 +66,10 @@ def test_rollout_is_refused_while_a_pod_is_down_and_its_repair_keeps_the_quorum(
         node.run(rf"sed -i '/minReadySeconds/d; s/readinessProbe:/&\n          initialDelaySeconds: 35/' {NODES}")
         refused = node.attempt(printed)
         assert (refused.status, re.findall(r"kv-\d", refused.stderr)) == (1, ["kv-0"])
-        refused = node.attempt(blocks("containers.md", "Roll out a change")[0].replace("--timeout 2m", "--timeout 5s"))
+        refused = node.attempt(blocks("kubernetes.md", "Roll out a change")[0].replace("--timeout 2m", "--timeout 5s"))
         assert (refused.status, "timed out" in refused.stderr) == (1, True)
         assert node.run(unchanged) == before
-        node.run(*blocks("containers.md", "Repair a pod"), 400)
+        node.run(*blocks("kubernetes.md", "Repair a pod"), 400)
         node.run(ROLLED_OUT, 600)
     assert_dns_caches_could_expire(node, "kv-0", "kv-2", "kv-1")
     node.run("kubectl taint node host1 reserved-")
