@@ -32,8 +32,8 @@ def metrics() -> str:
 
 def main() -> None:
     general, further = findings(finding_table.GENERAL), findings(finding_table.FOR_PRODUCTION)
-    tables = f"\n{general}\n\n### Further findings for production\n\n`--production` adds these:\n\n{further}\n"
-    ends = {ROOT / "docs/operating/monitoring.md": tables, ROOT / "docs/operating/metrics.md": metrics()}
+    tables = f"\n{general}\n\n## Further findings for production\n\n`--production` adds these:\n\n{further}\n"
+    ends = {ROOT / "docs/operating/findings.md": tables, ROOT / "docs/operating/metrics.md": metrics()}
     update({page: with_generated_end(page, end) for page, end in ends.items()}, __doc__)
 
 

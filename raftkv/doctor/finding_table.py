@@ -242,7 +242,9 @@ FOR_PRODUCTION: Final[Mapping[str, Row]] = {
     "no_backup": Row(
         WARNING,
         Exit.FAILS,
-        "No member knows of a backup in the last 25 hours",
+        "No member knows of a backup in the last 25 hours. A backup counts when raftkv's client confirms that it was "
+        "saved. Other clients cannot confirm, so their backups count as soon as they are sent. A member forgets its "
+        "last backup when it restarts",
         other_level="notice if a member may have forgotten a scheduled backup",
     ),
     "no_quota": Row(
