@@ -5,6 +5,15 @@ the process, which does not fall when data is freed.
 
 A budget covers one copy of the state. Writes are slowed down so that a save needs no second one (replica/throttle.py),
 and a follower without memory for two installs a snapshot by a restart (peers/snapshot_receiver.py).
+
+If S is the size of a snapshot, a node whose disk has plenty of space uses these amounts:
+
+* Snapshots: 2 S, or briefly 3 S if one arrives from the leader while another is being saved.
+* The log: S, but at least SNAPSHOT_LOG_BYTES; plus KEPT_LOG_BYTES and twice SEGMENT_BYTES.
+* Writes that arrive while a snapshot is saved: up to three times their size.
+* Writes that arrive while the members compare their states: up to 30 s of writes, but at most eight times the larger of
+  S and SNAPSHOT_LOG_BYTES; plus the writes that arrive while the hash is computed.
+* The log that a leader keeps while it sends a snapshot to a member: up to 2 S.
 """
 
 from __future__ import annotations

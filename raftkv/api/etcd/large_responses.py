@@ -3,7 +3,7 @@
 One thread does this for all calls, a piece at a time: several busy threads would be no faster, and would keep the
 interpreter's lock from the heartbeats. A response counts in the `ResponseBudget` with what it has in memory at a time.
 While the response budget is short and its reserve is exhausted, further responses wait. They take little memory then,
-since they only refer to their records. They fail with RESOURCE_EXHAUSTED if they are still waiting after a minute.
+since they only refer to their records.
 """
 
 from __future__ import annotations
