@@ -6,6 +6,11 @@ voters for the election after its own end, and hands over to one of higher prior
 
 The leader can't see whether that voter would win, or could bear the load. So each attempt doubles the wait before the
 next one, until this member has seen the voter lead for some time (`_follow` in replication.py).
+
+When the leader's process exits, the voter with the highest priority stands for election first, but a voter that is
+still applying its log stands last. SIGTERM and a transfer without a target choose the highest priority among the
+up-to-date voters that respond within one heartbeat interval. If a member has resigned because its syncs were slow, only
+new writes can show that its disk has recovered.
 """
 
 from __future__ import annotations
