@@ -13,6 +13,16 @@ Once the faults end, a majority has to elect a leader and keep it. That leader h
 commit its writes, tell the followers so, and answer its reads, all without waiting
 for a further write; or it steps down, as it must if replies keep naming a later term.
 A deposed leader may drop its reads and uncommitted writes.
+
+The judge reports these steps as mistakes at once. A node must not:
+
+* vote for two other nodes in one term, or for a candidate whose log is less
+  up-to-date than its own;
+* become the leader without the votes of a majority;
+* send a request that misstates its term or its log;
+* break the promise that one of its replies has made;
+* decrease its term while it runs;
+* clear its vote in the current term when it steps down as the leader.
 """
 
 from __future__ import annotations

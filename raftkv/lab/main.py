@@ -70,7 +70,14 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         metavar="N",
         help="random seed; another seed tests other runs (default: 0)",
     )
-    parser.add_argument("--json", action="store_true", help="print one JSON object, with a result for each stage")
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="print one JSON object. It has `passed`; the `seed`; the `mistake` and the `rule` that it breaks (null if "
+        "the solution passed); a list of `hints`; the whole verdict with its story as `text`; and four `stages` such "
+        'as {"stage": 1, "name": "elections", "result": "passed"}. The other results are failed and not_run: the '
+        "judge stops at the first stage that fails",
+    )
     options = parser.parse_args(argv)
     has_seed = options.seed is not None
     if options.action == "run":

@@ -79,13 +79,26 @@ def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "addresses", nargs="+", metavar="ADDRESS", help="host:port of each member, node 1 first; or id=address"
     )
-    parser.add_argument("--data-dir", type=path, help="where this node keeps its data (default: data/lab-node-<id>)")
+    parser.add_argument(
+        "--data-dir",
+        type=path,
+        help="where this node keeps its term, vote and log, as JSON (default: data/lab-node-<id>)",
+    )
     parser.add_argument(
         "--listen", metavar="ADDRESS", help="where this node listens, if others reach it at another address"
     )
-    parser.add_argument("--config", type=path, help="take ELECTION_TIMEOUT and HEARTBEAT_INTERVAL from this file")
+    parser.add_argument(
+        "--config",
+        type=path,
+        help="take ELECTION_TIMEOUT and HEARTBEAT_INTERVAL from this settings file "
+        f"(without it: {_ELECTION_TIMEOUT_S} s and {_HEARTBEAT_INTERVAL_S} s)",
+    )
     parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
-    parser.add_argument("--heartbeats", action="store_true", help="also log each heartbeat, as --log-level debug does")
+    parser.add_argument(
+        "--heartbeats",
+        action="store_true",
+        help="also log successful heartbeats and repeated failures to reach a peer, as --log-level debug does",
+    )
     return parser.parse_intermixed_args(argv)
 
 
