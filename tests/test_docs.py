@@ -59,8 +59,8 @@ def test_home_page_example_prints_what_it_says(cluster, capsys):
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
 
 
-def test_embedded_node_of_the_first_page_prints_what_it_says(cluster, tmp_path):
-    example, _ = code_blocks(ROOT / "docs/learning/getting-started.md", "python", cluster)
+def test_embedded_node_prints_what_its_page_says(cluster, tmp_path):
+    [example] = code_blocks(ROOT / "docs/programming/embedded-node.md", "python", cluster)
     done = run([sys.executable, "-W", "error", "-c", example], tmp_path, 60)
     assert (done.stdout, done.stderr) == ("b'blue'\n", "")
 
@@ -71,7 +71,7 @@ def test_stubs_that_protoc_generates_work_against_a_node(cluster, tmp_path):
     [command] = re.findall(r"^python (-m grpc_tools.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
     shutil.copy(ROOT / "raft.proto", tmp_path)
     assert run([sys.executable, *command.split()], tmp_path, 60).status == 0
-    _, example = code_blocks(page, "python", cluster)
+    [example] = code_blocks(page, "python", cluster)
     done = run([sys.executable, "-c", example], tmp_path, 60)
     assert (done.stdout, done.stderr) == ("True blue\n", "")
 
