@@ -131,7 +131,8 @@ class Playground:
             self.now_ms = until_ms
             return False
         due = [node for node in self.nodes.values() if self._due_ms(node) == next_ms]
-        self.now_ms, flights = next_ms, self.network.flights
+        self.now_ms = next_ms
+        flights = self.network.flights
         if flights and flights[0].arrives_ms == next_ms:
             self._deliver(flights.pop(0))
         for node in due:
@@ -139,7 +140,8 @@ class Playground:
         return True
 
     def _deliver(self, flight: Flight) -> None:
-        message, node = flight.message, self[flight.message.recipient]
+        message = flight.message
+        node = self[flight.message.recipient]
         if not flight.is_lost and node.state != "stopped" and len(node.inbox) < _MAX_BUFFERED:
             self._run(node, node.input_for(message, flight.snapshot))
         elif isinstance(message, AppendEntries | InstallSnapshot):
@@ -273,7 +275,8 @@ class Playground:
 
     def set_elections(self, *, timers: bool = True, ask_first: bool = True) -> None:
         """Set whether election timers run, and whether candidates ask for pre-votes first."""
-        self.elections.has_timers, self.elections.asks_first = timers, ask_first
+        self.elections.has_timers = timers
+        self.elections.asks_first = ask_first
         for node in self.nodes.values():
             self._run(node)
 
@@ -305,7 +308,8 @@ class Playground:
 
     def add(self) -> PlaygroundRequest:
         """Ask the leader to add a member, and start the new node with an empty disk."""
-        leader, id = self._serving(), len(self.nodes) + 1
+        leader = self._serving()
+        id = len(self.nodes) + 1
         if id > MAX_SIZE:
             raise ActionError(f"the playground has at most {MAX_SIZE} nodes")
         request = self._request(leader.id, "add", f"node {id}")

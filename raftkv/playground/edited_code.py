@@ -58,7 +58,8 @@ class _Copies:
         return self._modules[name]
 
     def _import(self, name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0) -> object:
-        real, short = __import__(name, globals, locals, fromlist, level), name.removeprefix("raftkv.")
+        real = __import__(name, globals, locals, fromlist, level)
+        short = name.removeprefix("raftkv.")
         if short in COPIED:
             return self.load(short)
         inner = {each: self.load(f"{short}.{each}") for each in fromlist or () if f"{short}.{each}" in COPIED}

@@ -108,7 +108,9 @@ class PlayNode:
         self._has_expired = True
 
     def _set_timer(self, now: float) -> None:
-        raft, role, elections = self.raft, self.raft.role, self._elections
+        raft = self.raft
+        role = self.raft.role
+        elections = self._elections
         has_expired, self._has_expired = self._has_expired, False
         if isinstance(role, Leader):
             return
@@ -124,7 +126,8 @@ class PlayNode:
     # ---- messages and snapshots --------------------------------------------------------------------------------------
 
     def _send(self, message: Message) -> None:
-        identity, snapshot = self.disk.identity, b""
+        identity = self.disk.identity
+        snapshot = b""
         if isinstance(message, InstallSnapshot):
             snapshot = self.disk.open_snapshot().read(0, self.disk.snapshot_bytes)
         self._transmit(replace(message, incarnation=identity.incarnation, joined=identity.joined), snapshot)

@@ -39,7 +39,9 @@ class PlaygroundRequest:
             case Served(value=None):
                 self.state, self.response = "done", "no such key"
             case Served():
-                self.state, self.response, self.value = "done", "read", outcome.value.decode()
+                self.state = "done"
+                self.response = "read"
+                self.value = outcome.value.decode()
             case NotLeader():
                 leader = f"node {outcome.leader_id} leads" if outcome.leader_id else "leader unknown"
                 self.state, self.response = "redirected", f"not the leader; {leader}"

@@ -99,7 +99,8 @@ class Run:
     def _carry_out(self, action: Action) -> None:
         name, arguments = parse_action(action, RECORDED)
         if name == "explore":
-            self.course, self.is_free = None, True
+            self.course = None
+            self.is_free = True
         elif name == "step":
             if not self.course or not self._awaits_step():
                 raise ActionError("no step waits")

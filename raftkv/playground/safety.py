@@ -106,6 +106,7 @@ class SafetyChecks:
         elif request.number in self._expected:
             position, value = self._expected.pop(request.number)
             if request.value != value and (applied.index < position.index or not node.raft.log.holds(position)):
-                found, written = (request.value or request.response)[:MAX_LETTERS], f"{request.key}={value}"
+                found = (request.value or request.response)[:MAX_LETTERS]
+                written = f"{request.key}={value}"
                 text = f"Node {node.id} has responded “{found}” after {written[:MAX_LETTERS]} was acknowledged."
                 self._violate("Stale read", text)

@@ -55,7 +55,8 @@ class PageServer(ThreadingHTTPServer):
         super().__init__((HOST, port), _Handler)
         self.secret = secrets.token_urlsafe()
         self.html = page(self.secret)
-        self.view, self.act = view, act
+        self.view = view
+        self.act = act
         self.url = f"http://{HOST}:{self.server_address[1]}/"
 
     def server_bind(self) -> None:
@@ -72,7 +73,8 @@ class PageServer(ThreadingHTTPServer):
 class _Handler(BaseHTTPRequestHandler):
     server: PageServer
     protocol_version = "HTTP/1.1"
-    server_version, sys_version = "raftkv", ""
+    server_version = "raftkv"
+    sys_version = ""
     timeout = _IDLE_SECONDS
     disable_nagle_algorithm = True
 

@@ -77,7 +77,8 @@ class PlaygroundSession:
         return 0.0 if self._is_frozen or self._run.is_held else self._run.pace * self._percent / 100
 
     def _catch_up(self) -> None:
-        run, now = self._run, self._clock()
+        run = self._run
+        now = self._clock()
         if not self._is_replaying:
             passed_ms = round((now - self._synced_at) * 1000 * self._rate)
             self._target_ms = run.cluster.now_ms + min(passed_ms, _MAX_JUMP_MS)
@@ -96,7 +97,8 @@ class PlaygroundSession:
         The arguments say what the caller already has (see `Observer.moment`).
         """
         self._catch_up()
-        cluster, course = self._run.cluster, self._run.course
+        cluster = self._run.cluster
+        course = self._run.course
         after = after if run == self._name else 0
         since = cluster.now - 0.25 if since is None else since
         return {
@@ -111,7 +113,8 @@ class PlaygroundSession:
         }
 
     def _situation(self) -> dict[str, Any]:
-        run, cluster = self._run, self._run.cluster
+        run = self._run
+        cluster = self._run.cluster
         skipped = f"Actions that were not possible in this replay, and were left out: {run.skipped}."
         return {
             **asdict(cluster.elections),
@@ -166,7 +169,8 @@ class PlaygroundSession:
         """Switch a rule on or off. A lesson then begins again, and a free experiment is replayed up to the present."""
         if rule not in SWITCHES:
             raise ActionError(f"the rules are {', '.join(SWITCHES)}")
-        script, was_frozen = self._run.script, self._is_frozen
+        script = self._run.script
+        was_frozen = self._is_frozen
         off = script.off - {rule} if on else script.off | {rule}
         if self._run.course:
             self._load(replace(script, off=off, actions=()))
@@ -199,8 +203,10 @@ class PlaygroundSession:
 
     def _next(self) -> None:
         """Go on until a message is sent or arrives, and freeze."""
-        run, network = self._run, self._run.cluster.network
-        before, limit_ms = network.under_way(), run.cluster.now_ms + _MAX_JUMP_MS
+        run = self._run
+        network = self._run.cluster.network
+        before = network.under_way()
+        limit_ms = run.cluster.now_ms + _MAX_JUMP_MS
         self._is_frozen = True
         if run.is_held:
             self._record("step")
@@ -212,4 +218,5 @@ class PlaygroundSession:
         self._target_ms = max(self._run.began_ms, min(time_ms, horizon_ms))
         if self._target_ms < self._run.cluster.now_ms:
             self._load(self._run.script, self._target_ms)
-        self._horizon_ms, self._is_frozen = horizon_ms, True
+        self._horizon_ms = horizon_ms
+        self._is_frozen = True

@@ -68,9 +68,11 @@ class Course:
         return self._wait.pace if self.state == "running" else 1.0
 
     def take_step(self) -> None:
-        self.state, self.is_held = "running", False
+        self.state = "running"
+        self.is_held = False
         self._shown[-1]["began"] = self._cluster.now
-        self._wait_ends_ms, self._step_ends_ms = 0, self._cluster.now_ms + _LONGEST_STEP_MS
+        self._wait_ends_ms = 0
+        self._step_ends_ms = self._cluster.now_ms + _LONGEST_STEP_MS
         self.follow()
 
     def follow(self) -> None:
@@ -85,7 +87,8 @@ class Course:
             self._hold("astray")
 
     def _hold(self, state: str) -> None:
-        self.state, self.is_held = state, True
+        self.state = state
+        self.is_held = True
 
     def _go_on(self) -> None:
         now = self._cluster.now

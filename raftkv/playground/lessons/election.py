@@ -51,7 +51,8 @@ def _steps(cluster: Playground) -> Steps:
     )
 
     yield Task("Four of five nodes are left. Does the cluster still take writes?", f"Write pet=dog at node {new}")
-    write, index = cluster.write(new, "pet", "dog"), cluster[new].raft.log.last_index
+    write = cluster.write(new, "pet", "dog")
+    index = cluster[new].raft.log.last_index
     yield Wait(lambda: write.is_done() and is_settled(cluster))
     yield Result("The write is committed, although node 1 lacks it. A majority is enough.", "", ("Leaders 4",), index)
 

@@ -42,7 +42,8 @@ def _steps(cluster: Playground) -> Steps:
         f"Now set the trap. Change the pet at node {new}, and afterwards ask node 1 for it.",
         "Write pet=dog, and read at node 1",
     )
-    change, index = cluster.write(new, "pet", "dog"), cluster[new].raft.log.last_index
+    change = cluster.write(new, "pet", "dog")
+    index = cluster[new].raft.log.last_index
     yield Wait(lambda: change.is_done() and is_settled(cluster))
     read = cluster.read(1, "pet")
     yield Result("The write pet=dog is acknowledged, but node 1 still has cat. Your read waits there.", marked=index)
