@@ -67,7 +67,9 @@ def describe_member(replica: Replica, address: str, now: float, status: ReplicaS
     """
     raft = replica.raft
     status = status or replica.status()
-    role, lease, config = raft.role, raft.lease, raft.config
+    role = raft.role
+    lease = raft.lease
+    config = raft.config
     return ObservedMember(
         id=raft.id,
         address=address,

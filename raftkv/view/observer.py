@@ -183,12 +183,16 @@ class Observer:
     # ---- responses ---------------------------------------------------------------------------------------------------
 
     def _fail(self, known: _MemberRecord, reason: str) -> None:
-        known.member["state"], known.member["error"] = "unreachable", reason
-        known.asked_at, known.is_settled = None, True
+        known.member["state"] = "unreachable"
+        known.member["error"] = reason
+        known.asked_at = None
+        known.is_settled = True
 
     def _accept(self, known: _MemberRecord, view: MemberView, asked_at: float) -> None:
         now = read_clock()
-        known.asked_at, known.is_settled, known.call_s = None, True, now - asked_at
+        known.asked_at = None
+        known.is_settled = True
+        known.call_s = now - asked_at
         address = known.member["address"]
         error = (now - asked_at) / 2
         if view["run"] != known.run or error < known.offset_error + _DRIFT * (now - known.offset_at):
@@ -196,7 +200,8 @@ class Observer:
             if abs(offset) <= error:
                 offset = error = 0.0  # it is the same clock: the member runs on this machine
             known.offset, known.offset_error, known.offset_at = offset, error, now
-        known.member, known.seen_at = {**view["member"], "address": address}, view["time"] + known.offset
+        known.member = {**view["member"], "address": address}
+        known.seen_at = view["time"] + known.offset
         self._add_events(known, view)
         self._add_traffic(known, view, now)
         known.run = view["run"]
@@ -225,7 +230,8 @@ class Observer:
                         is_refusal=refuses,
                     )
                     self._traffic.append((now, traffic))
-        known.sent, known.counted_since = sent, view["counted_since"]
+        known.sent = sent
+        known.counted_since = view["counted_since"]
 
 
 def parse_query(query: str) -> tuple[str, int, float | None]:

@@ -73,7 +73,8 @@ class Recorder:
     def note(self, kind: str, peer: int, details: dict[str, Any]) -> None:
         """Add an event. An event that repeats the last one replaces it, and `times` says how often it has happened. So
         repetitions do not push older events out of the list."""
-        raft, events = self._replica.raft, self.events
+        raft = self._replica.raft
+        events = self.events
         term = raft.current_term
         if events:
             last = events[-1]
@@ -88,7 +89,9 @@ class Recorder:
         """Count messages from now on, until nobody has called this for `ATTENTION_S`. Safe from any thread."""
         self._watched_until = now + ATTENTION_S
         if not self.is_counting:
-            self.sent, self.counted_since, self.is_counting = {}, now, True
+            self.sent = {}
+            self.counted_since = now
+            self.is_counting = True
 
     def count(self, message: Message) -> None:
         if self._replica.raft.now > self._watched_until:
