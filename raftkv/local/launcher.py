@@ -39,6 +39,7 @@ if sys.platform != "win32":
         global _launcher, _launcher_lock
         if _launcher is not None:
             _launcher.leave_to_parent()
-        _launcher, _launcher_lock = None, threading.Lock()
+        _launcher = None
+        _launcher_lock = threading.Lock()
 
     os.register_at_fork(after_in_child=_after_fork)
