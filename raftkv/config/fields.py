@@ -121,7 +121,8 @@ def file(words: str) -> Any:
 
 def expected(field: Field[Any]) -> str:
     """What a number, a switch or a choice must look like, for messages."""
-    kind, unit = field.metadata["kind"], field.metadata["unit"]
+    kind = field.metadata["kind"]
+    unit = field.metadata["unit"]
     if kind == "number":
         whole = "a whole number" if isinstance(field.default, int) else "a number"
         return {
@@ -134,7 +135,8 @@ def expected(field: Field[Any]) -> str:
 
 def parse(key: str, field: Field[Any], written: str) -> Any:
     """Convert the text of a setting to its value, and check it. Raises ConfigError, whose text begins with the key."""
-    kind, unit = field.metadata["kind"], field.metadata["unit"]
+    kind = field.metadata["kind"]
+    unit = field.metadata["unit"]
     value: Any
     try:
         if kind == "number":

@@ -63,7 +63,9 @@ def fit_limits(
     of_state = {id: (budget.state_limit(kept_history), budget.scarcer) for id, budget in known.items()}
     of_history = {id: budget.history_limit(usage.state_bytes, history_in_force) for id, budget in known.items()}
 
-    state, history, state_of_memory = config.max_state_bytes, config.max_history_bytes, 0
+    state = config.max_state_bytes
+    history = config.max_history_bytes
+    state_of_memory = 0
     if is_derived(config.max_state_bytes):
         in_force = min(usage.state_limit or state, state)
         # The reserve for locks and results lies just above the limit, so the limit stays at the keys' present size.

@@ -18,9 +18,11 @@ _NOT_SET: Final = "no value"
 
 def describe_shared(config: NodeConfig) -> tuple[dict[str, str], dict[str, str]]:
     """Return `settings` and `other_settings` of an `Examination` (raft.proto)."""
-    numbers, others = {}, {}
+    numbers = {}
+    others = {}
     for name, field in FIELDS.items():
-        value, comparison = getattr(config, name), field.metadata["comparison"]
+        value = getattr(config, name)
+        comparison = field.metadata["comparison"]
         if comparison is Comparison.NONE:
             continue
         if field.metadata["kind"] not in ("number", "switch"):

@@ -29,7 +29,8 @@ def unusual(config: NodeConfig) -> list[str]:
     """Return a line for each setting whose value is allowed but unusual, and for an unsuitable installation."""
     lines = [*SYSTEM_WARNINGS]
     for name, (low, high, meaning) in _USUAL.items():
-        value, unit = getattr(config, name), FIELDS[name].metadata["unit"]
+        value = getattr(config, name)
+        unit = FIELDS[name].metadata["unit"]
         if value and not low <= value <= high:
             amount = show_seconds(value) if unit == "seconds" else f"{value} bytes"
             hint = other_unit(value, low, high, unit)
