@@ -88,7 +88,7 @@ def _parser() -> Parser:
         help="log in as this user, who must be root or be allowed to use sudo (default: the User in your ssh "
         "configuration, or else root)",
     )
-    # The other commands need --ssh, so it is accepted here too. With a value, it is an abbreviation of --ssh-user.
+    # The other commands need --ssh, so `apply` accepts it too. With a value, it is an abbreviation of --ssh-user.
     add("--ssh", "--ss", "--s", nargs="?", help=argparse.SUPPRESS)
     add("--dry-run", action="store_true", help="show the plan, but change nothing")
     add("--yes", action="store_true", help="carry out the plan without asking for confirmation")
@@ -131,7 +131,7 @@ def _run(arguments: argparse.Namespace) -> int:
         except Error as error:
             raise Failed(str(error)) from None
         except KeyboardInterrupt:
-            with suppress(OSError):  # Ctrl-C also ends the reader of a pipe
+            with suppress(OSError):  # Ctrl-C also ends the program that reads our output from a pipe
                 advice = "a step that has started will finish on its machine. Repeat the command to continue"
                 print(f"\n{_PROGRAM}: interrupted; {advice}", file=sys.stderr)
             raise
@@ -166,7 +166,7 @@ def _roll_out(arguments: argparse.Namespace, cluster: Description) -> int:
         last = rollout.show() if arguments.dry_run else rollout.run()
         if not arguments.dry_run and not last.is_refused:
             site.finish()
-        # Before `init`, no member can report that it does not reach another.
+        # Before `init`, no member reports the peers that it cannot reach, so the ports are probed.
         needs_probe = last.problems or not (cluster.cluster_id or arguments.dry_run)
         has_blocked_port = needs_probe and not last.is_refused and site.report_blocked_ports()
         if last.problems or has_blocked_port:

@@ -1,7 +1,8 @@
 """The command `raftkv app add`, which gives an application a user, rights, quotas and a profile.
 
 All checks come before the first change. That change creates a role with a reserved name, by which a repeated command
-recognizes its own work. The rights follow the quotas, so an application never writes without a limit.
+recognizes its own work. The quotas are set before the rights are granted, so an application never writes without a
+limit.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ def _size(text: str) -> int:
 
 def _run(arguments: argparse.Namespace) -> str:
     admin, name = arguments.profile, arguments.name
-    read_description(admin)  # before the lock, which would create the folder
+    read_description(admin)  # fail before taking the lock, which would create the folder
     with locked(admin):
         return _add(arguments, admin, name)
 
@@ -160,7 +161,10 @@ def _check_folder(folder: Path, cluster: Description) -> None:
 
 
 class _Application:
-    """Its methods raise Failed, WrongUsage, and the errors of the client."""
+    """An application's user, role and quotas in the cluster.
+
+    Methods raise Failed, WrongUsage, and the client's errors.
+    """
 
     def __init__(self, client: Client, name: str, size: int | None, cache_size: int | None) -> None:
         self._client, self._name, self._role = client, name, f"raftkv.app.{name}"

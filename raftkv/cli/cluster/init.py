@@ -1,7 +1,7 @@
-"""The command `raftkv init`, which founds a cluster of nodes with FOUNDING = init, and switches its users on.
+"""The command `raftkv init`, which founds a cluster of nodes with FOUNDING = init, and enables authentication.
 
-It looks at the members, takes the next missing step, and looks again, so it continues after any interruption. It
-records the cluster's id before it switches users on. So no application has written to a cluster that is not recorded.
+It asks the members, takes the next missing step, and asks again, so it can continue after any interruption. It records
+the cluster's id before it enables authentication. So no application can write to a cluster that is not recorded.
 """
 
 from __future__ import annotations
@@ -53,13 +53,16 @@ repeating the command cannot abandon the new cluster too."""
 _RECOVER: Final = 'see "Loss of a majority" in the manual'
 _PAUSE_S: Final = 0.2
 _FOLLOWERS_S: Final = 2.0
-"""How long followers get to learn that users are on. Until then they refuse applications."""
+"""How long to wait for the followers to learn that authentication is enabled. Until then they refuse applications."""
 _SHORT_ID: Final = 8
 _NO_PASSWORD: Final = auth_pb2.UserAddOptions(no_password=True)
 
 
 class _NotYet(Exception):
-    """The text is the error if this lasts until the timeout."""
+    """The next step is not possible yet, and is retried.
+
+    If that lasts until the timeout, the text becomes the error.
+    """
 
 
 def main(argv: Sequence[str]) -> int:
@@ -105,7 +108,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
 def _run(argv: Sequence[str]) -> list[str]:
     arguments = _parse(argv)
     admin = Path(arguments.profile)
-    read_description(admin)  # before the lock, which would create the folder
+    read_description(admin)  # fail before taking the lock, which would create the folder
     try:
         target = choose_target(None, {"profile": admin, "ca": None, "cert": None, "key": None})
         addresses, access = arguments.addresses or target.addresses, make_access(**target.options)
@@ -249,8 +252,11 @@ class _Founding:
         return found.direct[leader.id if leader.id in ours else ours[0]]
 
     def _provide_backup_user(self, address: str) -> None:
-        """BACKUP needs the role root. Recovered data may have a user of that name whose password someone knows, so
-        only a user that this command has added gets the role. A file tells that to the run after an interruption."""
+        """Create the user for the hourly backups with the role root, which BACKUP needs.
+
+        Recovered data may have a user of that name whose password someone knows. So only a user that this command has
+        added gets the role. A marker file lets the next run recognize that user after an interruption.
+        """
         mark = self._admin / f".adding-backup-user-{self._description.cluster_id}"
         roles = self._roles(address, BACKUP_USER)
         if roles is None or (not roles and (self._adds_backup_user or mark.exists())):
@@ -268,7 +274,7 @@ class _Founding:
             mark.unlink()
 
     def _roles(self, address: str, user: str) -> Sequence[str] | None:
-        """None if there is no such user."""
+        """Return the user's roles, or None if there is no such user."""
         try:
             response = self._surveyor.call(address, "/etcdserverpb.Auth/UserGet", rpc.AuthUserGetRequest(name=user))
         except RpcError as error:
@@ -278,7 +284,7 @@ class _Founding:
         return rpc.AuthUserGetResponse.FromString(response).roles
 
     def _add_as_root(self, address: str, user: str) -> None:
-        """The user is known by its certificate."""
+        """Add a user with the role root. The user has no password, and logs in with a certificate."""
         self._change(address, "UserAdd", rpc.AuthUserAddRequest(name=user, options=_NO_PASSWORD))
         self._change(address, "UserGrantRole", rpc.AuthUserGrantRoleRequest(user=user, role=ADMIN_USER))
 
@@ -304,11 +310,17 @@ class _Founding:
 
 
 def _has_data(status: wire.StatusReply) -> bool:
-    """A member without the cluster's id has only the entries of a first leader that has failed. It may have no vote,
-    so that the others need another permission."""
+    """Return whether the member has the data of a founded cluster.
+
+    A member with entries but no cluster id has only those of a first leader that has failed. It must not block `init`:
+    it may have no vote, and the other members then need a new permission to found the cluster.
+    """
     return bool(status.last_log_index and status.cluster_id)
 
 
 def _is_successor(cluster_id: bytes, recorded: bytes) -> bool:
-    """Its ancestors may lack the recorded one: a second recovery may have used a backup of the first cluster."""
+    """Return whether a recovery has derived the cluster from the same origin as the recorded one.
+
+    The recorded cluster need not be its ancestor: a second recovery may have used a backup of the first cluster.
+    """
     return share_origin(cluster_id, recorded) and is_derived(cluster_id) and not is_marked_as_copy(cluster_id)

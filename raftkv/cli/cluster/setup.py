@@ -180,7 +180,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.force and not (arguments.remove or arguments.move or arguments.replace_cas):
         raise WrongUsage("--force needs --remove, --move or --replace-cas")
     with file_errors(directory):
-        plan(arguments, _described_in(directory))  # before the lock, which creates the folder
+        plan(arguments, _described_in(directory))  # check the arguments before the lock creates the folder
         with locked(directory / ADMIN):
             before = _described_in(directory)
             cluster, obstacles = plan(arguments, before), list[str]()
@@ -206,7 +206,7 @@ def _addresses_to_ask(arguments: argparse.Namespace, cluster: Description) -> li
 def _with_former_id(
     arguments: argparse.Namespace, cluster: Description, before: Description
 ) -> tuple[Description, list[str]]:
-    """Undo the removal of a machine that is still a member. Also returns what the user should know of that."""
+    """Undo the removal of a machine that is still a member. Returns the description, and warnings for the user."""
     added = cluster.members[-1]
     candidates = [each for each in unrevoked_machines(before) if each.name == added.name]
     if added in before.members or not candidates:
@@ -225,7 +225,10 @@ def _with_former_id(
 def _narrowed(
     arguments: argparse.Namespace, cluster: Description, before: Description
 ) -> tuple[Description, list[str]]:
-    """Add the changes that take trust away, as far as they are safe. Also returns why one has to wait."""
+    """Apply the changes that withdraw trust, such as revocations, as far as the members confirm that they are safe.
+
+    Returns the description, and the reason for each change that has to wait.
+    """
     members = safety.Members(arguments.dir / ADMIN, before, arguments.timeout)
     if arguments.revoke:
         return with_revoked(cluster, {_user(cluster, arguments.revoke)}), []
@@ -253,7 +256,7 @@ def _narrowed(
 
 
 def _require_single_cas(admin: Path) -> None:
-    """A repeated `drop` changes nothing, so it must not claim to have dropped a CA that was added by hand."""
+    """Refuse a repeated `drop` if a CA was added by hand: the command would not drop that CA, but would claim to."""
     for kind in KINDS:
         if len(read_certificates(file := admin / f"{kind}.pem")) > 1:
             raise WrongUsage(f"{file} has a CA of your own: delete it there, or the next step is --replace-cas trust")

@@ -1,4 +1,4 @@
-"""Says what `raftkv setup` has written, and which commands bring that to the cluster."""
+"""Tells the operator what `raftkv setup` has written, and which commands install the changes on the cluster."""
 
 from __future__ import annotations
 
@@ -281,11 +281,12 @@ class Report:
 
 
 def rollout_command(directory: Path, cluster: Description, added: Sequence[Machine] = ()) -> str:
-    """Return the command that applies the manifests if all pods are ready, except those that it adds."""
+    """Return the command that applies the manifests once it has checked that all pods except `added` are ready."""
     apply = f"kubectl apply -f {_word(directory / KUBERNETES)}"
     if not cluster.cluster_id:
         return apply  # no pod is ready before `init`
-    # A selector would overlook a missing pod. After a timeout, kubectl would blame the ready pods too.
+    # The pods are named, since a selector would overlook a missing pod. The timeout is 0, since after a longer wait
+    # kubectl would also report the ready pods as failed.
     pods = " ".join(each.name for each in cluster.members if each not in added)
     return f"kubectl -n {cluster.namespace} wait --timeout 0 --for condition=Ready pod {pods} && {apply}"
 

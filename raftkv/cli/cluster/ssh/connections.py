@@ -28,8 +28,8 @@ SSH_FAILED: Final = 255
 _CONNECT_S: Final = 15
 _OPTIONS: Final = ("-T", "-oServerAliveInterval=10", "-oClearAllForwardings=yes")
 _OVERRIDES: Final = {"remotecommand": "none", "sessiontype": "default", "stdinnull": "no"}
-"""Settings that would keep a command from running. Each is overridden only if ssh lists it, since old versions lack
-them."""
+"""Values that override ssh settings which would keep a command from running. An option is overridden only if `ssh -G`
+lists it, since old versions of ssh lack these options."""
 _ROUTE: Final = ("user", "port", "hostkeyalias", "proxyjump", "proxycommand")
 _REOPEN_S: Final = 10.0
 """The shortest time between two attempts to connect. `ufw limit` blocks the sixth connection within 30 seconds."""
@@ -38,7 +38,7 @@ _WATCHDOG: Final = (
     'for each in "$0"/*.socket; do [ ! -S "$each" ] || ssh -F /dev/null -S "$each" -O exit master; done; rm -rf "$0"'
 )
 _FOLLOW_UP: Final = re.compile("by UNKNOWN|^kex_exchange_id|^Disconnected from|^(?i:stdio) forwarding|^debug|^$")
-"""Lines that ssh prints after the one that has the cause."""
+"""Matches the lines that ssh prints after the line with the cause of a failure."""
 _REFUSED_LOGIN: Final = re.compile(r"Permission denied \(|Too many authentication failures")
 
 
@@ -70,16 +70,17 @@ class Connection:
     def __init__(
         self, destination: Sequence[str], settings: Mapping[str, str], stem: Path, jump: Connection | None
     ) -> None:
-        """`destination` has the arguments of ssh that end with the host, and `settings` is their `ssh -G`."""
+        """`destination` has the arguments of ssh, ending with the host. `settings` is what `ssh -G` prints for them."""
         self.host = host = destination[-1]
         self.name = f"{settings['user']}@{host}" if "user" in settings else host
         self.is_indirect = bool(jump or "proxycommand" in settings or settings.get("hostname", host) != host)
-        """Whether ssh takes another route than the host's address, which may then be another machine's here."""
+        """Whether ssh uses a jump host, a proxy or another host name. If so, a direct connection from this computer to
+        the host's address may reach another machine."""
         self._socket, self._log, self._jump = stem.with_suffix(".socket"), stem.with_suffix(".log"), jump
         self._configured_socket = settings.get("controlpath", "")
         overrides = [f"-o{key}={value}" for key, value in _OVERRIDES.items() if settings.get(key, value) != value]
         if jump:
-            # With ProxyJump, each machine would open its own connection to the jump host.
+            # Reuse the jump host's master connection. With ProxyJump, each machine would open its own.
             proxy = shlex.join(["-E", str(self._log), *jump.command()[1:]]).replace("%", "%%")
             overrides.append(f"-oProxyCommand=ssh -W '[%h]:%p' {proxy}")
         self._arguments = [*_OPTIONS, f"-oConnectTimeout={_connect_timeout(settings)}", *overrides, *destination]
@@ -89,7 +90,8 @@ class Connection:
         """Connect and log in. ssh may ask questions at the terminal. Raises SshFailed."""
         if self._configured_socket:
             check = ["ssh", "-S", self._configured_socket, "-O", "check", self.host]
-            if _succeeds(check):  # the operator's own master saves a login, perhaps with a second factor
+            # Reusing the operator's own master connection saves a login, which may need a second factor.
+            if _succeeds(check):
                 self._socket = Path(self._configured_socket)
                 return
         trace(f"{self.host}$ {shlex.join(self._master())}")
@@ -98,7 +100,7 @@ class Connection:
         cause = cause_in(self.log(), status)
         is_final_failure = status != 0 and not _REFUSED_LOGIN.search(cause)
         for line in not_shown.splitlines():
-            # The error has only one line, and the others may say how to log in.
+            # The exception carries only the line with the cause. Show the others too: they may say how to log in.
             report = show if is_final_failure and cause not in line and not _FOLLOW_UP.search(line) else trace
             report(f"{self.host}| {line}")
         if status == 0:
@@ -238,7 +240,7 @@ class Connections:
         user, host, port = found[1], found[2].strip("[]"), found[3]
         try:
             return self._connect([*["-l", user] * bool(user), *["-p", port] * bool(port), host], earlier)
-        except SshFailed as error:  # no other user of the machine would get further
+        except SshFailed as error:  # not LoginRefused: trying another user on the machine would not help
             raise SshFailed(f"the connection to the jump host {host} failed: {error}") from None
 
     def _private_directory(self) -> Path:
@@ -269,8 +271,8 @@ def _connect_timeout(settings: Mapping[str, str]) -> int:
 
 
 def _local_user() -> str:
-    """Return the name as ssh finds it. `getpass.getuser` would believe the variables USER and LOGNAME."""
-    import pwd  # here, because Windows has none
+    """Return the local user's name as ssh finds it. `getpass.getuser` would trust the variables USER and LOGNAME."""
+    import pwd  # imported here, because Windows lacks this module
 
     with suppress(KeyError):
         return pwd.getpwuid(os.getuid()).pw_name
