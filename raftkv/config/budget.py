@@ -25,21 +25,21 @@ from raftkv.config.fields import MIB, TIB
 Resource = Literal["memory", "disk"]
 
 UNLIMITED: Final = 4 * TIB
-"""Stands for a size that is not known. It is above the range of every setting."""
+"""The placeholder for an unknown size. It is above the range of every setting."""
 _SYSTEM_SHARE: Final = 0.1
 _BASE_BYTES: Final = 100 * MIB
 """The memory of the interpreter, the cache of log entries, and the requests and responses in flight."""
 _RESIDENT_RATIO: Final = 1.1
 """Bytes of memory for each counted byte."""
 _FROZEN_RATIO: Final = 1.25
-"""A full member has memory for a quarter more, which the values take that are overwritten during a save."""
+"""A full member keeps a quarter more memory, for the values that are overwritten while a snapshot is being saved."""
 _LOG_BYTES: Final = 64 * MIB
 """The disk space for the log of a small state."""
 _COPIES_ON_DISK: Final = 3
-"""The latest snapshot, the next one, and the log between them."""
+"""The copies of the state that a disk must hold: the latest snapshot, the next one, and the log between them."""
 _LEAST_BYTES: Final = 8 * MIB
-"""No limit is derived from a smaller budget. So a nearly full laptop still runs a trial, and no limit becomes 0, which
-would mean that there is none."""
+"""The smallest budget from which limits are derived. So a nearly full laptop can still run a trial, and no limit
+becomes 0, which would mean unlimited."""
 _LEAST_USEFUL_HISTORY: Final = MIB
 _HISTORY_SLACK: Final = 1.125
 """The history may exceed its limit by an eighth."""
@@ -59,19 +59,22 @@ class Budget(NamedTuple):
         return "memory" if self.memory <= min(self.disk, self.snapshot) else "disk"
 
     def state_limit(self, kept_history: int = 0) -> int:
-        """The largest MAX_STATE_BYTES that fits. It leaves space for a short history, and for the reserve that workers
-        may use above the limit (state/quotas/admission.py). `kept_history` is the part of the history that a setting
-        protects. That may take up to half of the budget from the keys."""
+        """Return the largest MAX_STATE_BYTES that fits into this budget.
+
+        It leaves space for a short history, and for the reserve that workers may use above the limit
+        (state/quotas/admission.py). `kept_history` is the part of the history that a setting protects. That part may
+        take up to half of the budget.
+        """
         budget = max(min(self.memory, self.disk, self.snapshot), _LEAST_BYTES)
         history = max(_shortest_history(budget), min(kept_history, budget // 2))
         return budget - history - min(budget // 8, 64 * MIB)
 
     def history_limit(self, state_bytes: int, in_force: int) -> tuple[int, Resource]:
-        """The largest MAX_HISTORY_BYTES that fits beside keys of this size, and the resource that bounds it.
+        """Return the largest MAX_HISTORY_BYTES that fits beside keys of this size, and the resource that bounds it.
 
-        The history is the user's undo. So a lack of disk space shortens it only if the lack has lasted for minutes, or
-        as far as the next snapshot needs; and not at all if that snapshot would not fit even without the history.
-        Then the limit `in_force` stays.
+        Users need the history to undo mistakes. So a lack of disk space shortens it only if the lack has lasted for
+        minutes, or as far as the next snapshot needs. If that snapshot would not fit even without the history, the
+        current limit, `in_force`, stays.
         """
         of_memory = _share_of_history(self.memory, state_bytes)
         beside_keys = int((self.snapshot - state_bytes) / _HISTORY_SLACK)
@@ -85,7 +88,7 @@ def _shortest_history(budget: int) -> int:
 
 
 def _share_of_history(budget: int, state_bytes: int) -> int:
-    """The history gets what the keys leave, but at most half of the budget."""
+    """Return the history's limit: the part of the budget that the keys leave free, but at most half of the budget."""
     budget = max(budget, _LEAST_BYTES)
     return max(int(min(budget - state_bytes, budget // 2) / _HISTORY_SLACK), _shortest_history(budget))
 
@@ -100,16 +103,19 @@ def memory_capacity(memory: int, uncounted: int = 0) -> int:
 
 
 def memory_budget(memory: int, uncounted: int = 0) -> int:
-    """`Budget.memory`. For the arguments see `memory_capacity`."""
+    """Return `Budget.memory` for a machine. The arguments are those of `memory_capacity`."""
     return int(memory_capacity(memory, uncounted) / _FROZEN_RATIO)
 
 
 def disk_budget(available: int, not_on_disk: int) -> int:
-    """`Budget.disk`. `available` is the free space plus the size of the node's own files: otherwise the budget would
-    fall as the store grows. `not_on_disk` is by how much the keys count more than they take in a snapshot."""
+    """Return `Budget.disk`.
+
+    `available` is the free space plus the size of the node's own files; otherwise the budget would fall as the store
+    grows. `not_on_disk` is the counted size of the keys minus their size in a snapshot.
+    """
     return min(max((available - _LOG_BYTES) // _COPIES_ON_DISK, 0) + not_on_disk + 1, UNLIMITED)
 
 
 def snapshot_budget(free: int, not_on_disk: int) -> int:
-    """`Budget.snapshot`. A part of the free space stays for the writes that arrive during the save."""
+    """Return `Budget.snapshot`. Some free space is reserved for the writes that arrive while the snapshot is saved."""
     return min(max(free * 7 // 8 - 16 * MIB, 0) + not_on_disk + 1, UNLIMITED)
