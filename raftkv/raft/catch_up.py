@@ -15,29 +15,34 @@ from raftkv.raft.types import NOT_CAUGHT_UP
 
 
 def note_commit(member: Member, leader_commit: int) -> None:
-    """Call this with the commit index of the current term's leader, which may be the member itself."""
+    """Record that the member has caught up, if it has committed `leader_commit` and an entry of the current term.
+
+    `leader_commit` is the commit index of the current term's leader, which may be the member itself.
+    """
     log = member.log
     if log.committed_index >= max(leader_commit, 1) and log.term(log.committed_index) == member.current_term:
         member.caught_up_at = min(member.caught_up_at, log.committed_index)
 
 
 def recover(member: Member, stored: int) -> None:
-    """Call this at the start, with the last result of `to_store`."""
+    """Restore `Member.caught_up_at` when the member starts. `stored` is the last result of `to_store`."""
     member.caught_up_at = stored or (member.committed_index if _log_looks_complete(member) else NOT_CAUGHT_UP)
 
 
 def to_store(member: Member, stored: int) -> int:
-    """The index that has to be durable before the member's commit index is; 0: the log suffices."""
+    """Return the value of `caught_up_at` that the driver has to store before the commit index; 0 if the log
+    suffices."""
     index = member.committed_index
     is_named = member.is_serving or member.log.configurations.at(index).incarnation_of(member.id) == member.incarnation
-    # The first entry names the incarnations that have elected the first leader, even if they get that entry much later.
+    # Being named is not enough: the first entry names the incarnations that have elected the first leader, even if they
+    # get that entry much later.
     is_implied = is_named and member.caught_up_at != NOT_CAUGHT_UP
     return member.caught_up_at if stored or (index and not is_implied) else 0
 
 
 def _log_looks_complete(member: Member) -> bool:
-    """Whether the committed entries reach the one that added the member, and name no other incarnation for it.
-    Directories of earlier versions have only this."""
+    """Whether the committed entries reach the one that added the member, and name no other incarnation for it. This is
+    the only evidence in directories of earlier versions, which store no index."""
     index = member.committed_index
     if index < max(member.joined, 1):
         return False

@@ -24,8 +24,9 @@ from raftkv.raft.types import LOST_INCARNATION, NO_MEMBERS, Configuration, Entry
 
 _TITLE: Final = "raftkv configuration 1"
 _MEMBER: Final = re.compile(r"([0-9]{1,19}) (voter|learner) ([0-9]{1,19})(?:/((?:[0-9a-f]{2})*))?(?: (.*))?")
-"""The groups: the member's id, its kind, the index of the entry that added it, the id of its data directory, and its
-address. All versions of raftkv must accept the same lines, or members would use different configurations."""
+"""One member's line in an encoded configuration. The groups are the member's id, its kind, the index of the entry that
+added it, the id of its data directory, and its address. All versions of raftkv must accept the same lines, or members
+would use different configurations."""
 _MAX_NUMBER: Final = (1 << 63) - 1
 """The largest index or member id. A node's command line and the client's command ADD accept no larger id."""
 
@@ -113,7 +114,8 @@ class Promote:
     member: int
     incarnation: bytes = b""
     is_requested: bool = False
-    """An operator asks for it. The leader checks that the learner has caught up, and names its incarnation."""
+    """Whether an operator has asked for the promotion. Then the leader checks that the learner has caught up, and names
+    its incarnation."""
 
     def __str__(self) -> str:
         return f"member {self.member} has caught up and gets a vote"
@@ -132,7 +134,7 @@ class Relocate:
     """Change the addresses of several members at once."""
 
     addresses: Mapping[int, str]
-    """Ids without a member are ignored."""
+    """The new addresses, by member id. Ids that belong to no member are ignored."""
 
     def __str__(self) -> str:
         return "the members have new addresses"
@@ -248,7 +250,8 @@ class Configurations:
         return self._history[self._count_up_to(index) - 1][1]
 
     def committed(self, commit_index: int) -> tuple[int, Configuration]:
-        """Like `at`, with the index, and safe from any thread. No members if a snapshot has just replaced the entry."""
+        """Like `at`, but also returns the index of the configuration's entry, and is safe from any thread. Returns
+        NO_MEMBERS if a snapshot has just replaced that entry."""
         return next((found for found in self._history[::-1] if found[0] <= commit_index), (0, NO_MEMBERS))
 
     def count_after(self, index: int) -> int:

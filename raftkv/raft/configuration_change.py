@@ -20,7 +20,8 @@ from raftkv.raft.transfer import transfer_before_leaving
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 
 _BACKLOG_TIMEOUTS: Final = 20
-"""For how many configured election timeouts a backlog delays a promotion. Under full load, it may never end."""
+"""For how many configured election timeouts a backlog delays a promotion. Under full load, the backlog may never
+end."""
 
 
 def change_configuration(member: Member, leader: Leader, change: Change) -> LogPosition:
@@ -67,7 +68,8 @@ def _reachable(member: Member, leader: Leader) -> list[int]:
 
 
 def _require_replacement(member: Member, leader: Leader, removed: int) -> None:
-    """A live voter stays while a newer one, which may be its replacement, has a backlog and can serve no client."""
+    """Refuse to remove a live voter while a newer voter, which may be its replacement, has a backlog and so can serve
+    no client."""
     joined, live = member.configuration.joined, member.configuration.voters.intersection(_reachable(member, leader))
     if removed not in live:
         return
@@ -78,8 +80,11 @@ def _require_replacement(member: Member, leader: Leader, removed: int) -> None:
 
 
 def _requested_promotion(member: Member, leader: Leader, learner: int) -> Promote:
-    """As in etcd, the learner needs nine tenths of the log. It must also respond, have no backlog, and have the entry
-    that added it, without which it would not vote (`Member.may_vote`)."""
+    """Return the promotion that an operator has asked for, or raise ChangeRefused if the learner is not ready.
+
+    As in etcd, the learner needs nine tenths of the log. It must also respond, have no backlog, and have the entry that
+    added it, without which it would not vote (`Member.may_vote`).
+    """
     if learner not in member.configuration.held:
         raise ChangeRefused(f"member {learner} is no learner that waits for its promotion")
     progress = leader.progress[learner]
@@ -91,8 +96,9 @@ def _requested_promotion(member: Member, leader: Leader, learner: int) -> Promot
 
 
 def promote_if_caught_up(member: Member, leader: Leader, learner: int) -> None:
-    """Give a learner its vote once it has caught up, so that its vote does not delay commits (dissertation, 4.2.1).
-    A backlog delays that only for a while: the log alone lets it help to commit and to elect."""
+    """Give a learner its vote once it has caught up, so that its vote does not delay commits (dissertation, 4.2.1). A
+    backlog of unapplied entries delays the promotion only for a while, since a member needs only its log to help commit
+    entries and elect leaders."""
     catching_up, progress = leader.catching_up.get(learner), leader.progress[learner]
     # Under sustained writes, no round is shorter than the learner's round trip.
     timeout = member.election_timeout + member.allowance_for(learner)

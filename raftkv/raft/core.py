@@ -62,7 +62,7 @@ class Ready:
     urgent: list[AppendEntries | InstallSnapshot] = field(default_factory=list)
     """The messages that need not wait for this member's own disk (see `Raft.ready`)."""
     hard_state: HardState | None = None
-    """None: it has not changed."""
+    """The hard state to store; None if it has not changed."""
     snapshot: SnapshotMeta | None = None
     """A snapshot to install; the driver has received it with an InstallSnapshot."""
     entries: list[Entry] = field(default_factory=list)
@@ -98,7 +98,8 @@ class Raft(Member):
     _has_synced = False
     """Whether the last Ready had anything to make durable."""
     _longest_step = 0.0
-    """The longest time between two calls of `heartbeat_during_apply` for the last Ready. The first has the sync."""
+    """The longest time between two calls of `heartbeat_during_apply` for the last Ready. The first interval includes
+    the sync."""
     is_sync_deferred = False
     """Whether the last Ready has left new entries unsynced, although it may have sent them. The driver then has to go
     on with `resume` and `ready`, and must not call `step`: the replies to those entries have to wait for the sync."""
@@ -128,8 +129,9 @@ class Raft(Member):
             elections.time_out(self)
 
     def resume(self, now: float) -> None:
-        """Call this in place of `tick` while `is_sync_deferred`. The time until now does not count as part of the sync.
-        Nothing times out, since the replies that would prevent it have to wait."""
+        """Advance the time without any timeout. Call this in place of `tick` while `is_sync_deferred`. The time until
+        now does not count as part of the sync. Nothing times out, since the replies that would prevent it have to
+        wait."""
         self._begin_input(now)
 
     def deadline(self) -> float:
@@ -171,9 +173,10 @@ class Raft(Member):
 
     def transfer(self, target: int, now: float, by_operator: bool = False) -> int:
         """Begin to transfer the leadership to `target`, or to the most up-to-date voter if that is 0. Returns the
-        target. Raises NotLeaderError, or TransferRefused. The transfer has ended when `is_transferring` is false.
-        An operator's transfer holds against priorities for `Config.transfer_hold`. Any other one without a target is
-        that of a leader that stops: only this one may go to a voter with a backlog."""
+        target. Raises NotLeaderError, or TransferRefused. The transfer has ended when `is_transferring` is false. After
+        an operator's transfer, the new leader ignores priorities for `Config.transfer_hold`. A transfer that has
+        neither an operator nor a target comes from a leader that is stopping. Only that kind may go to a voter with a
+        backlog."""
         self._begin_input(now)
         is_forced = not target and not by_operator
         return transfer.begin_transfer(self, self._require_leader(), target, by_operator, is_forced)
@@ -214,7 +217,7 @@ class Raft(Member):
 
     def was_paused(self, seconds: float, now: float) -> None:
         """Call this when the process could not run for longer than a heartbeat interval. This is only a hint: a leader
-        to which it happens again and again hands over."""
+        that is paused again and again transfers its leadership."""
         self._begin_input(now)
         self.own_delays.add_pause(Delay(seconds, self.now, self.log.last_index))
 
@@ -395,9 +398,12 @@ class Raft(Member):
         return ready
 
     def _defer_sync(self, ready: Ready) -> bool:
-        """If that is safe, take the new entries out of `ready`, together with the messages that wait for the disk.
-        Returns whether it has done so. What remains depends only on what is durable already, since a leader commits no
-        entry before its own sync (`commit_by_quorum`). A follower does, so it never defers."""
+        """Take the new entries out of `ready` if that is safe, together with the messages that wait for the disk.
+        Returns whether it has done so.
+
+        What remains depends only on what is durable already, since a leader commits no entry before its own sync
+        (`commit_by_quorum`). A follower does commit such entries, so it never defers.
+        """
         if not (ready.entries and self.is_serving) or ready.hard_state is not None:
             return False
         if not self.is_sync_deferred:
@@ -414,7 +420,8 @@ class Raft(Member):
     def _update_backlog(self, applying: list[Entry]) -> None:
         leaves_some = bool(applying) and applying[-1].index < self.log.committed_index
         self.backlog.update(payload_bytes(applying), self.log.bytes_after(applying[-1].index) if leaves_some else 0)
-        # A reply that acknowledges entries has to count them, or the leader would take this member for up to date.
+        # A reply that acknowledges entries has to include them in its backlog, or the leader would take this member for
+        # up to date.
         for at, message in enumerate(self.outbox):
             if isinstance(message, AppendEntriesReply) and message.success:
                 self.outbox[at] = replace(message, backlog_ms=self.backlog.ms)
@@ -467,7 +474,8 @@ class Raft(Member):
             role.election_deadline += _VOTERS_SYNC * seconds
 
     def applied_in(self, seconds: float) -> None:
-        """Call this after each Ready that leaves a `backlog`, with the time that it took without its syncs."""
+        """Record how long a Ready took to carry out, without its syncs. Call this after each Ready that leaves a
+        `backlog`."""
         self.backlog.applied_in(seconds)
 
     # ---- while the driver is busy ------------------------------------------------------------------------------------
@@ -569,7 +577,7 @@ class Raft(Member):
 def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:
     if replication.handle_append_reply(member, reply) and isinstance(member.role, Leader) and member.role.catching_up:
         configuration_change.promote_if_caught_up(member, member.role, reply.sender)
-    # Not at a tick: while reads begin round after round, no heartbeat becomes due.
+    # This review is not done at a tick: while reads begin round after round, no heartbeat becomes due.
     if isinstance(member.role, Leader) and member.now >= member.role.review_due:
         transfer.transfer_if_disk_lags(member, member.role)
         priority.review_priorities(member, member.role)

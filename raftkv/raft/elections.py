@@ -22,14 +22,18 @@ from raftkv.raft.tracker.quorum_first import QuorumFirst
 from raftkv.raft.types import Entry, EntryKind, Leadership
 
 _BACKLOG_TIMEOUTS: Final = 4
-"""For how many election timeouts a member with a backlog lets the others go first. Each can try twice in this time."""
+"""For how many election timeouts a member with a backlog lets the others go first. Each of them can try twice in this
+time."""
 
 # ---- the candidate ---------------------------------------------------------------------------------------------------
 
 
 def time_out(member: Member) -> None:
-    """Stand for election, but with a backlog only after the others. The wait ends with the backlog, so it costs
-    little if no other member can win: this one could not have served meanwhile."""
+    """Handle an election timeout: stand for election, but if this member has a backlog, let the others go first.
+
+    The wait ends when the backlog does. So it costs little if no other member can win: this one could not have served
+    meanwhile.
+    """
     role = member.role
     if isinstance(role, Follower) and member.backlog.ms / 1000 > member.config.election_timeout:
         role.postponed_until = min(role.postponed_until, member.now + _BACKLOG_TIMEOUTS * member.election_timeout)
@@ -145,8 +149,8 @@ def _has_vote_for(member: Member, request: RequestVote) -> bool:
         return False
     if request.voter_incarnation:
         return request.voter_incarnation == member.incarnation
-    # An empty disk may be a first start, or the rest of a member that has acknowledged entries. If the candidate can't
-    # tell either, the member helps only to elect the cluster's first leader.
+    # An empty data directory may mean a first start, or a member that has lost entries that it had acknowledged. If the
+    # candidate can't tell either, the member helps only to elect the cluster's first leader.
     may_have_forgotten = bool(member.incarnation) and not member.log.last_index
     return member.may_vote() and not (may_have_forgotten and request.last.index)
 
@@ -154,7 +158,7 @@ def _has_vote_for(member: Member, request: RequestVote) -> bool:
 def _respond_to_pre_vote(member: Member, request: RequestVote, may_grant: bool) -> None:
     granted = request.term > member.current_term and may_grant and not _hears_leader(member)
     is_rival = isinstance(member.role, PreCandidate) and _goes_first(member, request)
-    # A pre-candidate that receives nothing asks for ever, so each may delay this member only once.
+    # A pre-candidate that receives no replies keeps asking for ever, so each one may delay this member only once.
     may_defer = granted and member.deferred_to.get(request.sender) != request.term
     if may_defer and is_rival:
         # If both continued, they would split the votes, which costs an election timeout.
@@ -171,7 +175,8 @@ def _respond_to_pre_vote(member: Member, request: RequestVote, may_grant: bool) 
 
 
 def _goes_first(member: Member, rival: RequestVote) -> bool:
-    """Whether the other pre-candidate goes on. Both have to agree, so ranks count only if both have one."""
+    """Whether this pre-candidate should yield to the other one. Both have to reach the same result, so ranks count only
+    if both have one."""
     ranks_ahead = member.rank - rival.rank if member.rank and rival.rank else 0
     return (rival.last, ranks_ahead, rival.sender) > (member.log.last, 0, member.id)
 
@@ -220,7 +225,7 @@ def _reason_to_refuse(member: Member, request: RequestVote) -> str:
     if request.pre_vote and request.term == member.current_term:
         return f"term {request.term} has begun already"
     if request.term > member.current_term:
-        # A member adopts the later term of a vote before it responds, unless the request `is_disruptive`.
+        # A member adopts the later term of a vote request before it responds, unless the request `is_disruptive`.
         if not request.pre_vote or (_has_vote_for(member, request) and request.last >= member.log.last):
             return "the voter leads, or hears the leader"
     elif member.voted_for not in (0, request.sender):

@@ -34,7 +34,7 @@ _NOBODY: Final[frozenset[int]] = frozenset()
 def review_incarnations(member: Member, leader: Leader) -> None:
     """Append the next steps of all repairs, as far as they are possible now."""
     configuration = member.configuration
-    # The member has all that it can have acknowledged before its vote became vacant.
+    # A voter whose log reaches this index has all entries that it can have acknowledged before its vote became vacant.
     up_to_date = max(member.log.configurations.latest_index, leader.term_start_index)
     is_unbound = member.id in configuration.voters and not configuration.incarnation_of(member.id)
     changes = {member.id: member.incarnation} if is_unbound else {}

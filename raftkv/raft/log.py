@@ -35,8 +35,9 @@ class InvariantBroken(Exception):
 
 
 class Diverged(InvariantBroken):
-    """This member has committed entries that the leader lacks. That takes another member that has forgotten what it
-    acknowledged, and could not notice it. This member has to stop, because it may hold the only copy."""
+    """This member has committed entries that the leader lacks. This can happen only if another member has forgotten
+    entries that it had acknowledged, without being able to notice the loss. This member has to stop, because it may
+    hold the only copy."""
 
     def __init__(self, committed_index: int) -> None:
         super().__init__(f"holds committed entries, up to entry {committed_index}, that the other members lack")
@@ -238,8 +239,9 @@ class Log:
                 return
 
     def _has_another(self, entry: Entry) -> bool:
-        """Whether this log's entry with the same index and term differs. That takes two leaders in one term, and so a
-        voter that has forgotten its vote. Without this check, the member would acknowledge an entry that it lacks."""
+        """Whether this log's entry with the same index and term differs. This can happen only with two leaders in one
+        term, which means that a voter has forgotten its vote. Without this check, the member would acknowledge an entry
+        that it lacks."""
         if entry.index <= self.previous.index:
             return False
         [own] = self.entries(entry.index, entry.index, 0)
@@ -259,7 +261,8 @@ class Log:
 
     @property
     def committed_configuration(self) -> tuple[int, Configuration]:
-        """The latest committed configuration, after the index of its entry or snapshot. Safe from any thread."""
+        """The index of the entry or snapshot with the latest committed configuration, and that configuration. Safe from
+        any thread."""
         committed_index = self.committed_index  # read first: a snapshot may replace both
         return self.configurations.committed(committed_index)
 

@@ -37,11 +37,12 @@ class Follower:
     leader_seems_stopped: bool = False
     """Whether the leader's process seems to have ended since its last message (`Raft.seems_stopped`)."""
     awaits_winner: bool = False
-    """Whether it has granted a vote, and heard no leader since."""
+    """Whether this member has granted a vote, and heard no leader since."""
     follows_since: float = math.inf
     """When the first message of this term's leader arrived."""
     postponed_until: float = math.inf
-    """When it stands for election despite its backlog; inf: it has not timed out since the leader's last message."""
+    """When this member stands for election despite its backlog; inf if it has not timed out since the leader's last
+    message."""
 
 
 @dataclass(slots=True)
@@ -57,8 +58,8 @@ class Candidate:
     election_deadline: float
     began_at: float = math.inf
     granted_by: set[int] = field(default_factory=set)
-    """The voters, not their number, so that a repeated reply counts once. The candidate adds itself once its own vote
-    is durable."""
+    """The voters that have granted their votes. This is a set and not a count, so that a repeated reply counts once.
+    The candidate adds itself once its own vote is durable."""
     promised_until: dict[int, float] = field(default_factory=dict)
     """Voter -> when the last of its lease promises to earlier leaders ends."""
     released: Leadership | None = None
@@ -66,7 +67,7 @@ class Candidate:
     incarnations: dict[int, bytes] = field(default_factory=dict)
     """Voter -> the incarnation from which it has granted its vote."""
     by_operator: bool = False
-    """Whether it stands because of an operator's transfer."""
+    """Whether this member stands because of an operator's transfer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,8 +86,8 @@ class Transfer:
     is_started: bool = False
     """Whether TimeoutNow has been sent to the target. Each heartbeat repeats it."""
     alternatives: tuple[int, ...] = ()
-    """If the leader may choose among several voters: these. The first that acknowledges `round` and has the whole log
-    becomes the target."""
+    """The possible targets, if the leader may choose among several voters. The first that acknowledges `round` and has
+    the whole log becomes the target."""
     round: int = 0
     prefers_until: float = -math.inf
     """Until this time, only the alternatives of the highest priority may become the target."""
@@ -140,7 +141,8 @@ class Leader:
     ranks: dict[int, int] = field(default_factory=dict)
     """Voter -> its `AppendEntries.rank`. Empty if all priorities are equal."""
     healthy_since: dict[int, float] = field(default_factory=dict)
-    """Healthy voter of a higher priority than the leader's -> since when it has been so. The highest comes first."""
+    """Voter with a higher priority than the leader's -> since when it has been healthy. The highest priority comes
+    first."""
     review_due: float = -math.inf
     reviewed_index: int = 0
     """The commit index at the last review. A voter that lacks this entry at the next one is not up to date."""
@@ -257,9 +259,10 @@ class Member:
         self.incarnation = incarnation
         self.knows_cluster = knows_cluster
         self.is_listening = False
-        """Whether it does not stand for election yet, because it is empty and may yet hear of a cluster."""
+        """Whether this member is empty and still listens for an existing cluster. Meanwhile it does not stand for
+        election."""
         self.abstains = False
-        """Whether it neither votes nor stands for election yet, because its cluster may have been replaced."""
+        """Whether this member neither votes nor stands for election yet, because its cluster may have been replaced."""
         self.removed_by = 0
         """A committed entry at which, according to a peer, this member was removed; 0: none."""
         self.caught_up_at = NOT_CAUGHT_UP
@@ -277,7 +280,7 @@ class Member:
         """Voter -> when it first responded to a request for a vote, or while its vote was vacant."""
         self._noted: set[str] = set()
         self.hard_state = hard_state
-        """Replaced by a new object if, and only if, a value changes."""
+        """The current hard state, durable or not. It is replaced by a new object if, and only if, a value changes."""
         self.durable_hard_state = hard_state
         self.promises = Promises(config.clock_drift)
         if hard_state.longest_promise_ms:
@@ -294,16 +297,17 @@ class Member:
         self.failover_at = -math.inf
         """When this member last replaced a leader that had not handed over. Only for monitoring."""
         self.operator_transfers = 0
-        """How often it has voted for the target of an operator's transfer, itself included. Only for monitoring."""
+        """How often this member has voted for the target of an operator's transfer, itself included. Only for
+        monitoring."""
         self.resigned_until = -math.inf
-        """Until when it counts that this member has begun to hand over because it was slow."""
+        """Until when this member counts as having resigned, after it began to hand over because it was slow."""
         self.rank = 0
         """The last `AppendEntries.rank` that this member has received."""
         self.priority_attempts: dict[int, int] = {}
         """Voter -> how often this member has tried to hand over to it for its priority, without lasting success."""
         self.outbox: list[Message] = []
         self.has_unsent = False
-        """Whether the leader has left entries that it may send to the next Ready."""
+        """Whether the leader has more entries to send than the last Ready took, so that another Ready is due."""
         self.lost_reads: list[int] = []
         self.notes: list[str] = []
         self.on_event: Callable[[str, int, dict[str, Any]], None] = lambda kind, peer, details: None
@@ -330,7 +334,7 @@ class Member:
 
     @property
     def configuration(self) -> Configuration:
-        """The latest one in the log, committed or not (dissertation, 4.1)."""
+        """The latest configuration in the log, committed or not (dissertation, 4.1)."""
         return self.log.configurations.latest
 
     @property
@@ -354,14 +358,14 @@ class Member:
 
     @property
     def is_serving(self) -> bool:
-        """Whether it leads and has committed an entry of its own term, so that its commit index is current
+        """Whether this member leads and has committed an entry of its own term, so that its commit index is current
         (dissertation, 6.4)."""
         role = self.role  # read once
         return isinstance(role, Leader) and self.log.committed_index >= role.term_start_index
 
     @property
     def is_transferring(self) -> bool:
-        """Whether it leads and is transferring its leadership; then it refuses proposals."""
+        """Whether this member leads and is transferring its leadership; then it refuses proposals."""
         return isinstance(self.role, Leader) and self.role.transfer is not None
 
     # ---- membership --------------------------------------------------------------------------------------------------
@@ -390,8 +394,8 @@ class Member:
 
     @property
     def is_removed(self) -> bool:
-        """Whether the latest configuration lacks this member, and is later than the entry that added it; or whether a
-        peer has said so of a part of the log that this member has not committed."""
+        """Whether this member has been removed: the latest configuration lacks it, and is later than the entry that
+        added it. Also true if a peer has reported the removal at an entry that this member has not committed."""
         configurations = self.log.configurations
         is_absent = self.id not in configurations.latest.members and self.joined < configurations.latest_index
         return is_absent or self.removed_by > self.log.committed_index
@@ -401,7 +405,7 @@ class Member:
         return self.removed_by > self.log.committed_index or (self.is_removed and not self.is_changing_configuration)
 
     def may_vote(self) -> bool:
-        """Whether it may vote. The candidate decides whether the vote counts (dissertation, 4.1).
+        """Whether this member may vote. The candidate decides whether the vote counts (dissertation, 4.1).
 
         A member that belongs to no configuration yet must not vote: it may have voted under the same id before, and
         lost its disk. The rule blocks no election, because an added member becomes a voter only once its log has the
@@ -428,7 +432,7 @@ class Member:
             self.note(text)
 
     def found_leader(self) -> None:
-        """Forget why elections have failed."""
+        """Forget why elections have failed, now that a leader is known."""
         self.voteless.clear()
         self.responders.clear()
         self.deferred_to.clear()
@@ -442,7 +446,8 @@ class Member:
         self.hard_state = replace(self.hard_state, voted_for=candidate)
 
     def draw_election_deadline(self) -> float:
-        """Between one and two election timeouts from now, at random, so that split votes are rare (Raft paper, 5.2)."""
+        """Return a time between one and two election timeouts from now, at random, so that split votes are rare (Raft
+        paper, 5.2)."""
         return self.now + self.election_timeout * (1 + self._rng.random())
 
     def allowance_for(self, peer: int) -> float:

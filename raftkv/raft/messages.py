@@ -47,10 +47,12 @@ class AppendEntries(Envelope):
     """The number of the leader's latest round in this term. In each round, the leader sends a request to every
     follower. The reply returns the number, which acknowledges the round."""
     is_notice: bool = False
-    """It has no entries, but is no heartbeat: it should arrive after the entries that were sent before it. It tells a
-    waiting follower the commit index, or asks whether those entries have arrived. This field is not transmitted."""
+    """Whether the request has no entries, but is no heartbeat: it should arrive after the entries that were sent before
+    it. It tells a waiting follower the commit index, or asks whether those entries have arrived. This field is not
+    transmitted."""
     rank: int = 0
-    """The recipient's place among the voters by priority, from 1. It orders early elections. 0: the ids do that."""
+    """The recipient's place among the voters by priority, from 1. It decides who stands first in an early election. If
+    it is 0, the ids decide."""
 
     def accepted(
         self,
@@ -99,17 +101,17 @@ class AppendEntriesReply(Envelope):
     """Whether the follower wants each new commit index at once, because its clients wait for it."""
     own_delay_ms: int = 0
     """On success: how long the follower's last syncs and pauses took (tracker/own_delays.py). Release 1.0.0 does not
-    say, and so counts as fast."""
+    report this, and so counts as fast."""
     priority: int = 0
-    """On success: the follower's `Config.priority`. Releases up to 1.2.0 do not say, and so have 0."""
+    """On success: the follower's `Config.priority`. Releases up to 1.2.0 do not report it, and so have 0."""
     has_resigned: bool = False
     """On success: whether the follower has recently handed over because it was slow."""
     backlog_ms: int = 0
     """On success: how long the follower expects to need to apply its log (tracker/backlog.py). Releases up to 1.3.0 do
-    not say, and so count as up to date."""
+    not report this, and so count as up to date."""
     sync_us: int = 0
-    """On success: how long a sync of the follower's log takes (tracker/disk_speed.py). Releases up to 1.5.0 do not say,
-    and are judged by `own_delay_ms`, which includes the time to apply."""
+    """On success: how long a sync of the follower's log takes (tracker/disk_speed.py). Releases up to 1.5.0 do not
+    report this, and are judged by `own_delay_ms`, which includes the time to apply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,11 +124,12 @@ class RequestVote(Envelope):
     """The leader that transferred its leadership to the sender, and the term in which it led. It has given up its lease
     for the rest of that term, so voters do not count what they promised it in that term."""
     voter_incarnation: bytes = b""
-    """The incarnation that has the recipient's vote in the sender's configuration; empty: that names none."""
+    """The incarnation that has the recipient's vote in the sender's configuration; empty if the configuration names
+    none."""
     rank: int = 0
-    """The sender's `Member.rank`. It decides which of two pre-candidates goes on, but no vote."""
+    """The sender's `Member.rank`. It decides which of two pre-candidates continues, but never a vote."""
     by_operator: bool = False
-    """As in the TimeoutNow from which it follows. Only for monitoring."""
+    """Whether the election follows from a transfer that an operator has asked for. Only for monitoring."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +139,7 @@ class RequestVoteReply(Envelope):
     remaining_lease_ms: int = 0
     """How long the voter's promises to earlier leaders still hold; milliseconds, rounded up."""
     refusal: str = field(default="", compare=False)
-    """Why the vote is not granted. Only for logs; releases up to 1.5.0 do not say."""
+    """Why the vote is not granted. Only for logs; releases up to 1.5.0 give no reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +184,8 @@ class TimeoutNow(Envelope):
     sender has given up its lease for the rest of `term`."""
 
     by_operator: bool = False
-    """Whether an operator has asked for the transfer. Then it holds against priorities (`Config.transfer_hold`)."""
+    """Whether an operator has asked for the transfer. Then the new leader ignores priorities for
+    `Config.transfer_hold`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,9 +55,12 @@ def _is_healthy(member: Member, leader: Leader, voter: int) -> bool:
 
 
 def _transfer_to_preferred(member: Member, leader: Leader) -> None:
-    """Wait for the highest priority, so that one transfer suffices, but not for a voter that has failed more often.
+    """Hand over to a voter of a higher priority once it has been healthy for long enough.
 
-    Only the present backlog counts. Under full load one comes and goes, and must not restart the wait each time."""
+    The leader waits for the voter with the highest priority, so that one transfer suffices, unless transfers to that
+    voter have failed more often than to another. Only a voter's present backlog counts: under full load, a backlog
+    comes and goes, and must not restart the wait each time.
+    """
     up_to_date = [voter for voter in leader.healthy_since if not leader.progress[voter].backlog]
     if not up_to_date:
         return

@@ -37,7 +37,7 @@ def renew_lease(member: Member, leader: Leader) -> None:
     """Compute the lease anew. Call this whenever something changes that the lease depends on: the acknowledged rounds,
     the voters, or whether an entry of the leader's term is committed (`is_serving`)."""
     voters = member.configuration.voters
-    # Also without a lease: this call drops old rounds, and a leader without followers gets no reply that would.
+    # Call this even without leases: it drops old rounds, and a leader without followers gets no reply that would do so.
     acknowledged = leader.rounds.acknowledged_by_quorum(voters)
     if leader.has_released_lease:
         return

@@ -27,7 +27,8 @@ MAX_APPEND_ENTRIES: Final = 4096
 """The most entries in one AppendEntries. Small entries take much longer to read and to encode than their bytes suggest,
 and the leader sends no heartbeats meanwhile. Without this limit, it could be deposed while a follower catches up."""
 _LASTING_TIMEOUTS: Final = 120
-"""A leadership has lasted after this many configured election timeouts. That ends the back-off of priority.py."""
+"""After this many configured election timeouts, a leadership counts as lasting, which ends the back-off of
+priority.py."""
 
 # ---- the follower ----------------------------------------------------------------------------------------------------
 
@@ -57,8 +58,11 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
 
 
 def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
-    """The driver has already stored the whole snapshot, unless this member does not need it, because it has committed
-    the snapshot's last entry. `Ready.snapshot` tells the driver whether to install it."""
+    """Handle a leader's snapshot.
+
+    The driver has already stored the whole snapshot, unless this member does not need it, because it has committed the
+    snapshot's last entry. `Ready.snapshot` tells the driver whether to install it.
+    """
     _follow(member, request)
     snapshot, log = request.snapshot, member.log
     if log.holds(snapshot.last):
@@ -191,7 +195,8 @@ def _send_entries(member: Member, leader: Leader, peer: int, progress: Progress)
         and progress.next_index <= log.previous.index
         and _is_unbound_and_silent(member, leader, peer)
     ):
-        # Its first reply has to show whether it has entries. One to a snapshot, or to a request for index 0, does not.
+        # The follower's first reply has to show whether it has entries. A reply to a snapshot, or to a request for
+        # index 0, would not.
         progress.probe(log.last_index + 1)
     if progress.next_index > log.last_index or not progress.can_send(member.config):
         return False
@@ -202,7 +207,7 @@ def _send_entries(member: Member, leader: Leader, peer: int, progress: Progress)
     last = min(log.last_index, progress.next_index + MAX_APPEND_ENTRIES - 1)
     entries = log.entries_unless_damaged(progress.next_index, last, member.config.max_append_bytes)
     if not entries:
-        progress.call_failed()  # the follower will get the snapshot that replaces them
+        progress.call_failed()  # the follower will get the snapshot that replaces the damaged entries
         return False
     _send_append(member, leader, peer, progress.next_index - 1, entries)
     progress.entries_sent(entries[-1].index, payload_bytes(entries) + ENTRY_BYTES * len(entries), member.now)
@@ -407,8 +412,8 @@ def follower_waits(member: Member, leader: Leader, peer: int) -> None:
 
 def _send_commit(member: Member, leader: Leader, peer: int) -> None:
     """Send the new commit index to a follower that wants to know it at once. Nothing is sent if the follower is about
-    to get entries, because they bring the index along. Nor is anything sent while it has yet to respond to requests
-    that have entries: the last reply to them calls this function again."""
+    to get entries, because they bring the index along. Nor is anything sent to a nearby follower that has yet to
+    respond to requests with entries: the last reply to them calls this function again."""
     progress, log = leader.progress[peer], member.log
     if (
         progress.is_waiting

@@ -43,7 +43,7 @@ class TransferRefused(Exception):
 
 
 class TargetBehind(TransferRefused):
-    """The target still catches up, so a later attempt may succeed."""
+    """The target is still catching up, so a later attempt may succeed."""
 
 
 # ---- the leader ------------------------------------------------------------------------------------------------------
@@ -112,7 +112,7 @@ def choose_targets(member: Member, leader: Leader, target: int) -> list[int]:
 
 
 def _priority_of(leader: Leader, voter: int) -> int:
-    """A voter that has resigned as too slow is preferred to no other."""
+    """Return the voter's priority as a target of a transfer. One that has resigned as too slow gets the lowest."""
     if voter in leader.priorities and voter in leader.progress and not leader.progress[voter].has_resigned:
         return leader.priorities[voter]
     return min(leader.priorities.values(), default=0)
@@ -134,7 +134,8 @@ def _change_target(member: Member, transfer: Transfer, target: int) -> None:
 
 
 def time_out(member: Member, leader: Leader, transfer: Transfer) -> None:
-    """End the transfer. But a leader that stops goes on with the voters that it has passed over for their backlogs."""
+    """End a transfer that has timed out. But a leader that is stopping tries the voters next that it had passed over
+    because of their backlogs."""
     backlogs = _backlogs(leader, transfer)
     least = min(backlogs.values(), default=0.0)
     passed_over = tuple(voter for voter, backlog in backlogs.items() if backlog > least)
@@ -212,7 +213,8 @@ def transfer_after_stall(member: Member, leader: Leader) -> None:
 
 def transfer_if_slow(member: Member, leader: Leader) -> None:
     """Hand over if this leader has been slow for a while, and a quorum without it is much faster. A follower counts
-    only if it has the entries of that time: otherwise its report may be older than a delay that has hit all."""
+    only if it has the entries from the time of the leader's delays. Otherwise its report may predate a delay that has
+    hit all members."""
     seconds, index = member.own_delays.lasting(leader.judged_from, member.now)
     if not seconds or leader.transfer is not None:
         return

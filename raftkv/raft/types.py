@@ -51,7 +51,8 @@ ORIGIN: Final = LogPosition(term=0, index=0)
 """The position before the first entry of every log."""
 
 
-# Never changed, but not frozen: that takes 1 us more for each entry, a tenth of the time of a restart.
+# An entry is never changed, but the class is not frozen: that would take 1 us more for each entry, a tenth of the time
+# of a restart.
 @dataclass(slots=True, unsafe_hash=True)
 class Entry:
     """One entry of the log. Two entries with the same index and term are equal (Log Matching, 5.3)."""
@@ -184,11 +185,13 @@ class Config:
     clock_drift: float = 0.01
     """How far the rate of a member's clock may differ from the true one, as a fraction."""
     max_append_bytes: int = 1 << 20
-    """The payload of one AppendEntries; a single entry may be larger."""
+    """The largest payload of one AppendEntries; a single entry may be larger."""
     max_appends_in_flight: int = 2
-    """Pending requests to a follower that responds at once. Further entries wait, and so form larger batches."""
+    """The most pending requests to a follower that responds quickly. Further entries wait, and so form larger
+    batches."""
     max_bytes_in_flight: int = 16 << 20
-    """The limit for all other followers. It has to cover the link's rate times its round trip."""
+    """The most bytes in flight to a follower that takes longer to respond. It has to cover the link's rate times its
+    round trip."""
     append_timeout: float = 0.5
     """After this time without a reply, the leader asks whether the entries have arrived. It sends them again only if
     they have not."""
@@ -197,11 +200,12 @@ class Config:
     the latest. If the entry is not committed after one to two times this value, the others get it without waiting for
     the heartbeat. 0: the leader sends every entry to all followers at once (tracker/quorum_first.py)."""
     max_apply_bytes: int = 1 << 18
-    """The payload of the entries that one Ready returns to be applied. While a member applies them, its other
-    inputs wait. So this limit keeps the wait short if the member has many entries to apply."""
+    """The largest total payload of the entries that one Ready returns to be applied. While a member applies them, its
+    other inputs wait. So this limit keeps the wait short if the member has many entries to apply."""
     slow_sync: float = 0.001
     """If its syncs take this long, a leader applies and responds before it starts the next one (`Raft.ready`). The
-    additional Ready and the driver's thread switches cost a lone writer about 0.2 ms, a tenth on a fast local disk."""
+    additional Ready and the driver's thread switches cost a lone writer about 0.2 ms, which is a tenth of a write's
+    time on a fast local disk."""
     repairs: bool = True
     """Whether a leader passes the vote of a member that has lost its data to the member's new incarnation."""
     term_settings: bytes = b""

@@ -11,7 +11,7 @@ import math
 from typing import Final
 
 _ASSUMED_RATE: Final = 4e6
-"""Bytes per second, until the first measurement."""
+"""The rate at which entries are assumed to be applied until the first measurement, in bytes per second."""
 _DECAY: Final = 0.75
 """The weight that the earlier measurements keep at each new one."""
 _HALF_LIFE: Final = 0.5
@@ -24,21 +24,21 @@ class Backlog:
         self.size = 0
         """The bytes that are left to apply after the last Ready."""
         self.ms = 0
-        """How long they will take. Any thread may read this."""
+        """The estimated time to apply `size` bytes, in milliseconds. Any thread may read this."""
         self._applying = 0
         self._measured_bytes = 0.0
         self._measured_seconds = 0.0
         self._least_pace = 0.0
 
     def update(self, applying: int, left: int) -> None:
-        """A Ready applies `applying` bytes, and leaves `left` bytes to later ones."""
+        """Record that a Ready applies `applying` bytes, and leaves `left` bytes to later ones."""
         self._applying, self.size = applying, left
         if not left:
             self._least_pace = 0.0
         self._estimate()
 
     def applied_in(self, seconds: float) -> None:
-        """The last Ready, which has left a `size`, took so long without its syncs."""
+        """Record how long the last Ready took without its syncs. Call this only if it has left a backlog."""
         seconds = max(seconds, 0.0)
         self._measured_bytes = _DECAY * self._measured_bytes + self._applying
         self._measured_seconds = _DECAY * self._measured_seconds + seconds
@@ -47,7 +47,7 @@ class Backlog:
         self._estimate()
 
     def _pace(self) -> float:
-        """Seconds per byte."""
+        """The estimated seconds that it takes to apply one byte."""
         pace = self._measured_seconds / self._measured_bytes if self._measured_bytes >= 1 else 1 / _ASSUMED_RATE
         return max(pace, self._least_pace)
 

@@ -32,7 +32,7 @@ _BACKOFF_TIMEOUTS: Final = 1440 * _LAG_TIMEOUTS
 
 
 class DiskSpeed:
-    """All times are in seconds."""
+    """The speed of this member's syncs, and how long it has lagged behind the others. All times are in seconds."""
 
     def __init__(self, slow_sync: float, election_timeout: float) -> None:
         self._slow_sync = slow_sync
@@ -82,7 +82,8 @@ class DiskSpeed:
 
     @property
     def tolerated_lag(self) -> float:
-        """For how long the disk has to lag. Each handover doubles this, since a leader's load may be what slows it."""
+        """For how long the disk has to lag before a handover. Each handover doubles this, since a leader's load may be
+        what slows it."""
         return math.ldexp(_LAG_TIMEOUTS * self._timeout, self._doublings)
 
     def resigned(self, now: float) -> None:

@@ -89,7 +89,7 @@ class Rounds:
 
     @property
     def oldest_began_at(self) -> float:
-        """When the last round began that `acknowledged_by_quorum` has returned."""
+        """The start time of the round that `acknowledged_by_quorum` has last returned."""
         return self._began[0][1]
 
     def begin(self, now: float) -> None:

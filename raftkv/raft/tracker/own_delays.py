@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 from raftkv.raft.tracker.timeout import MAX_GROWTH, PERIOD
 
 _SYNCS_IN_TIMEOUT: Final = 6
-"""The election timeout, in syncs. A leader sends no heartbeat during a sync, and needs five to adopt a snapshot."""
+"""The election timeout should last this many syncs. A leader sends no heartbeat during a sync, and needs five to adopt
+a snapshot."""
 _STALL_MEMORY: Final = 40
 """For how many configured election timeouts a long sync or pause counts."""
 
@@ -23,11 +24,11 @@ class Delay(NamedTuple):
     seconds: float
     ended_at: float
     last_index: int
-    """Of the member's log at that time."""
+    """The last index of the member's log when the delay ended."""
 
 
 class OwnDelays:
-    """All times are in seconds."""
+    """The recent syncs and pauses of one member. All times are in seconds."""
 
     def __init__(self, election_timeout: float) -> None:
         self._timeout = election_timeout
@@ -62,9 +63,12 @@ class OwnDelays:
         return int(longest * 1000)
 
     def lasting(self, since: float, now: float) -> tuple[float, int]:
-        """If the member is slow: the shortest of the three delays that show it, and the last index at the second.
-        Otherwise zeros. These are three syncs in a row of half an election timeout, or three recent delays of a whole
-        one. Only delays that ended after `since` count."""
+        """Find three delays after `since` that show that this member is slow.
+
+        These are three syncs in a row of at least half an election timeout, or three recent delays of at least a whole
+        one. Returns the length of the shortest, and the log's last index at the second. Returns zeros if the member is
+        not slow.
+        """
         delays = [sync for sync in self._syncs if sync.ended_at > since and sync.seconds >= self._timeout / 2]
         if len(delays) < 3:
             delays = [

@@ -47,8 +47,8 @@ class Progress:
     matched_in_round: int = 0
     """The leader's round when `match_index` last increased."""
     rewound_in_round: int = 0
-    """The leader's round when a rejection last made it go back. Rejections of earlier rounds report the same gap. On a
-    slow link they arrive long after that of a heartbeat, when the missing entries are already in flight."""
+    """The leader's round when a rejection last lowered `next_index`. Rejections of earlier rounds report the same gap.
+    On a slow link they arrive long after that of a heartbeat, when the missing entries are already in flight."""
     state: ProgressState = ProgressState.PROBE
     probe_sent: bool = False
     """PROBE only: no more entries are sent until the follower responds to the last request or a heartbeat."""
@@ -63,7 +63,7 @@ class Progress:
     own_delay: float = 0.0
     """`AppendEntriesReply.own_delay_ms` of the follower's last successful reply, in seconds."""
     sync_time: float = 0.0
-    """Likewise its `sync_us`, in seconds."""
+    """`AppendEntriesReply.sync_us` of the same reply, in seconds."""
     has_resigned: bool = False
     """`AppendEntriesReply.has_resigned` of the same reply."""
     backlog: float = 0.0
@@ -88,7 +88,8 @@ class Progress:
     is_replaced: bool = False
     """Whether the follower's last reply came from another incarnation than the one that has its vote."""
     is_trusted: bool = True
-    """Whether its replies count for a quorum. False while its vote is vacant, and once it has lost entries."""
+    """Whether the follower's replies count for a quorum. False while its vote is vacant, and once it has lost
+    entries."""
 
     @property
     def is_waiting(self) -> bool:
@@ -195,8 +196,8 @@ class Progress:
         return max(self.last_response_time, now - self.in_flight[0].sent_at if self.in_flight else 0.0)
 
     def is_overdue(self, now: float, timeout: float) -> bool:
-        """Whether a reply has been missing for more than `timeout` seconds, so that the request may be lost. In PROBE,
-        each heartbeat finds that out."""
+        """Whether a reply has been missing for more than `timeout` seconds, so that the request may be lost. Always
+        False in PROBE, where each heartbeat checks that anyway."""
         if self.state is not ProgressState.REPLICATE or not self.in_flight:
             return False
         return now - max(self.in_flight[0].sent_at, self.checked_at) > timeout
@@ -215,7 +216,7 @@ class CatchingUp:
     """The last index of the leader's log when the round began."""
     began: float
     first_done_at: float = math.inf
-    """When it first completed a round in time."""
+    """When the learner first completed a round in time."""
 
     def is_done(self, match_index: int, last_index: int, now: float, election_timeout: float) -> bool:
         """Whether the learner has caught up, now that its log matches up to `match_index`. If the round has ended too

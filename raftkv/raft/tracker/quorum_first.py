@@ -66,7 +66,8 @@ class QuorumFirst:
             self.delayed_after, self._bytes = last_index, 0
 
     def prefer(self, peer: int, progress: Mapping[int, Progress], voters: Collection[int], now: float) -> None:
-        """This follower gets the entries at once anyway. If it is fast enough, delay another one in its place."""
+        """Stop delaying a follower that gets the entries at once anyway, and delay another one in its place. Does
+        nothing if the follower is too slow."""
         if peer in self.delayed and progress[peer].response_time(now) < self._timeout:
             for other in voters:
                 if other in progress and other not in self.delayed and not progress[other].is_waiting:

@@ -19,7 +19,7 @@ PERIOD: Final = 20
 
 
 class AdaptiveTimeout:
-    """All times are in seconds."""
+    """A timeout that grows with delays, and returns to its minimum afterwards. All times are in seconds."""
 
     def __init__(self, minimum: float) -> None:
         self.seconds = self._minimum = minimum
