@@ -91,6 +91,13 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     add_dump_arguments(dump)
     dump.set_defaults(run=None)
     restore = add_command("restore")
+    restore.epilog = (
+        "If the ids are not 1, 2, 3 and so on, write an address as 4=10.0.0.4:2380, both here and when you start the "
+        "nodes. If BACKUP is the data directory of a stopped etcd, use copies of the same member's directory on all "
+        "machines. Unlike a snapshot, a directory has no hash, so a damaged value is not noticed. If etcd has crashed, "
+        "its log may have writes that its database lacks, and the directory is refused. To accept the loss of those "
+        "writes, name its file member/snap/db instead."
+    )
     restore.add_argument(
         "backup",
         type=path,
@@ -108,7 +115,8 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     source.add_argument(
         "--together",
         action="store_true",
-        help="restore all members at the same time, and let them agree on a cluster id",
+        help="restore all members at the same time, and let them agree on a cluster id; the member with the lowest id "
+        "listens at its address, and sends the id to the others",
     )
     source.add_argument(
         "--cluster-id", type=_cluster_id, help="the cluster id that was printed when the first member was restored"
