@@ -63,7 +63,8 @@ _SAME_REVISIONS: Final = (
     "tokens of locks go back; to prevent that, use `raftkv recover`, or begin again with --bump-revision 1000000000"
 )
 _MAX_BUMP: Final = 10**16 - 1
-"""Above the revisions that `raftkv recover` sets, and small enough for 64 bits after hundreds of restores."""
+"""The largest --bump-revision. It is above the revisions that `raftkv recover` sets, and small enough that revisions
+fit into 64 bits after hundreds of restores."""
 
 
 def main(argv: Sequence[str] | None = None, program: str = "raftkv") -> int:
@@ -80,7 +81,11 @@ def _run(program: str, words: Sequence[str]) -> int:
 
 
 def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
-    """Id and addresses are optional only with --name (`is_named`): no option may stand between optional arguments."""
+    """Build the parser. `is_named` says that --name is given, which makes the id and the addresses of `restore`
+    optional.
+
+    Otherwise they are required, since argparse allows no option between optional positional arguments.
+    """
     parser = Parser(prog=program, description="Creates and changes data directories of nodes that are not running.")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
 
@@ -232,7 +237,10 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
 
 
 def _files_for_etcd(path: str) -> str:
-    """Installers may keep files of their own in a directory of `raftkv-etcd`, but it must have no member."""
+    """Return the folder for the node's files within a data directory of `raftkv-etcd`.
+
+    Installers may keep their own files in that directory, but it must not hold a member's data.
+    """
     directory = MemberDirectory(Path(path))
     try:
         if not directory.is_empty:
@@ -245,7 +253,7 @@ def _files_for_etcd(path: str) -> str:
 def _make_member(
     arguments: argparse.Namespace, members: Mapping[int, str], directory: str
 ) -> tuple[Backup, FrozenState, bytes]:
-    """Returns what was read, what was written, and the cluster's id."""
+    """Read the backup, and write the member's directory. Returns the backup, the written state and the cluster's id."""
     member, bump = arguments.id, arguments.bump_revision
     first, *others = sorted(members)
     with ExitStack() as opened:
@@ -263,7 +271,8 @@ def _make_member(
         if warning := memory_warning(str(arguments.backup)):
             say(f"warning: {warning}")
         found = read_source(str(arguments.backup), progress)
-        # All members need the same bump. It is part of the checksum in the cluster's id, so another one is refused.
+        # All members need the same bump. It is part of the checksum in the cluster's id, so a different bump is
+        # refused.
         fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
         state = bumped(found.state, bump)
         lineage = lineage_of(found.configuration, members, None, arguments.replaces_original)

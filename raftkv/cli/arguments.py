@@ -25,7 +25,7 @@ class WrongUsage(ValueError):
 
 
 class Parser(argparse.ArgumentParser):
-    """Raises WrongUsage where argparse would print the whole usage and exit."""
+    """An argument parser that raises WrongUsage where argparse would print the whole usage and exit."""
 
     def error(self, message: str) -> NoReturn:
         raise WrongUsage(f"{message} ({syntax_advice(sys.argv[1:]) or '--help tells more'})")
@@ -94,7 +94,7 @@ def default_directory(member: int) -> Path:
 
 
 def check_is_member(member: int, members: Mapping[int, str]) -> None:
-    """Raises WrongUsage."""
+    """Raise WrongUsage unless the id is among the members."""
     if member not in members:
         ids = ", ".join(map(str, sorted(members)))
         raise WrongUsage(f"node {member} is not one of the members that are given ({ids})")
@@ -117,7 +117,7 @@ def add_ssh(parser: argparse.ArgumentParser) -> None:
 
 
 def ssh_options(is_on: bool, user: str | None) -> list[str]:
-    """Return those options as words of a shell command."""
+    """Return --ssh or --ssh-user as words of a shell command, or no words if ssh is not used."""
     return ["--ssh-user", quote(user)] if user else ["--ssh"] * is_on
 
 
@@ -156,7 +156,8 @@ def access_in(
     kinds: dict[str, Callable[[str], Any]] = {"user": str, "password": str}
     kinds |= dict.fromkeys(("cacert", "cert", "key", "password_file"), path)
     not_empty = {variable: text for variable, text in environment.items() if text}
-    if arguments.profile:  # the option has priority over the variables for all that a profile stands for
+    # --profile overrides the variables for TLS and the user. Only the variables for the password still apply.
+    if arguments.profile:
         not_empty = {variable: text for variable, text in not_empty.items() if variable.startswith("RAFTKV_PASSWORD")}
     given = {name: getattr(arguments, name) or from_variable(name, parse, not_empty) for name, parse in kinds.items()}
     access = {"ca": given["cacert"], "cert": given["cert"], "key": given["key"]}

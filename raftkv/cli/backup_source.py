@@ -24,13 +24,13 @@ _LISTED: Final = 3
 
 
 def read_source(path: str, progress: Progress) -> Backup:
-    """Changes nothing at the path. Raises Failed."""
+    """Read a backup file or a stopped node's data directory, without changing it. Raises Failed."""
     directory = Path(files_of(path))
     if _is_data_directory(directory):
         return _read_directory(directory)
     if kept := kept_folders(directory):
         raise Failed(f"{directory}: has only data that were set aside; name its folder {' or '.join(kept)}")
-    # Their names begin with the time, which a copy keeps.
+    # Sort by name: a backup's name begins with its time, and unlike the modification time it survives copying.
     if backups := sorted((name for name in _names(directory) if name.endswith(".raftkv")), reverse=True):
         newest = ", ".join(str(directory / name) for name in backups[:_LISTED])
         raise Failed(f"{path}: is a folder; name one of the backup files in it, of which the newest are {newest}")
@@ -45,12 +45,12 @@ def read_source(path: str, progress: Progress) -> Backup:
 
 
 def kept_folders(directory: Path) -> list[str]:
-    """The names of those in which recoveries have kept files."""
+    """Return the names of the subfolders in which earlier recoveries have kept the replaced files."""
     return sorted(name for name in _names(directory) if is_replaced(name) and _names(directory / name))
 
 
 def doubts(found: Survivor, directory: Path) -> Iterator[str]:
-    """Why a member's data may be incomplete or wrong."""
+    """Yield the reasons why a member's data may be incomplete or wrong."""
     identity, last, committed = found.identity, found.last.index, found.commit_index
     if found.damage:
         yield f"the rest of its log can't be read: {found.damage}"

@@ -51,7 +51,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.set_defaults(days=None, dir=Path())
     for command, days in ((parser, "3650 for authority, otherwise 365"), (authority, 3650), (member, 365), (user, 365)):
         command.set_defaults(default_days=days)
-        # A command's default would replace an option that stands before the command.
+        # Without SUPPRESS, a subcommand's default would replace an option that was given before the subcommand.
         add = partial(command.add_argument, default=argparse.SUPPRESS)
         add(
             "--days",
@@ -83,7 +83,7 @@ def _make(arguments: argparse.Namespace) -> int:
     ca, ca_key = (arguments.dir / f"{_CA_NAME}.{end}" for end in ("pem", "key"))
     cert, key = (arguments.dir / f"{arguments.name}.{end}" for end in ("pem", "key"))
     if arguments.kind == "authority":
-        # While a CA is replaced, nodes trust two of them, and find them by their names.
+        # The name is random, since nodes trust two CAs during a replacement, and tell them apart by their names.
         made = new_ca(f"raftkv authority {os.urandom(4).hex()}", arguments.days or arguments.default_days)
         use = f"nodes and clients need {ca}; keep {ca_key} away from them"
     else:

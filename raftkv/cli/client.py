@@ -69,7 +69,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if sys.stdout is None:  # closed by the caller; the commands are run all the same
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115 (open to the end)
     disable_fork_handlers()
-    if sys.stderr is None or not sys.stderr.isatty():  # a script may take any output there for a failure
+    if sys.stderr is None or not sys.stderr.isatty():  # a script may take any output on stderr for a failure
         logging.getLogger("raftkv.client.certificate").addHandler(logging.NullHandler())
     argv = sys.argv[1:] if argv is None else argv
     try:
@@ -132,7 +132,7 @@ def _log_to_stderr(level: str) -> None:
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
-    """Raises WrongUsage or UsageError."""
+    """Parse the command line into options, addresses and commands. Raises WrongUsage or UsageError."""
     parser = Parser(
         prog=program,
         usage="%(prog)s [address ...] [COMMAND | -c COMMAND ...] [--json] [--timeout SECONDS] ...",
@@ -188,14 +188,17 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         if command and not known:
             parser.error(unknown(command[0]))
         if known and is_option(unexpected[0], known.options) and (reordered := split_freely(argv)[1]):
-            parse(_line(reordered))  # the option may stand there, so this raises the real error
+            parse(_line(reordered))  # the option is valid there, so parsing raises the real error
         hint = advice(known, [*command, *unexpected]) if known else ""
         parser.error(f"unrecognized arguments: {' '.join(unexpected)}{hint}")
     return arguments
 
 
 def _split(parser: Parser, argv: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Return the client's own arguments, and the command. If no reading is valid, the literal one gives the error."""
+    """Split the arguments into the client's own and the command.
+
+    If neither way to split them is valid, this returns the literal one, whose error the user then sees.
+    """
     for split in (split_literally, split_freely):
         with suppress(WrongUsage, words.UsageError):
             options, command = split(argv)
@@ -212,7 +215,11 @@ def _line(command: Sequence[str]) -> str:
 
 
 def _lacks_quotes(line: str, after: str) -> bool:
-    """Whether the line is only the name of a command that needs more words, and `after` is no command."""
+    """Return whether a command after -c seems to lack its quotes.
+
+    That is so if `line` is only the name of a command that needs more words, and `after`, the next argument, is no
+    command.
+    """
     command = find(line)
     return command is not None and command.words[0] > 0 and not can_begin(after)
 

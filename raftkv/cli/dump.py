@@ -52,7 +52,7 @@ def add_dump_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def print_directory(program: str, arguments: argparse.Namespace) -> int:
-    """Print everything that can be read, and then raise Failed if there is more. Returns the exit status."""
+    """Print everything that can be read, and return the exit status. Raises Failed if some part cannot be read."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
@@ -60,7 +60,7 @@ def print_directory(program: str, arguments: argparse.Namespace) -> int:
             for line in dump(str(arguments.directory), arguments.full):
                 print(line)
         finally:
-            print(end="", flush=True)  # before the line on standard error
+            print(end="", flush=True)  # so that the output precedes an error on standard error
     except StorageError as error:
         raise Failed(str(error)) from None
     except OSError as error:

@@ -38,7 +38,7 @@ def _host_and_port(address: str) -> tuple[str, int]:
 
 
 def listen(address: str) -> socket.socket:
-    """Raises Failed."""
+    """Return a socket that listens at the first member's address. Raises Failed."""
     try:
         host, port = _host_and_port(address)
         family, *_, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]

@@ -36,7 +36,10 @@ class Reading:
 
 
 def read_directory(path: str) -> Reading:
-    """The errors of the result are lasting ones. Raises StorageError if there is no data directory, or no result."""
+    """Read the directory until it has no errors, or the same errors twice in a row.
+
+    Raises StorageError if there is no data directory, or if its files keep changing.
+    """
     earlier: list[str] = []
     for _ in range(_ATTEMPTS):
         reading = _read_once(path)
@@ -51,14 +54,16 @@ def _read_once(path: str) -> Reading:
     directory, reading = existing_directory(path), Reading()
     try:
         reading.identity = identity = directory.read_identity()
-        # Before the log, which then has the marked entry.
+        # The commit mark is read before the log, so that the log contains the marked entry.
         mark = directory.read_commit_mark(identity)
         reading.commit_mark = mark.index
         reading.metadata = metadata = directory.read_metadata()
         if metadata.snapshot:
             try:
                 with closing(directory.open_snapshot(metadata.snapshot)) as file:
-                    reading.snapshot = check(file)  # the machine may lack the memory for a second copy of the state
+                    # Check the snapshot without loading it: the machine may lack the memory for a second copy of the
+                    # state.
+                    reading.snapshot = check(file)
                 if reading.snapshot.meta != metadata.snapshot:
                     raise Damaged(file.name, "does not match the file 'metadata'")
             except StorageError as error:

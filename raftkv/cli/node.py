@@ -66,11 +66,13 @@ REDIRECT_S: Final = 0.5
 """After it has transferred its leadership, a node redirects its clients to the new leader for this many seconds. Then
 it stops."""
 _RESTART_PAUSE_S: Final = 0.5
-"""The peer that has named another place for an empty node may be out of date, and do so again."""
+"""The pause before a misplaced empty node restarts. The peer that has given it another id may be out of
+date, and do so again."""
 _QUIET_SEARCH_S: Final = 3.0
-"""A node that takes longer to find its cluster says so."""
+"""A node that takes longer than this to find its cluster says so."""
 _CATCH_UP_S: Final = 1.0
-"""The time for which a node that has started leaves the interpreter to its catch-up, before it imports the rest."""
+"""How long a started node waits before it imports its remaining modules, so that the imports do not slow its
+catch-up."""
 _PASSWORD_CHECK_S: Final = 1.0
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
@@ -86,13 +88,13 @@ class NodeProgram:
     warnings: Sequence[str]
     log_outputs: Sequence[Output]
     reword: Callable[[Exception | str], str] = str
-    """Writes an error or a warning in the terms of the program's user."""
+    """Rewrites an error or a warning in the terms that the program's user knows, such as etcd's flags."""
     started: Callable[[NodeRuntime], None] = lambda _: None
     json_log: Callable[[int], TextLog] = JsonLog
     token: bytes = b""
     state: State = State.NEW
     ignored_force: str = ""
-    """As in `Start`."""
+    """`token`, `state` and `ignored_force` are passed on to `Start`, which describes them."""
     owns_process: bool = False
     """Whether the process's own command line starts this node, so that the node can start itself again."""
     port_option: str = ""
@@ -127,7 +129,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         if not (arguments.health or arguments.live or is_check):
             complete_replacement(directory)
         found = identity_at_start(directory) if is_check else read_identity(directory)
-        known = found if found and found.member_id == arguments.id else None  # `locate` refuses another member's
+        # `locate` refuses another member's directory.
+        known = found if found and found.member_id == arguments.id else None
         if arguments.health or arguments.live:
             return _probe(arguments, config, known, is_auto)
         tls = server_tls(config)
@@ -176,7 +179,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         node_log.refuse(program.name, f"{error}{advice}")
         return _exit_status(1, node_log)
     except NotAMember as error:
-        # In any other list after --join, the position of an address says nothing about its member.
+        # A position in the list after --join identifies a member only if that list is a former list of founders.
         is_listed = arguments.id in given and (members or digest_of(given) in error.status.former_lists)
         address = find_address(arguments.id, words, given) if is_auto or is_listed else ""
         node_log.refuse(program.name, _refusal(program, NotAMember(arguments.id, error.status, address)))
@@ -232,7 +235,11 @@ def _warn_of_unused_password(node: NodeRuntime, stopping: threading.Event) -> No
 
 
 def _exit_status(status: int, node_log: TextLog) -> int:
-    """If an output of the log is blocked, end the process here: Python's own exit would wait for the output."""
+    """Flush the log, and return the status.
+
+    If an output of the log is blocked, this ends the process at once, since Python's own exit would wait for that
+    output.
+    """
     if not node_log.flush():
         os._exit(status)
     flush_or_discard_output()
@@ -285,7 +292,7 @@ def _members_given(arguments: argparse.Namespace, known: Identity | None) -> dic
         return None
     members = parse_members(arguments.addresses)
     check_is_member(arguments.id, members)
-    # Check only a new node: release 1323f259ac87 has accepted addresses that this check refuses.
+    # Only a new node is checked, since release 1323f259ac87 accepted addresses that this check refuses.
     if known is None and len(members) > 1:
         check_reachable(members)
     return members
@@ -382,8 +389,10 @@ class _StopSignals:
 
 @contextmanager
 def _explaining_search(start: Start, node_log: TextLog, log_level: str) -> Iterator[None]:
-    """Say whom the node asks if the block takes long. Only on a terminal or at the debug level: programs expect that
-    a failed start writes a single line."""
+    """If the block takes long, say which members the node is waiting for.
+
+    This happens only on a terminal or at the debug level, since programs expect a failed start to write a single line.
+    """
     text = f"waits for the members at {', '.join(start.addresses)} to respond and name their leader"
     timer = threading.Timer(_QUIET_SEARCH_S, node_log.note, [text])
     if sys.stderr.isatty() or log_level == "debug":

@@ -29,7 +29,7 @@ def exit_status(program: str, work: Callable[[], int]) -> int:
 
 
 def print_result(text: str, if_failed: str) -> int:
-    """Print the text, and return the exit status. `if_failed` begins the error if it can't be written."""
+    """Print the text, and return the exit status. If the text can't be written, the error begins with `if_failed`."""
     try:
         if sys.stdout is not None:  # None: the program was started with its standard output closed
             sys.stdout.flush()

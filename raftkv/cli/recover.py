@@ -95,18 +95,18 @@ _REVISION_EPOCH_S: Final = 1_767_225_600
 
 @dataclass(frozen=True, slots=True)
 class _Node:
-    """What the node's settings say."""
+    """The node's id, directory and addresses, according to its arguments and environment."""
 
     id: int
     directory: Path
     listed: Mapping[int, str]
     address: str
-    """Empty if they do not tell which of `listed` is its own."""
+    """The node's peer address; empty if the settings do not tell which of `listed` is its own."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Contents:
-    """What its directory has."""
+    """The contents of the node's data directory, with the lines that report them."""
 
     report: Sequence[str]
     identity: Identity | None = None
@@ -121,13 +121,16 @@ class _Contents:
 class _Plan:
     report: Sequence[str]
     details: object
-    """What the token confirms."""
+    """The details of the plan that the token confirms."""
     write: Callable[[str], None]
     result: Sequence[str]
 
 
 def main(argv: Sequence[str]) -> int:
-    """Returns the exit status: 0 reported or done, 1 refused or failed, 2 wrong arguments or settings."""
+    """Run `raftkv recover`.
+
+    Returns the exit status: 0 reported or done, 1 refused or failed, 2 wrong arguments or settings.
+    """
     return exit_status(PROGRAM, lambda: print_result("\n".join(_run(argv)), f"{PROGRAM}: cannot write its result"))
 
 
@@ -158,7 +161,8 @@ def _run(argv: Sequence[str]) -> list[str]:
     arguments = with_environment(_parser().parse_intermixed_args(argv), os.environ)
     node = _node_in(arguments)
     if arguments.backup and os.path.realpath(files_of(str(arguments.backup))) == os.path.realpath(node.directory):
-        arguments.backup = None  # this command's own lock would pass for a running node
+        # The backup is the node's own directory, where this command's own lock would look like a running node.
+        arguments.backup = None
     try:
         with disk_errors(str(node.directory)):
             name = "" if arguments.confirm is None else use_up(node.directory, arguments.confirm)
@@ -200,7 +204,10 @@ def _require_directory(directory: Path, may_create: bool) -> None:
 
 
 def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> list[str]:
-    """`name` is that of the directory in the token; empty for a report."""
+    """Make the plan, and report it or carry it out.
+
+    `name` is the directory's random name from the confirmed token. If it is empty, the plan is only reported.
+    """
     config = load_config(arguments.config, os.environ)
     tls, tls_problem = _usable_tls(config)
     refusals: list[str] = []
@@ -223,7 +230,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
         return [
             *old.report,
             *plan.report,
-            # This is no reason to refuse: a stranger that has got an old address would prevent the recovery for ever.
+            # A refusal is only a warning: a foreign server at an old address would otherwise prevent the recovery for
+            # ever.
             *(f"warning: {refusal}; {_MAY_SERVE}" for refusal in refusals),
             *warnings,
             f"no data has been changed; to go ahead, repeat this command with --confirm {token}",
@@ -243,8 +251,11 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
 
 
 def _usable_tls(config: NodeConfig) -> tuple[MemberTls | None, str]:
-    """Return how to ask the old members, and what is wrong with the TLS files. An expired certificate must not prevent
-    a recovery. A member that runs then refuses the call, and the report warns of that."""
+    """Return the TLS settings for asking the old members, and any problem with the TLS files.
+
+    An expired certificate must not prevent a recovery. A member that still runs then refuses the call, and the report
+    warns of that.
+    """
     try:
         tls = server_tls(config)
     except ConfigError as error:
@@ -373,7 +384,10 @@ def _plan_recovery(
 
 
 def _warn_of_move(address: str, config: NodeConfig) -> Iterator[str]:
-    """For an address that only the backup tells. This is no reason to refuse: clients may have another network."""
+    """Warn if the member's address, which is known only from the backup, is on another host than its client address.
+
+    This is no reason to refuse, since clients may use another network.
+    """
     hosts = {canonical(each.address).rpartition(":")[0] for each in parse_endpoints(config.client_advertise)}
     if hosts and canonical(address).rpartition(":")[0] not in hosts:
         yield (
@@ -414,7 +428,10 @@ def _advice_on_new_address(address: str) -> str:
 
 
 def _likely_address(config: NodeConfig) -> str:
-    """Only a suggestion: behind NAT, or with a network for members alone, they use another one."""
+    """Guess the node's peer address, for an error's advice.
+
+    It is only a suggestion: behind NAT, or with a separate network for members, they use another address.
+    """
     advertised = [each.address for each in parse_endpoints(config.client_advertise) if not each.is_unix]
     for own in parse_endpoints(config.listen):
         host = (next(iter(advertised), "") if own.lacks_host else own.address).rpartition(":")[0]
@@ -443,8 +460,12 @@ def _lineage(
 
 
 def _unused_revision(highest_known: int) -> int:
-    """A fixed step would give two recoveries from one backup the same revisions. No cluster uses a revision each
-    microsecond, so the clock stays ahead of them all. JSON's numbers are exact up to 2**53."""
+    """Return a revision above any that the old cluster, or another recovery of it, can have used.
+
+    It follows the clock in microseconds, since a fixed step would give two recoveries from one backup the same
+    revisions. No cluster uses a revision per microsecond, so the clock stays ahead of them all. It is capped because
+    JSON's numbers are exact only up to 2**53.
+    """
     return max(highest_known + _MIN_BUMP, min(int((time.time() - _REVISION_EPOCH_S) * 1e6), 2**52))
 
 

@@ -20,14 +20,20 @@ _PREFIX: Final = ".recovery-token-"
 
 
 def name_directory(directory: Path) -> str:
-    """Repeated reports get the same name. The caller holds the directory's lock. Raises OSError."""
+    """Return the directory's random name, and create it if there is none.
+
+    The caller holds the directory's lock. Raises OSError.
+    """
     if not _names(directory):
         OS_DISK.create(str(directory / f"{_PREFIX}{secrets.token_hex(4)}")).close()
     return min(_names(directory))
 
 
 def use_up(directory: Path, token: str) -> str:
-    """Return the directory's name; empty if the token is another directory's or used up. Raises OSError."""
+    """Invalidate the token, and return the directory's name.
+
+    Returns an empty text if the token is for another directory or is used up. Raises OSError.
+    """
     for name in _names(directory):
         if name in token.split("-"):
             OS_DISK.remove(str(directory / f"{_PREFIX}{name}"))
@@ -37,7 +43,7 @@ def use_up(directory: Path, token: str) -> str:
 
 
 def token_for(member: int, name: str, last: LogPosition, plan: object) -> str:
-    """`plan` has all else that must be the same at the confirmation."""
+    """Return the token for a report. `plan` has everything else that must be the same at the confirmation."""
     return f"{member}-{name}-{last.term}.{last.index}-{blake2b(ascii(plan).encode(), digest_size=3).hexdigest()}"
 
 

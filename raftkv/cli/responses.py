@@ -48,9 +48,10 @@ class HeldLock(NamedTuple):
     token: int
     waiting: int
     holder: str = ""
-    """Its host, process and program, as far as they are known."""
+    """The holder's host, process and program, as far as they are known."""
     held: float | None = None
-    """In seconds; None if that is not known, or if the ticket only waits for a semaphore."""
+    """How long the lock has been held, in seconds; None if that is not known, or if the ticket only waits for a
+    semaphore."""
     is_lower_bound: bool = False
     """Whether the hold may be longer than `held`."""
     is_election_or_schedule: bool = False
@@ -87,7 +88,7 @@ class QueueRow(NamedTuple):
     most_attempts: int
     most_attempted: bytes
     holds: list[HeldJob]
-    """Only if the command names the queue."""
+    """The jobs that workers hold. They are listed only if the command names the queue."""
     reserved: int
     """How many of the `running` jobs only wait in their workers."""
 
@@ -303,7 +304,7 @@ def _program_lines(program: ProgramRow) -> list[tuple[list[str], str | None]]:
 
 
 def _plain_table(rows: Sequence[Sequence[str]]) -> str:
-    """The first row has the headings."""
+    """Format a table without the package rich. The first row has the headings."""
     columns = []
     for column in zip_longest(*rows, fillvalue=""):
         align, width = str.ljust if column[0] in _TEXT_COLUMNS else str.rjust, max(map(len, column))
@@ -337,7 +338,7 @@ def shown_keys(count: int) -> str:
 
 
 _CONTROL: Final = re.compile(r"[\0-\x08\n-\x1f\x7f-\x9f\u2028\u2029]")
-"""Characters that may end a line, or that a terminal may obey. A tab does neither."""
+"""Characters that may end a line, or that a terminal may interpret. A tab does neither."""
 
 
 def _words(*given: bytes) -> bytes:
@@ -392,7 +393,7 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
 
 
 _JSON_NAMES: Final = {"is_lower_bound": "is_at_least", "is_election_or_schedule": "is_lasting"}
-"""Programs rely on the names with which these fields were released."""
+"""Fields whose JSON names differ, since programs rely on the names with which they were released."""
 
 
 def _as_json(value: Value | Row) -> Any:
@@ -413,7 +414,8 @@ def _as_json(value: Value | Row) -> Any:
 
 
 _UNSAFE: Final = re.compile(r"[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\udc80-\udc9f]|\r(?!\n)")
-"""The control characters except line breaks and tabs. The surrogates are the bytes that some terminals obey too."""
+"""The control characters except line breaks and tabs. The surrogates stand for the bytes 0x80 to 0x9f, which some
+terminals interpret too."""
 
 
 def _escape_for(out: TextIO, text: str) -> str:
@@ -428,7 +430,7 @@ def write(out: TextIO, data: bytes) -> None:
 
 
 def _write_json_lines(out: TextIO, lines: bytes) -> None:
-    """JSON's own escapes keep the lines valid, in case they are saved from a terminal."""
+    """Write JSON lines. On a terminal, control characters get JSON's own escapes, so that copied lines stay valid."""
     if is_terminal(out):
         lines = to_bytes(_UNSAFE.sub(lambda found: json.dumps(found[0])[1:-1], to_text(lines)))
     _write_unchanged(out, lines + b"\n")

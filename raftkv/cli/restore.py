@@ -70,7 +70,8 @@ _WRAPPERS: Final = {
     b"\x28\xb5\x2f\xfd": "zstd",
     b"age-encryption.org/": "age",
 }
-"""How a backup begins that was piped through one of these programs. It must not be reported as damaged."""
+"""The first bytes of a backup that was piped through one of these programs. Such a file must not be reported as
+damaged."""
 
 UNFINISHED: Final = "unfinished-restore"
 IS_COPY: Final = (
@@ -89,7 +90,7 @@ class Backup:
     is_from_etcd: bool = False
     warnings: Sequence[str] = ()
     configuration: Configuration = NO_MEMBERS
-    """That of the cluster whose backup it is, if it is known."""
+    """The configuration of the cluster that made the backup, if it is known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +101,7 @@ class Survivor:
     """The state after all entries of its log, including those that may not be committed."""
     identity: Identity
     configuration: Configuration
-    """The latest one in its log."""
+    """The latest configuration in its log."""
     address: str
     """The member's last known address."""
     term: int
@@ -120,7 +121,8 @@ def memory_warning(path: str) -> str:
     memory = memory_limit()
     capacity = memory_capacity(memory)
     with suppress(StorageError), closing(SnapshotFile.open(OS_DISK, path)) as file:
-        if os.path.isfile(path) and MOST_COUNTED_PER_BYTE * file.size > capacity:  # else it need not be read twice
+        # A small file certainly fits, and need not be read twice.
+        if os.path.isfile(path) and MOST_COUNTED_PER_BYTE * file.size > capacity:
             is_etcds = is_database(file.read(0, PAGE_BYTES))
             if (size := file.size if is_etcds else counted_size(check(file))) > capacity:
                 return (
@@ -180,7 +182,10 @@ def _hash(file: SnapshotFile, progress: Progress) -> bytes:
 
 @contextmanager
 def _locked(path: str) -> Iterator[None]:
-    """A running etcd holds the lock of its database, and may change any page while it is being read."""
+    """Lock etcd's database file, or fail if etcd is running: it could change pages while we read them.
+
+    If the file system has no locks, nothing is checked.
+    """
     with open(path, "rb") as file:
         try:
             lock_descriptor(file.fileno(), shared=True)
@@ -219,7 +224,10 @@ def read_survivor(directory: str) -> Survivor:
 
 
 def read_until_damage(node: DataDirectory) -> Survivor:
-    """The caller holds the directory's lock. Raises StorageError if another file than the log is damaged."""
+    """Read a member's directory, and replay its log up to any damage. The caller holds the directory's lock.
+
+    Raises StorageError if a file other than the log is damaged.
+    """
     identity, metadata = node.read_identity(), node.read_metadata()
     machine, base = StateMachine(), Configuration(frozenset(identity.members), addresses=identity.members)
     if metadata.snapshot is not None:
@@ -243,7 +251,10 @@ def read_until_damage(node: DataDirectory) -> Survivor:
 
 
 def _readable_log(node: DataDirectory, identity: Identity, metadata: Metadata) -> tuple[SegmentedLog, str]:
-    """Return the log up to its damage, and what that is. Damage in a segment that the snapshot covers is skipped."""
+    """Return the log up to its damage, and a description of the damage.
+
+    Damage in a segment that the snapshot covers is skipped.
+    """
 
     def read_from(first: int, previous: LogPosition) -> tuple[SegmentedLog, str]:
         log = node.open_log(identity)
@@ -269,7 +280,10 @@ def _readable_log(node: DataDirectory, identity: Identity, metadata: Metadata) -
 
 
 def _continues(log: SegmentedLog, metadata: Metadata) -> bool:
-    """Whether the log goes on from the snapshot. Its beginning alone may have entries that were replaced later."""
+    """Return whether the log reaches the snapshot's last entry.
+
+    A shorter part may have entries that were replaced later.
+    """
     last, index = metadata.snapshot.last if metadata.snapshot else ORIGIN, log.index
     return index.previous.index <= last.index <= index.last_index and index.term(last.index) == last.term
 
@@ -389,10 +403,13 @@ def write_member(
     lineage: Lineage,
     progress: Progress,
 ) -> None:
-    """Like `make_directory`, in a folder in which no node starts. Raises StorageError."""
+    """Write a member's files, like `make_directory`, to a temporary folder in which no node starts.
+
+    Raises StorageError.
+    """
     lineage = lineage.descending_from(*state.ancestors, state.cluster_id)
     settings = replace(state.settings, cluster_id=cluster_id)
-    # The old cluster may have acknowledged renewals that this state lacks.
+    # Renew all leases, since the old cluster may have acknowledged renewals that this state lacks.
     leases = {id: replace(lease, renewed_ms=state.time_ms) for id, lease in state.leases.items()}
     state = replace(state, profiles={}, schemes={}, ancestors=lineage.ancestors)
     state = replace(state, cluster_id=cluster_id, settings=settings, sessions=[], leases=leases)

@@ -79,7 +79,10 @@ def missing_package(error: BaseException) -> str:
 
 
 def require_packages_of_node(has_tls: bool = False) -> None:
-    """Raise ImportError now: not in each process that is about to be started, nor in a node that already serves."""
+    """Raise ImportError now if a package that a node needs is missing.
+
+    Otherwise the error would come from each process that is about to be started, or from a node that already serves.
+    """
     from importlib.util import find_spec
 
     for name in ("google.protobuf", *OF_NODE, *["cryptography"] * has_tls):
@@ -150,15 +153,20 @@ def lost_writes(stream: object) -> int:
 
 
 def _ignore_errors_of_stderr() -> None:
-    """A message that can't be written must not change the exit status. Python's own stream raises an error, keeps the
-    text, and sets the status to 120 if it still can't write that at the exit."""
+    """Make standard error discard what it can't write, so that a lost message does not change the exit status.
+
+    Python's own stream raises an error, keeps the text, and sets the status to 120 if it still can't write it at exit.
+    """
     if sys.stderr is sys.__stderr__ and sys.stderr and not sys.stderr.isatty():
         file = _LossyFile(sys.stderr.fileno(), "w", closefd=False)
         sys.stderr = io.TextIOWrapper(file, sys.stderr.encoding, sys.stderr.errors, line_buffering=True)
 
 
 def flush_or_discard_output() -> None:
-    """Avoid the exit status 120 in a server, whose standard output has messages and no result."""
+    """Flush standard output, or discard it if that fails.
+
+    A server's output has only messages and no result, so losing it must not cause Python's exit status 120.
+    """
     try:
         if sys.stdout is not None:
             sys.stdout.flush()

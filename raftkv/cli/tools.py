@@ -15,9 +15,9 @@ class Tool(NamedTuple):
     usage: str
     does: str
     module: str
-    """Has the function `main`. It is imported only to run the tool."""
+    """The module with the tool's `main`. It is imported only to run the tool."""
     switches: tuple[str, ...] = ()
-    """The options without a value. After any other option, the tool's name is that option's value."""
+    """The tool's options that take no value. If the tool's name follows any other option, it is that option's value."""
 
 
 _ADMIN: Final = "raftkv.cli.admin"
@@ -83,12 +83,12 @@ TOOLS: Final = {tool.usage.split()[0]: tool for tools in TOOLS_BY_TASK.values() 
 
 
 def run_tool(name: str, arguments: Sequence[str]) -> int:
-    """Returns the exit status."""
+    """Import and run a tool, and return its exit status."""
     if name in ("setup", "apply", "init", "app"):  # their folder has secrets, which file modes protect
         require_posix(name)
     if name not in ("cert", "lab"):
         startup.require_packages_of_node()
-    if name == "serve":  # its nodes do not start through a front door
+    if name == "serve":  # its nodes do not start through raft_node.py, so they cannot use fallbacks
         refuse_fallbacks()
     module = TOOLS[name].module
     status: int = import_module(module).main([name, *arguments] if module == _ADMIN else arguments)

@@ -1,7 +1,7 @@
 """Keeps a backup from taking the disk space of a node that uses the same file system.
 
-A confined service or a container does not see the node's directory, and device numbers differ among volumes that share
-their space. So the sign of a shared file system is that a member reports the same free space.
+A sandboxed service or a container cannot see the node's directory, and volumes that share their space may have
+different device numbers. So the file system counts as shared if a member reports the same free space.
 """
 
 from __future__ import annotations
@@ -25,21 +25,25 @@ from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 _STATES: Final = 3
-"""A node's log, its next snapshot, and one from the leader may each be as large as a backup."""
+"""A node needs this many times a backup's size: for its log, its next snapshot, and a snapshot from the leader."""
 _LOG_BYTES: Final = 128 << 20
-"""For the log of a small state."""
+"""The space that a node needs for its log even if the state is small."""
 _TOLERANCE_BYTES: Final = 32 << 20
-"""Log segments come and go between two readings."""
+"""By how much two readings of the free space may differ, since log segments are created and deleted between them."""
 _MAX_SHRINKAGE: Final = 2
-"""A backup of over so many times the new one's size is not deleted for space: it may be the only copy of many keys."""
+"""An old backup that is over this many times as large as the new one is not deleted to free space: it may be the only
+copy of many keys."""
 _ASK_S: Final = 4.0
-"""The download pauses meanwhile, and the leader ends it after 20 s."""
+"""The timeout for asking a member. The download pauses meanwhile, and the leader ends a download that pauses for 20
+s."""
 
 
 def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[Path]:
-    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough. With `keep`, returns the old backups
-    that have to go for that. The new one may still fail, so they stay until it is complete, and it may take half of the
-    nodes' room meanwhile."""
+    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough disk space.
+
+    With `keep`, this returns the old backups that must be deleted to free that space. They stay until the new backup is
+    complete, since it may still fail. Meanwhile it may take half of the space that is reserved for the nodes.
+    """
     reserve = _LOG_BYTES + _STATES * size
     try:
         total, _, free = shutil.disk_usage(directory)
@@ -53,7 +57,7 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[
         if address is None:
             return []
         earlier = _earlier(cluster, directory) if keep else []
-        candidates = earlier[min(keep - 1, 1) :]  # the latest counts only if it goes anyway
+        candidates = earlier[min(keep - 1, 1) :]  # spare the latest, unless --keep 1 deletes it anyway
         larger = {path for path in earlier[: keep - 1] if path.lstat().st_size > _MAX_SHRINKAGE * size}
         old = _oldest([path for path in candidates if path not in larger], missing)
         if old and missing <= reserve // 2:
@@ -107,7 +111,10 @@ def _earlier(cluster: Cluster, directory: str) -> list[Path]:
 
 
 def _oldest(backups: list[Path], missing: int) -> list[Path]:
-    """The oldest that free so many bytes, or none. `backups` begins with the latest."""
+    """Return the oldest backups that together free `missing` bytes, or an empty list.
+
+    `backups` has the latest first.
+    """
     chosen = []
     for path in reversed(backups):
         if (found := path.lstat()).st_nlink == 1:

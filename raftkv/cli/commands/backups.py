@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 METRIC: Final = "raftkv_backup_timestamp_seconds"
 _BACKLOG_PIECES: Final = 1024
-"""A piece has up to 256 KiB."""
+"""The most pieces that wait to be written to standard output. A piece has up to 256 KiB."""
 
 
 def backup(
@@ -89,12 +89,15 @@ class _Backlog:
 
 
 def _write_unbuffered(data: bytes) -> None:
-    """At the program's exit, a buffer would fail again, or wait for a reader that hangs."""
+    """Write all of the data to standard output, bypassing its buffer.
+
+    Python flushes that buffer at exit, which would fail again after an error, or wait for a reader that hangs.
+    """
     out, rest = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer), memoryview(data)
     while rest:
         if written := out.write(rest):
             rest = rest[written:]
-        else:  # the pipe is full, and does not block
+        else:  # the pipe is non-blocking, and full
             select.select([], [out], [])
 
 
@@ -103,7 +106,7 @@ def _summary(made: BackupInfo) -> str:
 
 
 def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> str:
-    from raftkv.client.backup_file import earlier_backups  # here, since it imports the storage, which takes long
+    from raftkv.client.backup_file import earlier_backups  # imported here, since it imports the storage, which is slow
 
     place = os.path.expanduser(to_file_name(path))
     is_directory = os.path.isdir(place)
@@ -129,7 +132,7 @@ def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> st
 def _leaving_space(
     client: Client, place: str, keep: int, displaced: list[Path], progress: Progress, saving: Progress
 ) -> BackupInfo:
-    """Adds the backups to `displaced` whose space the new one takes."""
+    """Make a backup if it leaves the nodes enough space. Old backups that must go for it are added to `displaced`."""
     from raftkv.cli.commands.backup_space import check_space
 
     directory, is_checked = place if os.path.isdir(place) else os.path.dirname(os.path.abspath(place)), False
@@ -145,7 +148,7 @@ def _leaving_space(
 
 
 def metrics_file(text: str) -> Path:
-    """The suffix also keeps a mistyped command from overwriting a backup."""
+    """Parse the value of --metrics. Requiring the suffix .prom also keeps a typo from overwriting a backup."""
     if not text.endswith(".prom"):
         raise ValueError("name a file that ends with .prom, as the node exporter requires")
     if problem := path_problem(text):

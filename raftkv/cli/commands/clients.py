@@ -20,7 +20,8 @@ _MAX_ASKED: Final = 1 << 20
 """The totals of a program need all its processes, so each member is asked for as many as it will list."""
 _TOO_OLD: Final = MemberFailure(Cause.OTHER, "too old for CLIENTS: upgrade it")
 _ATTEMPTS: Final = 3
-"""An overloaded leader responds late, and it has most clients."""
+"""How often the members are asked while the leader is missing. An overloaded leader responds late, and it has most of
+the clients."""
 
 
 def clients(client: Client, limit: int | None = None) -> ClientList:

@@ -102,7 +102,10 @@ def _line(key: bytes, value: bytes, ttl: int) -> bytes:
 
 
 def _field(name: str, data: bytes) -> dict[str, str]:
-    """Unlike `--json`, this avoids lone surrogates: tools such as jq replace them, which would change the data."""
+    """Return a JSON field with the data as text, or in Base64 if it is not UTF-8.
+
+    Unlike `--json`, this avoids lone surrogates: tools such as jq replace them, which would change the data.
+    """
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:
@@ -150,7 +153,10 @@ def _import_all(client: Client, puts: list[Put], progress: Callable[[int], None]
 
 
 def _import_missing(client: Client, puts: list[Put], progress: Callable[[int], None]) -> str:
-    """Each key is a write of its own, so jobs keep their order, and a repeated request still tells its result."""
+    """Write the keys that do not exist yet.
+
+    Each key is a separate write, so jobs keep their order, and a retried request still reports its result.
+    """
     done = tried = 0
     for batch in _batches(puts):
         failures: list[tuple[Error, Put]] = []
@@ -197,13 +203,16 @@ def _write_large_if_absent(client: Client, put: Put) -> bool:
 
 
 def _large_put(client: Client, put: Put) -> rpc.PutRequest:
-    """etcd's API takes values above MAX_VALUE_BYTES, so an export may have them."""
+    """Return a Put of etcd's API, for a large value.
+
+    That API accepts values above MAX_VALUE_BYTES, so an export may contain them.
+    """
     lease = run_on_store(client, RemoteStore.grant, checked_ttl(put.ttl)).ID if put.ttl else 0
     return rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
 
 
 def _parse(source: BinaryIO, progress: Callable[[int], None]) -> list[Put]:
-    """Of several lines with the same key, the last one counts. Raises UsageError or NotText."""
+    """Parse the lines of an export. If a key occurs twice, the last line wins. Raises UsageError or NotText."""
     puts = {}
     for number, line in enumerate(read_lines(source, lambda text: text.lstrip()[:1] in ("", "{")), 1):
         progress(number)

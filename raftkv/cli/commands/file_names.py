@@ -7,7 +7,11 @@ from raftkv.protocol.shell import path_problem
 
 
 def to_file_name(word: bytes) -> str:
-    """Raises UsageError if the system has no such names: on Windows, they are Unicode, and lack some characters."""
+    """Return the word as a file name.
+
+    Raises UsageError if the system cannot have that name: on Windows, names are Unicode, and some characters are not
+    allowed.
+    """
     try:
         name = os.fsdecode(word)
     except UnicodeDecodeError:

@@ -29,7 +29,7 @@ _MAY_RUN_ON: Final = (
 
 
 def release(client: Client, name: bytes, id: bytes | None = None, lease: int = 0, token: int = 0) -> bool:
-    """End one hold of a lock, or of the job `id`. Returns False unless it still has this lease and this token."""
+    """End one hold of a lock, or of the job `id`. Returns False if the hold with this lease and token has ended."""
     if not (lease and token):
         raise UsageError("RELEASE needs the --lease and the --token of the hold, which LOCKS and QUEUES name show")
     key = key_of(name, lease) if id is None else name + TAKEN + id
@@ -49,18 +49,19 @@ def cancel_by_force(client: Client, name: bytes, id: bytes) -> bool:
     deadline = monotonic() + cluster_of(client).timeout
     while job := _find_job(client, name, id):
         current_id = job.key.removeprefix(name + JOBS)
-        # Under its original id, a task that is retried counts its attempts anew.
+        # A Celery task is stored under its original id, so that its attempts count from zero after RETRY.
         failed_id = (original_id(name, id) if is_message(job.value) else None) or id
         while client.exists(name + FAILED + failed_id):
             failed_id = with_revision(failed_id, job.created_revision)
         failed_key = name + FAILED + failed_id
-        # Each take rewrites the job, so a condition on its last change would never hold for one that fails quickly.
+        # Compare the create revision. Each attempt rewrites the job, so a condition on the mod revision would never
+        # hold for a job that fails quickly.
         is_same_job = Compare(key=job.key, target=Compare.CREATE, create_revision=job.created_revision)
         deletions = [Delete(name + part + current_id).operation() for part in (JOBS, TAKEN, PRIORITY)]
         request = TxnRequest(
             compare=[is_same_job, Absent(failed_key).compare()],
             success=[*deletions, Put(failed_key, job.value).operation()],
-            reserve=FOR_PINGS,  # the move needs no space, but only its put is counted
+            reserve=FOR_PINGS,  # the move needs no space, but the quota counts only its put
         )
         if run_on_store(client, RemoteStore.intervene, request, CANCELLED_BY_OPERATOR):
             if failed_id != id:
@@ -76,7 +77,7 @@ def cancel_by_force(client: Client, name: bytes, id: bytes) -> bool:
 
 
 def _find_job(client: Client, name: bytes, id: bytes) -> Entry | None:
-    """Return the job with this id, or the one to which a Celery worker has moved it."""
+    """Return the job with this id, or the same task if a Celery worker has since moved it to a new id."""
     prefix = name + JOBS
     if (job := client.entry(prefix + id)) or not (original := original_id(name, id)):
         return job

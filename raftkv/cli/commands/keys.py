@@ -41,8 +41,11 @@ def watch(
 
 
 def read_pages(client: Client, start: bytes, end: bytes, revision: int | None = None) -> Iterator[Entries]:
-    """Read all pages at the revision of the first. A request can limit only the number of keys, so the sizes in one
-    page decide the limit of the next, and a page that turns out too large is asked for again with few keys."""
+    """Yield the range in pages, all at the revision of the first page.
+
+    A request can limit only the number of keys. So the sizes in one page decide the limit of the next, and a page that
+    turns out too large is requested again with few keys.
+    """
     limit = _FEW_KEYS
     while True:
         try:

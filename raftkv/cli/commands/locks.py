@@ -28,7 +28,7 @@ def lock(
     if name.startswith(b"--"):
         raise UsageError("LOCK needs a name; HELP LOCK shows its options")
     lock = client.lock(name, ttl)
-    # Without a timeout, first ask once: a script with a wrong address should fail, and not wait for ever.
+    # Without a timeout, first try once, so that a script with a wrong address fails instead of waiting for ever.
     if not ((timeout == -1 and lock.acquire(blocking=False)) or lock.acquire(timeout=timeout)):
         raise NotFree("the lock was not free in time")
     return _held(client, lock, "RAFTKV_LOCK", name, program, ttl)
@@ -67,7 +67,7 @@ def _row(lock: LocksResponse.Lock) -> HeldLock:
 
 
 def _scan_for_locks(client: Client, prefix: bytes) -> list[HeldLock]:
-    """For a leader of 1.4.0, which does not list them."""
+    """Find the locks by scanning the keys, for a leader of 1.4.0, which cannot list them."""
     lines: dict[bytes, list[KeyValue]] = {}
     for item in scan_keys(client, prefix):
         name = item.key.rpartition(b"/")[0]

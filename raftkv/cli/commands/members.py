@@ -14,7 +14,8 @@ from raftkv.client.internal import add_new_member
 def add_member(client: Client, word: bytes) -> str:
     id, address = _id_and_address("ADD", word)
     try:
-        # The leader tells a move from a repeated ADD: one of 1.4.0 lists only the addresses for clients.
+        # The leader decides whether this is a move or a repeated ADD. The client cannot, since a leader of 1.4.0 lists
+        # only the client addresses.
         add_new_member(client, id, address)
     except NotApplied as error:
         if error.code != "FAILED_PRECONDITION" or _find(client, id) is None:

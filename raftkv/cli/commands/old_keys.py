@@ -41,7 +41,7 @@ def from_history(client: Client, prefix: bytes, revision: int) -> Iterator[OldKe
 
 
 def _read_old_keys(client: Client, request: OldKeysRequest) -> Iterator[OldKey]:
-    """Advances `request.key` past each page."""
+    """Yield the keys of all pages of the request. This advances `request.key` past each page."""
     while True:
         page = run_on_store(client, RemoteStore.old_keys, request)
         yield from page.keys
@@ -102,7 +102,8 @@ def _read_state(path: Path) -> FrozenState:
         backup = read_source(str(path), lambda step, done, total: None)
     except Failed as error:
         raise NotApplied(f"{error}; {NOT_READ}", "FAILED_PRECONDITION") from None
-    for warning in () if backup.is_from_etcd else backup.warnings:  # those of etcd's files concern a new cluster
+    # The warnings about etcd's files concern only a restore into a new cluster.
+    for warning in () if backup.is_from_etcd else backup.warnings:
         notify(f"warning: {warning}")
     return backup.state
 
@@ -127,7 +128,7 @@ def restorable(keys: Iterable[OldKey], with_jobs: bool) -> Iterator[OldKey]:
 
 
 def _in_order_of_queues(keys: list[OldKey]) -> list[OldKey]:
-    """A delay has to precede its job, and a priority to follow it."""
+    """Sort the keys of jobs for an import: by creation, with each delay before its job, and each priority after it."""
     created = {each.key: each.create_revision for each in keys}
 
     def position(each: OldKey) -> tuple[int, bytes, bool]:

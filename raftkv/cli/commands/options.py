@@ -23,7 +23,7 @@ def _parse(given: Sequence[str], options: Options) -> tuple[list[str], dict[str,
         if read is None:
             parser.add_argument(f"--{name}", action="store_true")
         else:
-            parser.add_argument(f"--{name}", action="append", nargs="?", const="")  # `read` says what is missing
+            parser.add_argument(f"--{name}", action="append", nargs="?", const="")  # `read` reports a missing value
     try:
         found, words = parser.parse_known_args(given)
     except (argparse.ArgumentError, WrongUsage) as error:

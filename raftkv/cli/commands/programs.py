@@ -79,8 +79,11 @@ def status_of(error: Error) -> int:
 
 
 def disable_fork_handlers() -> None:
-    """Call this before grpcio is imported. Its handlers write to standard error when `run_program` forks, and the fork
-    does not need them. The program does not inherit the setting, since `os.environ` stays as it is."""
+    """Switch off grpcio's fork handlers. Call this before grpcio is imported.
+
+    The handlers write to standard error when `run_program` forks, and that fork does not need them. The program does
+    not inherit the setting, since `os.environ` stays as it is.
+    """
     os.putenv("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 

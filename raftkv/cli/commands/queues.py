@@ -44,10 +44,13 @@ def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
 
 
 def _suggest_queues(client: Client, name: bytes) -> None:
-    """A misspelt name, or a part of one such as Celery's name for its queue, looks like an idle queue."""
+    """Print the names of similar queues.
+
+    A misspelt name, or a part of a name such as Celery's name for its queue, would otherwise look like an idle queue.
+    """
     given = printable(name)
     names = [printable(each) for each in client.queues()]
-    letters = sorted(given)  # in a short name, two swapped letters are too many for a close match
+    letters = sorted(given)  # get_close_matches misses two swapped letters in a short name
     similar = [each for each in names if given in each or sorted(each) == letters][:_SIMILAR_SHOWN]
     similar = similar or get_close_matches(given, names, 1, 0.85)
     if similar and given not in names:
@@ -86,7 +89,7 @@ def priority(text: str) -> int:
 
 
 def enqueue(client: Client, name: bytes, value: bytes, **options: Any) -> bytes:
-    """The value is stored as it is, since only the workers know the queue's codec."""
+    """Run ENQUEUE, and return the job's id. The value is stored as it is, since only the workers know the codec."""
     return client.queue(name, (bytes, bytes)).put(value, **options).encode()
 
 
@@ -98,7 +101,7 @@ def cancel(client: Client, name: bytes, id: bytes, force: bool = False) -> bool:
 
 
 def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:
-    """The key of each entry is the id of a job."""
+    """Run FAILED, and return the failed jobs. The key of each entry is the id of a job."""
     jobs = _failed_jobs(client, name, limit)
     if not jobs:
         with suppress(Error):  # a hint must not make the command fail
@@ -137,7 +140,7 @@ def _failed_jobs(client: Client, name: bytes, limit: int) -> list[Entry]:
 
 
 def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
-    """Returns how many jobs are back in the queue."""
+    """Run RETRY, and return how many jobs are back in the queue."""
     if all == bool(given):
         raise UsageError("expected RETRY name id ..., or RETRY name --all")
     client.queue(name)  # checks the name
@@ -147,11 +150,11 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
 
 def _retry_each(client: Client, name: bytes, ids: list[bytes], progress: Callable[[int], None]) -> int:
     async def outcome_of(id: Any) -> bool | Error:
-        """The id stays bytes, since it need not be UTF-8."""
+        """Retry one job, and return the result or the error. The id stays bytes, since it need not be UTF-8."""
         try:
             if await queue.retry(id):
                 return True
-            original = original_id(name, id)  # a task that a worker had moved is set aside under its original id
+            original = original_id(name, id)  # a Celery task that has moved fails under its original id
             return original is not None and original != id and await queue.retry(original.decode())
         except Error as error:
             return error
@@ -172,13 +175,16 @@ def _retry_each(client: Client, name: bytes, ids: list[bytes], progress: Callabl
 
 
 def _failed_ids(client: Client, name: bytes) -> list[bytes]:
-    """In the order in which the jobs have failed. All are read first, since a worker may set a job aside again."""
+    """Return the ids of the failed jobs, in the order in which they failed.
+
+    All ids are read before any job is retried, since a retried job may fail again.
+    """
     jobs = sorted((job.mod_revision, job.key) for job in scan_keys(client, name + FAILED))
     return [key.removeprefix(name + FAILED) for _, key in jobs if is_failed_job(name, key)]
 
 
 def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
-    """Returns how many failed jobs are deleted."""
+    """Run DISCARD, and return how many failed jobs were deleted."""
     if all == bool(given):
         raise UsageError("expected DISCARD name id ..., or DISCARD name --all")
     client.queue(name)  # checks the name

@@ -18,7 +18,10 @@ from raftkv.wire.raft_pb2 import BeforeDeletionRequest, BeforeDeletionResponse
 
 
 def quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False) -> str | list[Quota]:
-    """The size may be two words, as in `64 MiB`."""
+    """Run QUOTA: set or remove a quota, or without a size list the quotas.
+
+    The size may be two words, as in `64 MiB`.
+    """
     if not size:
         if evict:
             raise UsageError("expected QUOTA prefix size --evict")
@@ -41,7 +44,7 @@ def quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False
 
 
 def preview_quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False) -> str:
-    """Say how much QUOTA would delete at once. It is less if locks and jobs alone exceed the quota."""
+    """Describe how much QUOTA would delete at once. It deletes less if locks and jobs alone exceed the quota."""
     text = to_text(b" ".join(size))
     if not (evict and prefix and size) or text.lower() == "none":
         return ""
@@ -58,7 +61,10 @@ def preview_quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool
 
 
 def delete_prefix(client: Client, prefix: bytes = b"", all: bool = False) -> int:
-    """An empty prefix may come from a script's unset variable, so deleting everything takes an option."""
+    """Run DELPREFIX, and return the number of deleted keys.
+
+    Deleting all keys requires --all, since an empty prefix may come from a script's unset variable.
+    """
     if all == bool(prefix):
         raise UsageError("expected DELPREFIX prefix, or DELPREFIX --all to delete every key")
     revision = 0
@@ -96,7 +102,10 @@ def _ask_before_deletion(client: Client, prefix: bytes) -> BeforeDeletionRespons
 
 
 def _size_of(client: Client, prefix: bytes) -> int | None:
-    """None if the leader is too old or too busy to scan its keys, which must not prevent making room."""
+    """Return the size of the keys with this prefix, or None if the leader is too old or too busy to scan them.
+
+    That is no error, since it must not prevent the user from freeing space.
+    """
     try:
         return client.usage(prefix).size
     except NotApplied as error:

@@ -1,1 +1,1 @@
-"""What `raftkv-node` does as a process, around the node itself."""
+"""The parts of `raftkv-node` that concern its process: arguments, log, health checks and the service manager."""

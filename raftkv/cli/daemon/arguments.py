@@ -24,7 +24,7 @@ AUTO: Final = -1
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _PROBES: Final = ("--health", "--live", "--check")
 FIRST_PROCESS: Final = Path("/proc/1")
-"""In a container, this is the node, or an init such as tini whose command line ends with the node's."""
+"""The first process. In a container it is the node, or an init such as tini whose command line ends with the node's."""
 _EPILOG: Final = """\
 Without these arguments, the node takes RAFTKV_ID, RAFTKV_MEMBERS or RAFTKV_JOIN (addresses separated by spaces or
 commas), RAFTKV_CONFIG, RAFTKV_DATA_DIR and RAFTKV_LOG_LEVEL from the environment.
@@ -34,7 +34,7 @@ settings and their defaults (RAFTKV_MAX_SESSIONS=500 in the environment override
 
 
 def parse_arguments(program: str, argv: Sequence[str] | None, environment: Mapping[str, str]) -> argparse.Namespace:
-    """Raises WrongUsage."""
+    """Parse the command line, and take missing arguments from the environment. Raises WrongUsage."""
     words = sys.argv[1:] if argv is None else argv
     parser = _parser(program)
     arguments = parser.parse_intermixed_args(words)  # options may stand between id and addresses
@@ -81,8 +81,10 @@ def _single_node_advice(arguments: argparse.Namespace, member: int, address: str
 def with_environment(
     arguments: argparse.Namespace, environment: Mapping[str, str], advice: str = ""
 ) -> argparse.Namespace:
-    """Fill in those of `add_node_arguments` that are missing. Raises WrongUsage, which ends with `advice` if no address
-    is given and the id is AUTO, as in a container without settings."""
+    """Fill in the missing arguments of `add_node_arguments` from the environment. Raises WrongUsage.
+
+    The error ends with `advice` if no address is given and the id is AUTO, as in a container without settings.
+    """
     for name, parse in ("id", _id), ("config", path), ("data_dir", path), ("log_level", _level):
         if getattr(arguments, name) is None:
             setattr(arguments, name, from_variable(name, parse, environment))
@@ -128,7 +130,7 @@ def _parser(program: str) -> Parser:
         help="instead of starting a node, validate its settings, its TLS files and its data directory's identity, and "
         "exit with 0 if they are valid; this changes nothing, and works while the node runs",
     )
-    parser.add_argument("--c", dest="config", type=path, help=argparse.SUPPRESS)  # it was short for --config
+    parser.add_argument("--c", dest="config", type=path, help=argparse.SUPPRESS)  # --c once abbreviated --config
     parser.add_argument("--version", action="version", version=version())
     return parser
 

@@ -1,4 +1,4 @@
-"""The part of `raftkv-node --check` that a start does while it opens its directory and its ports.
+"""Implements `raftkv-node --check`: the checks that a starting node makes when it opens its directory and its ports.
 
 It takes no lock, writes nothing, and asks no other member, so it can run beside the node.
 """
@@ -22,12 +22,15 @@ from raftkv.storage.superseded import refuse_superseded
 
 
 def identity_at_start(directory: Path) -> Identity | None:
-    """A start would first complete an interrupted recovery."""
+    """Return the identity that a starting node would have, after it has completed any interrupted recovery."""
     return read_identity(directory / RECOVERY) or read_identity(directory)
 
 
 def check_start(start: Start) -> None:
-    """Raises ConfigError or StorageError."""
+    """Check the directory, the ports and the certificate as a starting node would.
+
+    Raises ConfigError or StorageError.
+    """
     _check_directory(start)
     is_known = start.known is not None and start.known.member_id == start.id
     address = start.known.own_address if start.known and is_known else (start.founders or {}).get(start.id, "")
@@ -51,7 +54,7 @@ def _check_directory(start: Start) -> None:
         if IDENTITY not in (names := directory.names()):
             directory.refuse_foreign_files(names)
         else:
-            with suppress(Damaged):  # a leader repairs that
+            with suppress(Damaged):  # a leader repairs a damaged identity
                 directory.read_identity()
     if start.founders is not None or not directory.is_empty():
         check_owner(path, start.known, start.id)
@@ -61,7 +64,8 @@ def _check_certificate(start: Start, address: str) -> None:
     try:
         check_own_certificate(start.tls, address)
     except ConfigError:
-        # A node that joins learns from the leader that it has moved. Here, only its settings can show that.
+        # A joining node that has moved learns its new address from the leader. This check asks no leader, so it accepts
+        # a certificate for the advertised client address too.
         advertised = parse_endpoints(start.config.client_advertise)
         if start.founders is not None or not advertised:
             raise

@@ -15,8 +15,10 @@ _TIMEOUT_S = 5.0
 
 
 def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str:
-    """Return why the node with these settings fails the checks of the page; empty if it passes them. `address` is its
-    address as a member."""
+    """Request a health check page from the node with these settings, and return why it fails, or an empty text.
+
+    `address` is the node's peer address.
+    """
     if apart := parse_endpoints(config.monitoring_listen or config.client_listen):
         endpoint = apart[0]
     else:
@@ -40,7 +42,8 @@ def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str
             with closing(http.client.HTTPConnection(host, int(port), timeout=_TIMEOUT_S)) as connection:
                 connection.request("GET", page)
                 return _problem_in(connection.getresponse())
-        # Without TLS, since the node may refuse its own certificate from a client, or the files may be half replaced.
+        # Connect without TLS, since the node may refuse its own certificate from a client, or the files may be half
+        # replaced.
         with socket.create_connection((host, int(port)), _TIMEOUT_S, source_address=(host, 0)) as connected:
             return _probe(connected, page)
     except (OSError, http.client.HTTPException) as error:

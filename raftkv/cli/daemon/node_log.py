@@ -39,17 +39,17 @@ def is_journal() -> bool:
 
 
 def _with_priority(level: int, text: str) -> str:
-    """As in sd-daemon(3). The journal makes an entry of each line."""
+    """Prefix each line with its syslog priority, as in sd-daemon(3). The journal makes an entry of each line."""
     return "\n".join(f"<{_PRIORITIES.get(level, 6)}>{line}" for line in text.split("\n"))
 
 
 def print_error(text: str) -> None:
-    """For a mistake that is found before there is a log."""
+    """Print an error that is found before the log is set up."""
     print(_with_priority(logging.ERROR, text) if is_journal() else text, file=sys.stderr)
 
 
 def _write_line(output: Output, line: str) -> None:
-    """Raises OSError if the line is lost, so that the queue can report that later."""
+    """Write one line. Raises OSError if the line is lost, so that the queue can report that later."""
     before = lost_writes(output)
     output.write(f"{line}\n")  # in one piece, since another thread may write to the same file
     output.flush()
@@ -63,7 +63,7 @@ class _Handler(logging.Handler):
         self._put = put
 
     def handle(self, record: logging.LogRecord) -> bool:
-        """Takes no lock: the queues have their own."""
+        """Queue the record. Unlike the base class, this takes no lock: the queues have their own."""
         try:
             self._put(record)
         except Exception as error:  # arguments that do not fit the message
@@ -79,7 +79,8 @@ class TextLog(logging.Formatter):
         self._is_journal = False
 
     def use_journal(self) -> None:
-        """Give each line a priority, and leave the time of a text to the journal."""
+        """Format for systemd's journal: give each line a priority, and leave out the time, which the journal adds to
+        text."""
         self._is_journal = True
         logging.Formatter.__init__(self, f"node {self._node} %(levelname)s %(message)s")
 
@@ -104,13 +105,13 @@ class TextLog(logging.Formatter):
             self._queues.setdefault(output, LogQueue(partial(_write_line, output), self._text_of)).put(line)
 
     def _say(self, line: str, *outputs: Output) -> None:
-        """Write a line after which the process may end."""
+        """Write a line, and wait briefly until it is out, since the process may end right afterwards."""
         self._put(line, *outputs)
         self.flush()
 
     def ready(self, text: str) -> None:
         """Say on standard output that the node serves."""
-        self.flush()  # launchers read the warnings of the start once they have this line
+        self.flush()  # launchers read the startup warnings as soon as they see this line
         self._say(text, sys.stdout)
 
     def note(self, text: str) -> None:

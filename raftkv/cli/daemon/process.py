@@ -9,14 +9,18 @@ from contextlib import suppress
 from typing import Final
 
 CAN_RESTART: Final = sys.platform != "win32"
-"""On Windows, exec starts a new process and ends this one. The node would go on running, unknown to its parent."""
+"""Whether a node can restart itself by exec. On Windows, exec starts a new process and ends this one, so the node would
+go on running unknown to its parent."""
 _M_ARENA_MAX: Final = -8
 
 
 def share_freed_memory() -> None:
-    """Let all threads allocate from one arena of glibc. By default each has its own, which reuses only what was
-    allocated there: values that one thread has loaded from a snapshot and another overwrites would take their memory
-    twice. Python's threads take turns anyway."""
+    """Let all threads allocate from one arena of glibc.
+
+    By default each thread has its own arena, and reuses only memory that was allocated there. Values that one thread
+    has loaded from a snapshot and another overwrites would then take their memory twice. Python's threads take turns
+    anyway.
+    """
     if sys.platform != "win32":
         with suppress(AttributeError, OSError):  # another C library
             ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)

@@ -16,7 +16,7 @@ from typing import Final
 log = logging.getLogger("raftkv")
 
 _SEND_S: Final = 2.0
-"""Sending blocks while the service manager does not read its socket."""
+"""The timeout for sending, which blocks while the service manager does not read its socket."""
 
 
 class ServiceManager:
@@ -25,7 +25,8 @@ class ServiceManager:
         self._address = "\0" + address[1:] if address.startswith("@") else address
         is_watched = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         self._limit = float(environment.get("WATCHDOG_USEC") or 0) / 1e6 if is_watched else 0.0
-        """The service manager restarts a node that has sent no sign of life for this many seconds; 0: it doesn't."""
+        """The watchdog's timeout: the service manager restarts a node that has sent no sign of life for this many
+        seconds. 0 if there is no watchdog."""
 
     def tell(self, state: str) -> None:
         if not self._address:

@@ -38,7 +38,7 @@ _TITLES: Final = (b"raftkv identity ", b"raftkv metadata ", b"RAFTLOG\n", b"RAFT
 
 
 class MemberDirectory:
-    """Call `replace` only within `locked`."""
+    """The files of one member within etcd's data directory. Call `replace` only within `locked`."""
 
     def __init__(self, path: Path, disk: Disk = OS_DISK) -> None:
         self.path = path
@@ -52,7 +52,10 @@ class MemberDirectory:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Keep other starts out, and complete what a crash has interrupted. Turns an OSError into a StorageError."""
+        """Lock the directory against other starts, and complete any change that a crash has interrupted.
+
+        An OSError becomes a StorageError.
+        """
         with disk_errors(str(self.path)), ExitStack() as held:
             with suppress(FileNotFoundError, PermissionError):
                 held.enter_context(locked_directory(self.path))
@@ -81,8 +84,11 @@ class MemberDirectory:
         return [path for path in found if path not in ours and path.name != "db.tmp"]
 
     def mark(self, is_forced: bool) -> None:
-        """Write what launchers take for the sign of a member: without it, they wipe the directory or add the member
-        again. The placeholder also keeps etcd from beginning an empty cluster here."""
+        """Create the files by which etcd's launchers recognize a member, and record whether this start is forced.
+
+        Without these files, launchers wipe the directory or add the member again. The placeholder also keeps etcd from
+        starting an empty cluster here.
+        """
         with disk_errors(str(self.path)), self._stopped(self.files):
             for folder in self.files, self.database.parent, self.wal:
                 if not os.path.lexists(folder):
@@ -97,9 +103,12 @@ class MemberDirectory:
                 self._disk.sync_directory(str(self.member))
 
     def _guard_against_etcdbrctl(self) -> None:
-        """Gardener's `etcdbrctl initialize` deletes a directory in which etcd's files are missing or invalid, but stops
-        if it can't tell. So `wal` becomes a link to itself where the directory has Gardener's name, or that tool's file
-        beside it. Elsewhere it has to stay a folder: RKE2 asks for one."""
+        """Keep Gardener's `etcdbrctl initialize` from deleting the directory.
+
+        That tool deletes a directory in which etcd's files are missing or invalid, but stops if it can't tell. So `wal`
+        becomes a link to itself if the directory has Gardener's name, or that tool's file beside it. Elsewhere `wal`
+        has to stay a folder, since RKE2 requires one.
+        """
         path = self.path.absolute()
         if (path.name == "new.etcd" or os.path.exists(path.parent / "safe_guard")) and not self.wal.is_symlink():
             with suppress(OSError):  # the file system has no links
@@ -108,8 +117,11 @@ class MemberDirectory:
                 self._disk.sync_directory(str(self.member))
 
     def _write_placeholder(self) -> None:
-        """It is a folder, so that `cp member/snap/db` fails: runbooks take that copy for a backup, and then wipe the
-        member. Only k0s demands a file, and makes its backups through the API."""
+        """Create the placeholder for etcd's database, `member/snap/db`.
+
+        It is a folder, so that `cp member/snap/db` fails: runbooks take that copy for a backup, and then wipe the
+        member. Only k0s requires a file, and it makes its backups through the API.
+        """
         path = self.database
         if "k0s" not in self.path.absolute().parts:
             make_directories(self._disk, os.path.abspath(path))
@@ -140,14 +152,20 @@ class MemberDirectory:
         return replaced
 
     def _refuse_unfinished_restore(self) -> None:
-        """Its folder is no file of an installer: the member would begin an empty cluster in place of the backup."""
+        """Raise StorageError if an interrupted restore has left its folder here.
+
+        If that folder were ignored like an installer's files, the member would start an empty cluster in place of the
+        backup.
+        """
         left = self.path / UNFINISHED
         if left.exists() and not any((folder / IDENTITY).exists() for folder in (self.path, self.files)):
             raise StorageError(f"{left}: is left from an interrupted restore; empty {self.path}, and restore again")
 
     def _earlier_files(self) -> list[str]:
-        """The files that release 9add7d6282dd kept in the directory itself, in the order in which to move them. The
-        last one shows by its content that it is a node's: installers' files may have any name."""
+        """Return the files that release 9add7d6282dd kept in the directory itself, in the order in which to move them.
+
+        The last one is recognizable as a node's file by its content, since installers' files may have any name.
+        """
         names = [name for name in _names(self.path) if is_data(name) or is_quarantine(name) or name in _MARKS]
         certain = {name for name in names if _begins_with(self.path / name, *_TITLES)}
         return sorted(names, key=lambda name: (name in certain, name == IDENTITY)) if certain else []

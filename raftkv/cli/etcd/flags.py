@@ -19,14 +19,14 @@ class FlagRow:
     """Flags that are treated alike."""
 
     flags: str
-    """Separated by spaces: `name=VALUE`, or only the name of a switch."""
+    """The flags, separated by spaces: `name=VALUE`, or only the name for a switch."""
     words: str
     setting: str = ""
     """The setting that gets the flag's value."""
     convert: Callable[[str], str] = str
-    """Returns the setting's text; empty: its default. Raises ValueError."""
+    """Converts the flag's value to the setting's text, which is empty for the default. Raises ValueError."""
     allowed: str = "false"
-    """For a refused flag: the value that asks for nothing else than what a node does anyway."""
+    """For a refused flag: the one value that is accepted, because it asks for what a node does anyway."""
     is_security: bool = False
 
 
@@ -271,7 +271,7 @@ other settings (raftkv-node --help) come from RAFTKV_* variables, and from the f
 
 
 def plain_name(name: str) -> str:
-    """etcd 3.6 has dropped the prefix of the experimental flags of 3.4 and 3.5."""
+    """Return a flag's name without `experimental-`. etcd 3.6 has dropped that prefix of 3.4 and 3.5."""
     return name.removeprefix("experimental-")
 
 
@@ -281,7 +281,7 @@ def flag_of(variable: str) -> str:
 
 
 def etcd_variables(variables: Iterable[str]) -> list[str]:
-    """Those of the variables that etcd would read."""
+    """Return those of the variables that etcd would read."""
     return sorted(variable for variable in variables if flag_of(variable) in ROWS)
 
 
@@ -293,7 +293,7 @@ def describe(row: FlagRow) -> str:
 
 
 def help_text() -> str:
-    """Each flag begins a line, as in etcd: launchers look there for `--unsafe-no-fsync`."""
+    """Return the text of --help. Each flag begins a line, as in etcd: launchers search it for `--unsafe-no-fsync`."""
     lines = [_USAGE]
     for title, rows in SECTIONS.items():
         lines.append(f"\n{title}:")

@@ -29,7 +29,7 @@ _LEVELS: Final = {"warning": "warn", "critical": "fatal"}
 
 
 def open_outputs(flags: Flags) -> list[Output]:
-    """Raises WrongUsage."""
+    """Open the log's outputs that the flags name. Raises WrongUsage."""
     streams = {"stdout": sys.stdout, **dict.fromkeys(("stderr", "default", "systemd/journal"), sys.stderr)}
     name = "log-outputs" if flags.is_set("log-outputs") else "log-output"
     rotation = None
@@ -44,7 +44,7 @@ def open_outputs(flags: Flags) -> list[Output]:
 
 class EtcdLog(JsonLog):
     def __init__(self, outputs: Sequence[Output], has_own_keys: bool, node: int) -> None:
-        """`has_own_keys`: lines also have the keys of `raftkv-node`, as release 9add7d6282dd wrote them on request."""
+        """With `has_own_keys`, each line also has the keys of `raftkv-node`'s JSON log, as in release 9add7d6282dd."""
         super().__init__(node)
         self._has_own_keys = has_own_keys
         self._outputs = outputs
@@ -73,7 +73,10 @@ class EtcdLog(JsonLog):
 
 
 def _has_its_place(node: NodeRuntime) -> bool:
-    """A member that was added without --learner refuses clients until it has its vote."""
+    """Return whether the member has its final role: it votes, or was added with --learner and has caught up.
+
+    A member that was added without --learner refuses clients until it has its vote.
+    """
     status = node.status()
     return status.has_vote or (status.has_caught_up and node.member_id in status.configuration.held)
 

@@ -141,7 +141,10 @@ def _state(flags: Flags) -> State:
 
 
 def _token(flags: Flags) -> bytes:
-    """As in etcd, a member that joins gets the token of its cluster, whatever the flag says."""
+    """Return the hash of --initial-cluster-token for a founding member, or empty bytes for a joining one.
+
+    As in etcd, a joining member gets the token of its cluster, whatever the flag says.
+    """
     return hash_token(flags.get("initial-cluster-token", "etcd-cluster")) if _state(flags) is State.NEW else b""
 
 
@@ -161,7 +164,11 @@ def _own_url(flags: Flags, peers: Sequence[Peer]) -> str:
 
 
 def _check_address(known: Identity, flags: Flags, peers: Sequence[Peer], directory: Path) -> None:
-    """The other members use the address in the directory, whatever the flags say."""
+    """Compare the peer address in the data directory with the flags.
+
+    The other members use the stored address, whatever the flags say. So a different peer URL gives a warning, and a
+    stored address that is a client URL raises StorageError.
+    """
     address = known.own_address
     clients = {canonical(url.partition("://")[2].rstrip("/")) for url in flags.items("advertise-client-urls")}
     if len(known.members) > 1 and canonical(address) in clients:
@@ -183,7 +190,10 @@ def _started(flags: Flags, node: NodeRuntime) -> None:
 
 
 def _stop_once_removed(node: NodeRuntime) -> None:
-    """As etcd does, with the exit status 0, so that a service manager does not start it again."""
+    """Wait until the member's removal is committed, and then stop the process.
+
+    As in etcd, the exit status is 0, so that a service manager does not restart it.
+    """
     while not node.status().is_removal_committed:
         time.sleep(0.2)
     log.error("%s; %s", REMOVED, members.HOW_TO_RETURN)

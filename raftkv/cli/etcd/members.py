@@ -71,8 +71,11 @@ def parse_peers(text: str, flag: str = "--initial-cluster") -> list[Peer]:
 
 
 def initial_cluster(name: str, listed: str, advertised: str) -> InitialCluster:
-    """The arguments are the values of --name, --initial-cluster and --initial-advertise-peer-urls; the last two may be
-    empty. Raises WrongUsage."""
+    """Return the members that etcd's flags describe, and which of them is this one. Raises WrongUsage.
+
+    The arguments are the values of --name, --initial-cluster and --initial-advertise-peer-urls; the last two may be
+    empty.
+    """
     own = address_in(advertised or DEFAULT_PEER_URL, "--initial-advertise-peer-urls")
     peers = parse_peers(listed or f"{name}={advertised or DEFAULT_PEER_URL}")
     found = next((peer for peer in peers if peer.name == name), None)
@@ -90,14 +93,18 @@ def initial_cluster(name: str, listed: str, advertised: str) -> InitialCluster:
 
 
 def _differ(one: str, other: str) -> bool:
-    """etcd accepts a host name in one flag, and its IP address in the other."""
+    """Return whether two addresses certainly differ.
+
+    If one has a host name, only the ports are compared: etcd accepts a host name in one flag, and its IP address in the
+    other.
+    """
     if is_numeric(one) and is_numeric(other):
         return canonical(one) != canonical(other)
     return one.rpartition(":")[2] != other.rpartition(":")[2]
 
 
 def arguments_at_first_start(cluster: InitialCluster, state: State, token: bytes, peers: Peers) -> MemberArguments:
-    """For an empty data directory. Raises CannotJoin or WrongUsage."""
+    """Return the id and the peers of a member whose data directory is empty. Raises CannotJoin or WrongUsage."""
     if state is State.EXISTING and not cluster.others:
         raise WrongUsage("--initial-cluster-state is existing, but --initial-cluster names no other member")
     try:

@@ -28,7 +28,10 @@ from raftkv.storage.snapshot_file import SnapshotFile
 
 
 def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) -> list[str]:
-    """Make the member that etcdutl has prepared. `own_address` is that in the flags, if they have one."""
+    """Import the files that `etcdutl snapshot restore` has written.
+
+    `own_address` is the flags' peer address, if any.
+    """
     wal = directory.wal if any(directory.wal.glob("*.wal")) else Path(flags.get("wal-dir") or directory.wal)
     restored = _read_restored(directory, wal)
     if restored is None:
@@ -43,7 +46,7 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
     else:
         # Most runbooks leave etcdutl its default address, which is localhost.
         members = {cluster.own_id: own_address or cluster.own.address}
-        # etcd's snapshots do not say which cluster they are of.
+        # etcd's snapshots have no cluster id, so the new cluster descends from the one whose files it replaces.
         replaces = read_identity(directory.files)
         cluster_id = new_cluster_id(b"", members, replaces.cluster_id if replaces else b"")
         if replaces:
@@ -86,8 +89,12 @@ def _how_to_move_in(directory: MemberDirectory, flags: Flags) -> str:
 
 
 def ignored_force(directory: MemberDirectory, flags: Flags) -> str:
-    """The warning for a --force-new-cluster that the previous start had too; else empty. Such a flag never counts: the
-    member can't tell the next disaster from a network that is late, behind which the others have committed more."""
+    """Return a warning if --force-new-cluster is ignored because the previous start had it too; otherwise an empty
+    text.
+
+    A flag that was left in place is never obeyed. The member can't tell a second loss of the majority from a slow
+    network, behind which the other members have committed more.
+    """
     if not (flags.is_set("force-new-cluster") and directory.forced.exists()):
         return ""
     return (
@@ -101,14 +108,16 @@ def _how_to_confirm(directory: MemberDirectory) -> str:
 
 
 def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str, peers: Peers) -> list[str]:
-    """Make this member a cluster of its own, with all that its log has."""
+    """Turn this member into a cluster of its own, with all entries of its log."""
     if not directory.has_own_data or directory.forced.exists():
         return []
     flag, survivor = flags.spelling("force-new-cluster"), read_survivor(str(directory.files))
     try:
         check_force(survivor.identity, survivor.configuration, peers)
     except Stop as reason:
-        directory.mark(is_forced=True)  # a service manager would try again until the others once fail to respond
+        # Ignore the flag from now on. A service manager would otherwise retry until the other members happen not to
+        # respond.
+        directory.mark(is_forced=True)
         advice = f"remove {flag}, which further starts ignore; to force a new cluster all the same"
         refusal = Superseded if isinstance(reason, Superseded) else Failed
         raise refusal(f"{reason}; {advice}, {_how_to_confirm(directory)}") from None

@@ -21,17 +21,17 @@ class Rotation(NamedTuple):
     """The keys of `--log-rotation-config-json`."""
 
     maxsize: int = 0
-    """In MiB; 0: 100."""
+    """The size in MiB at which the file is rotated; 0 means 100."""
     maxage: int = 0
-    """In days; 0: no limit."""
+    """How many days a rotated file is kept; 0 means no limit."""
     maxbackups: int = 0
-    """0: no limit."""
+    """How many rotated files are kept; 0 means no limit."""
     localtime: bool = False
     compress: bool = False
 
 
 def parse_rotation(text: str, flag: str) -> Rotation:
-    """Raises WrongUsage."""
+    """Parse the value of --log-rotation-config-json. Raises WrongUsage."""
     with suppress(ValueError, AttributeError, RecursionError):
         given = {key.lower(): value for key, value in json.loads(text or "{}").items()}
         rotation = Rotation(**{key: given[key] for key in Rotation._fields if key in given})
@@ -46,7 +46,7 @@ class RotatingFile:
     """A log file. A line that can't be written is lost, for example on a full disk; the node goes on."""
 
     def __init__(self, path: Path, rotation: Rotation | None) -> None:
-        """Without `rotation`, the file only grows. Raises OSError."""
+        """Open the file for appending. Without `rotation`, it only grows. Raises OSError."""
         self._path = path
         self._rotation = rotation
         self._writing, self._pruning = threading.RLock(), threading.Lock()
@@ -65,7 +65,7 @@ class RotatingFile:
                 self._file.write(data)
 
     def flush(self) -> None:
-        """Nothing is buffered."""
+        """Do nothing, since the file is not buffered."""
 
     def close(self) -> None:
         self._file.close()
@@ -84,7 +84,7 @@ class RotatingFile:
         return f"{self._path.stem}-{when:%Y-%m-%dT%H-%M-%S}.{when.microsecond // 1000:03}{self._path.suffix}"
 
     def _prune_later(self) -> None:
-        """Compressing takes seconds, in which the lines of the log would wait."""
+        """Delete and compress old files on another thread. Compressing takes seconds, which would delay the log."""
         if self._rotation is not None:
             threading.Thread(target=self._prune, args=(self._rotation,), name="log-rotation", daemon=True).start()
 

@@ -22,14 +22,18 @@ _PEER_FILES: Final = ("peer-cert-file", "peer-key-file", "peer-client-cert-file"
 
 
 def for_clients(flags: Flags, urls: Sequence[str]) -> dict[str, str]:
-    """`urls` are those for clients and for metrics. Raises WrongUsage or StorageError."""
+    """Return the TLS settings for clients.
+
+    `urls` are the client and metrics URLs. Raises WrongUsage or StorageError.
+    """
     if not any(url.startswith(SECURE) for url in urls):
         _refuse_any(flags, ("cert-file", "key-file", "trusted-ca-file", *_CLIENT_CHECKS), "listen-client-urls")
         return {}
     for name in filter(flags.is_set, _CLIENT_CHECKS):
         _require(flags, "trusted-ca-file", flags.spelling(name))
     settings = {}
-    if flags.is_set("trusted-ca-file"):  # without --client-cert-auth, etcd demands certificates too, but none logs in
+    # Without --client-cert-auth, etcd still requires certificates, but clients cannot log in with them.
+    if flags.is_set("trusted-ca-file"):
         settings = {"CLIENT_CERTS": "required", "CERT_LOGIN": flags.get("client-cert-auth", "false")}
         settings["MONITORING_CERTS"] = "on"
     if flags.is_set("auto-tls") and not flags.is_set("cert-file"):
@@ -39,8 +43,10 @@ def for_clients(flags: Flags, urls: Sequence[str]) -> dict[str, str]:
 
 
 def for_members(flags: Flags, urls: Sequence[str], scheme: str) -> dict[str, str]:
-    """`urls` are those at which this member listens for others, and `scheme` is that of its advertised one. Raises
-    WrongUsage or StorageError."""
+    """Return the TLS settings for connections between members. Raises WrongUsage or StorageError.
+
+    `urls` are the peer URLs at which this member listens, and `scheme` is the scheme of its advertised peer URL.
+    """
     if scheme == "http" and flags.is_set("peer-key-file"):
         flags.warnings.append(
             f"its peer URL has http, so anyone at {flags.spelling('listen-peer-urls')} can act as a member, whatever "
@@ -70,7 +76,7 @@ def for_members(flags: Flags, urls: Sequence[str], scheme: str) -> dict[str, str
 
 
 def for_tokens(flags: Flags) -> dict[str, str]:
-    """Raises WrongUsage."""
+    """Return the settings that --auth-token calls for. Raises WrongUsage."""
     kind, *options = flags.get("auth-token", "simple").split(",")
     with suppress(ValueError):
         if kind == "simple":
@@ -85,12 +91,15 @@ def for_tokens(flags: Flags) -> dict[str, str]:
 
 
 def _self_signed(flags: Flags, side: str, urls: Sequence[str]) -> tuple[str, str]:
-    """Return the paths of a certificate and its key, which are made unless they are valid. They are where etcd has
-    them, since scripts pass them to etcdctl."""
+    """Return the paths of a self-signed certificate and its key, and create them unless valid ones exist.
+
+    The paths are the same as etcd's, since scripts pass them to etcdctl.
+    """
     folder = flags.directory / "fixtures" / side
     cert, key = folder / "cert.pem", folder / "key.pem"
     with suppress(TlsError):
-        with suppress(NotYetValid):  # a new one might have expired once the clock is set
+        # Keep a certificate that is not valid yet: if the clock is behind, a new one might have expired once it is set.
+        with suppress(NotYetValid):
             own_certificate(Pair(PemFile("", cert), PemFile("", key)))
         return str(cert), str(key)
     from raftkv.node.certificates import new_certificate  # here, because the import takes 30 ms
@@ -112,7 +121,7 @@ def _self_signed(flags: Flags, side: str, urls: Sequence[str]) -> tuple[str, str
 
 
 def _refuse_any(flags: Flags, names: Sequence[str], urls: str) -> None:
-    """etcd would only warn, and serve without TLS."""
+    """Raise WrongUsage if any of these TLS flags is set. etcd would only warn, and serve without TLS."""
     for name in filter(flags.is_set, names):
         raise WrongUsage(
             f"{flags.spelling(name)} would have no effect, since {flags.spelling(urls)} has no https URL: "

@@ -38,11 +38,11 @@ _LIMITS: Final = (
     *("MAX_STATE_BYTES", "MAX_REQUEST_BYTES", "MAX_TXN_OPS", "HISTORY_RETENTION", "COMPACTION_REVISIONS"),
     *("WATCH_PROGRESS_INTERVAL", "STATE_CHECK_INTERVAL", "TOKEN_TTL", "SLOW_REQUEST"),
 )
-"""Users give these a huge value to mean "no limit" or "never"."""
+"""Settings whose excessive values are lowered, not refused: users give a huge value to mean "no limit" or "never"."""
 
 
 def refuse_unsupported(flags: Flags, has_data: bool) -> None:
-    """Raises WrongUsage."""
+    """Raise WrongUsage if a flag asks for something that a node cannot do."""
     for name, value in flags.values.items():
         if (row := ROWS[name]) in REFUSED and value != row.allowed:
             if has_data and name.startswith("discovery"):
@@ -64,15 +64,19 @@ def choose_free_ports(flags: Flags) -> None:
     with ExitStack() as reserved:
         for names in _URLS_OF_A_PORT:
             given = [name for name in names if _PORT_0.search(flags.get(name))]
-            if given and given != ["listen-peer-urls"]:  # nobody is told that one, and a node binds it without a race
+            # The listen URL alone keeps port 0: it is not advertised, and the node binds it without a race.
+            if given and given != ["listen-peer-urls"]:
                 probe = reserved.enter_context(bind_everywhere(0))
                 for name in given:
                     flags.values[name] = _PORT_0.sub(rf"\1:{probe.getsockname()[1]}", flags.get(name))
 
 
 def node_config(flags: Flags, peers: Sequence[Peer], environment: Mapping[str, str]) -> NodeConfig:
-    """The flags take precedence over RAFTKV_* variables. ./config.ini is not read: a launcher of etcd does not expect
-    that its directory matters. Raises WrongUsage or ConfigError."""
+    """Return the node's settings for these flags. Raises WrongUsage or ConfigError.
+
+    The flags take precedence over RAFTKV_* variables. ./config.ini is not read, since a launcher of etcd does not
+    expect the working directory to matter.
+    """
     settings = {"NAME": DEFAULT_NAME, "MAX_LEARNERS": "1", "STRICT_RECONFIG_CHECK": "on"}
     for name, value in flags.values.items():
         if (row := ROWS[name]).setting:
@@ -92,7 +96,10 @@ def node_config(flags: Flags, peers: Sequence[Peer], environment: Mapping[str, s
 
 
 def reported_version(environment: Mapping[str, str]) -> str:
-    """The setting ETCD_VERSION, for launchers that ask for it without flags. Other settings may need those."""
+    """Return the setting ETCD_VERSION, for --version.
+
+    Errors in other settings are ignored: launchers pass no other flags here, and those settings may need them.
+    """
     with suppress(ConfigError):
         return load_config(_settings_file(environment), environment).etcd_version
     return environment.get(f"{PREFIX}ETCD_VERSION") or NodeConfig().etcd_version
@@ -112,7 +119,7 @@ def in_etcds_terms(flags: Flags, said: Exception | str) -> str:
     if isinstance(said, NotAMember):
         message = f"{said.problem}; {REMOVED}; {HOW_TO_RETURN}"
     elif isinstance(said, ConfigError):
-        message = said.problem  # its variables are those that `node_config` has made
+        message = said.problem  # leave out the variables, which `node_config` has made up
     spellings = {row.setting: flags.spelling(name) for name, row in ROWS.items() if row.setting}
     spellings |= {ROWS[name].setting: flags.spelling(name) for name in flags.values if ROWS[name].setting}
     spellings |= dict.fromkeys(
@@ -127,7 +134,10 @@ def _invalid(flags: Flags, name: str) -> WrongUsage:
 
 
 def _with_both_families(url: str) -> str:
-    """For Go, both 0.0.0.0 and [::] mean all addresses: those of IPv4, and those of IPv6 if the machine has it."""
+    """Return the URL with a wildcard host replaced by one that covers both IPv4 and IPv6.
+
+    In Go, both 0.0.0.0 and [::] mean all addresses: those of IPv4, and those of IPv6 if the machine has it.
+    """
     endpoint = split_url(url)
     return str(endpoint.at("")) if not endpoint.is_unix and is_wildcard(endpoint.address) else url
 
@@ -156,8 +166,11 @@ def _for_members(flags: Flags, peers: Sequence[Peer]) -> dict[str, str]:
 
 
 def _schemes(flags: Flags, listening: Sequence[str], peers: Sequence[Peer]) -> dict[str, str]:
-    """The member's scheme is that of the URL which others are told. A further http URL to listen at, often a loopback
-    one, must not open the https one to members without TLS."""
+    """Return PEER_SCHEME, and in PEER_URLS the members that use the other scheme.
+
+    The member's scheme is that of its advertised URL. An additional http listen URL, often on loopback, must not open
+    the https one to members without TLS.
+    """
     offered = {_scheme(url) for url in listening}
     advertised = flags.get("initial-advertise-peer-urls")
     own = [peer.url for peer in peers if peer.name == flags.get("name", DEFAULT_NAME)]
@@ -166,7 +179,8 @@ def _schemes(flags: Flags, listening: Sequence[str], peers: Sequence[Peer]) -> d
     scheme = _scheme(url) or ("https" if "https" in offered else "http")
     if scheme == "https" and "http" in offered:
         flags.warnings.append(f"members need TLS at the http URL in {flags.spelling('listen-peer-urls')} too")
-    # After a change to https, most operators leave --initial-cluster as it was. Then it must not allow plain members.
+    # After a change to https, most operators leave --initial-cluster as it was. Such an outdated list must not allow
+    # members without TLS.
     is_current = all(_scheme(url) == scheme for url in own)
     others = [peer.url for peer in peers if is_current and _scheme(peer.url) != scheme]
     return {"PEER_SCHEME": scheme, "PEER_URLS": ",".join(others)}

@@ -26,7 +26,7 @@ _SECTIONS: Final = {
     "socket-options": "socket-",
     "discovery-config": "",
 }
-"""A section of the file -> what its keys lack to be names of flags."""
+"""A section of the file -> the prefix that turns its keys into the names of flags."""
 _RENAMED: Final = {
     "allowed-hostname": "client-cert-allowed-hostname",
     "crl-file": "client-crl-file",
@@ -34,13 +34,13 @@ _RENAMED: Final = {
     "peer-allowed-hostname": "peer-cert-allowed-hostname",
 }
 _OF_KUBERNETES: Final = re.compile(r"ETCD_(\w+_)?(SERVICE_HOST|SERVICE_PORT|PORT)(_\w+)?")
-"""Kubernetes sets these in each container, for services whose names begin with etcd."""
+"""Variables that Kubernetes sets in each container, for services whose names begin with etcd."""
 
 
 @dataclass(slots=True)
 class Flags:
     values: dict[str, str] = field(default_factory=dict)
-    """Name -> value, which is not empty. That of a switch is "true" or "false"."""
+    """A flag's name -> its value, which is never empty. A switch's value is "true" or "false"."""
     spellings: dict[str, str] = field(default_factory=dict)
     """Name -> the flag, variable or key that the user has written."""
     warnings: list[str] = field(default_factory=list)
@@ -68,7 +68,7 @@ class Flags:
                 raise WrongUsage(f"{spelling} must be true or false, not {value!r}")
             value = _TRUTH[value.lower()]
         elif name in NUMBERS:
-            with suppress(ValueError):  # it has a unit, or is reported later
+            with suppress(ValueError):  # the value has a unit, or its error is reported later
                 value = str(parse_whole(value))
         self.values.pop(name, None)
         if value:
@@ -76,8 +76,11 @@ class Flags:
 
 
 def read_flags(words: Sequence[str], environment: Mapping[str, str]) -> Flags:
-    """A flag takes precedence over its variable. If the user asks for "help" or the "version", that is the only flag.
-    Raises WrongUsage."""
+    """Read the flags from the command line, the environment and --config-file. Raises WrongUsage.
+
+    A flag takes precedence over its variable. If the user asks for "help" or the "version", that is the only flag in
+    the result.
+    """
     given = list(_split(words))
     if asked := [name for name, _, _ in given if name in _ASKING]:
         return Flags({"version" if asked[0] == "version" else "help": "true"})
@@ -131,7 +134,8 @@ def _replace_by_file(others: Flags, path: str) -> Flags:
 def _read_file(path: str) -> Flags:
     import yaml  # here, because the import takes 20 ms
 
-    # Both leave all values as text. etcd's parser is a port of the one in C, which also takes tabs between words.
+    # Both loaders leave all values as text. The C loader is preferred: like etcd's parser, which is a port of it, it
+    # accepts tabs between words.
     loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
     try:
         with open(path, "rb") as file:
@@ -151,7 +155,7 @@ def _read_file(path: str) -> Flags:
         if value in ("", "~", "null", "Null", "NULL"):
             continue
         if name not in ROWS:
-            if "-transport-" in key:  # it may be a misspelled demand for TLS
+            if "-transport-" in key:  # it may be a misspelled option that requires TLS
                 raise WrongUsage(f"{path}: unknown key {key}")
             unknown.append(key)
         elif not isinstance(value, str):

@@ -128,7 +128,8 @@ def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:
         elif not action.words[1] and is_address(word):
             options.append(word)
         elif follows_option and has_required_words and is_address(word):
-            # It is an address for `split_literally`. As a key, it would send the command to the default cluster.
+            # `split_literally` takes this word for an address. Taking it for a key would send the command to the
+            # default cluster.
             raise UsageError("put the address and the client's options before the command")
         else:
             words.append(word)
@@ -168,7 +169,7 @@ def _takes_value(word: str, name: str) -> bool:
 
 
 def _is_clients(word: str) -> bool:
-    if word.partition("=")[0] == "--l":  # it abbreviates a command's --limit or --lease, and never --log-level
+    if word.partition("=")[0] == "--l":  # --l abbreviates a command's --limit or --lease, never --log-level
         return False
     return _abbreviates(word.partition("=")[0], (*_SWITCHES, *_OPTIONS_WITH_VALUES))
 

@@ -20,7 +20,7 @@ Details = Sequence[str | Table]
 """Paragraphs and tables."""
 
 EXAMPLE: Final = "Example: "
-"""Begins a paragraph that is one command. It is not wrapped, so that it can be copied."""
+"""The prefix of a paragraph that is one command. Such a paragraph is not wrapped, so that it can be copied."""
 _WIDTH: Final = 80
 _TERM_WIDTH: Final = 21
 

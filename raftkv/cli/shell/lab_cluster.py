@@ -65,7 +65,10 @@ def find_lab(client: Client) -> LabCluster | None:
 
 
 class LabCluster:
-    """The methods make their calls through the given client, so closing that client interrupts them."""
+    """A cluster of lab nodes.
+
+    The methods make their calls through the given client, so closing that client interrupts them.
+    """
 
     def __init__(self, members: Iterable[wire.Member]) -> None:
         self._addresses = {member.id: member.address for member in members}

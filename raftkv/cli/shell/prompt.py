@@ -38,11 +38,11 @@ class CompletionWords(Completer):
 
     def __init__(self) -> None:
         self._keys: dict[str, None] = {}
-        """The most recently seen key is the last."""
+        """The remembered keys, the most recently seen one last."""
         self._members: dict[int, str] = {}
         """Id -> address of each member, from the last response that listed them, and from each change since."""
         self._addresses: dict[int, str] = {}
-        """The same, including all former members, since they may be added again."""
+        """Like `_members`, but including all former members, since they may be added again."""
 
     def learn(self, request: ParsedCommand, value: Value) -> None:
         """Remember the keys and members in a command and in its response (None if the command failed)."""
@@ -153,7 +153,10 @@ def _takes_more(word: str) -> bool:
 
 
 def _history() -> History:
-    """The history's file is only for its owner to read, since it contains values. It may be impossible to create."""
+    """Return the prompt's history, which is kept in a file, or in memory if the file can't be created.
+
+    Only its owner may read the file, since it contains values.
+    """
     state = os.environ.get("XDG_STATE_HOME", "")
     try:
         base = Path(state) if os.path.isabs(state) else Path.home() / ".local" / "state"

@@ -39,7 +39,7 @@ _NOT_WAITING: Final = ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")
 _WITH_PROGRESS: Final = ("BACKUP", "DELPREFIX", "DISCARD", "IMPORT", "RETRY")
 """Commands that show their own progress before they respond."""
 _WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s.*--stdout)", re.IGNORECASE)
-"""The output of such a line is saved as data, even if the line is not valid."""
+"""Matches a line whose output the user saves as data, so that its errors go to stderr even if it is not valid."""
 _INTERRUPTED_S: Final = 1.0
 """How long to wait until an interrupted call fails with its own error, which says whether the write may have been
 applied. Nearly always it fails at once, because its client is being closed."""
@@ -58,7 +58,7 @@ class Shell:
         self._noted: set[str] = set()
         self._has_responded = False
         self._lab: LabCluster | None = None
-        """Set once the addresses have turned out to be those of lab nodes."""
+        """The lab cluster, once the addresses have turned out to be those of lab nodes."""
 
     def run(
         self,
@@ -144,13 +144,19 @@ class Shell:
         return self.call(self._lab.run, request, signals=signals)
 
     def _reserve_output(self) -> None:
-        """Any response before or after a backup would damage it."""
+        """Reserve standard output for BACKUP --stdout, and send responses to stderr.
+
+        Any response would damage the backup.
+        """
         self._out, self._printer = sys.stderr, type(self._printer)(sys.stderr)
         if self._has_responded or self.status:
             raise UsageError("BACKUP --stdout must be the first command, since the output may hold nothing else")
 
     def _ask(self, request: ParsedCommand, confirm: Callable[[str], bool]) -> None:
-        """Raises NotApplied if the user declines."""
+        """Show the command's preview, if it has one, and ask for confirmation.
+
+        Raises NotApplied if the user declines.
+        """
         if (preview := request.command.preview) is None:
             return
         with closing(_WaitNotice(self._client, False, "", partial(self._note, ""))) as waiting:
@@ -282,7 +288,8 @@ class _WaitNotice:
         hint = f"nothing responds at {', '.join(member.address for member in members)} yet; the client goes on trying"
         if settings_of(client).addresses == [client_arguments.DEFAULT_ADDRESS]:
             self._note(f"{hint}; unless one is starting there, `{program_name()} serve` starts a node")
-        elif not self._line.is_visible and cluster_of(client).timeout > 2 * _SLOW_S:  # else the error comes soon enough
+        # With a short timeout, the error comes soon enough without a hint.
+        elif not self._line.is_visible and cluster_of(client).timeout > 2 * _SLOW_S:
             self._note(hint)
 
     def close(self) -> None:

@@ -29,7 +29,8 @@ from raftkv.view.observer import INTERVAL_S, TIMEOUT_S, Observer
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 _QUIT: Final = re.compile(rb"[qQ\x04]|^\x1b*\Z")
-"""q, Ctrl-D or Escape alone. Also matches an empty input, which means that the terminal has gone."""
+"""Matches the keys that quit: q, Ctrl-D, or Escape alone. It also matches an empty input, which means that the terminal
+has gone."""
 _OTHER_KEYS: Final = re.compile(rb"\x1b[\[O][0-?]*[ -~]")
 """Keys such as arrows, which begin with Escape too."""
 _RATE_S: Final = 2.0
@@ -45,7 +46,7 @@ class ObservedCluster:
     """Observes a cluster until `close` is called."""
 
     def __init__(self, client: Client, once: bool = False) -> None:
-        """`once`: only one picture is wanted. Raises NotApplied if no member has ever responded to the client."""
+        """With `once`, only one picture is shown. Raises NotApplied if no member has ever responded to the client."""
         rows = client.status()
         self.once = once
         cluster = cluster_of(client)
@@ -58,13 +59,14 @@ class ObservedCluster:
             for m in (known.status.members if known.status else ())
             if m.id == known.id
         }
-        """Address in that list -> the addresses at which to ask the member in turn until it responds. The first is
-        where the client has reached it, for example a forwarded port."""
+        """A member's listed address -> the addresses to try in turn until the member responds. The first is where the
+        client has reached it, for example a forwarded port."""
         self._leader = next((row.id for row in rows if row.role == "leader"), 0)
         self._entry = next((known.address for known in cluster.search.members if not known.error), "")
         """An address at which a member responds."""
         self._hidden = {row.id for row in rows if row.relayed_by or row.seen_by}
-        """The members that run, but were not reached directly. While one of them leads, it is asked by a relay."""
+        """The members that run, but were not reached directly. While one of them leads, it is asked through another
+        member."""
         self._newest = 0, 0
         """The term and the commit index in the response from which `_addresses` was last updated."""
         if not self._addresses:

@@ -147,7 +147,7 @@ def _table(rows: Sequence[_MemberRow], screen: Screen) -> Iterator[str]:
 
 
 def _event_line(event: ObservedEvent, offset: float) -> str:
-    """`offset`: what to add to the event's time to get seconds since 1970."""
+    """Format an event as one line. Adding `offset` to the event's time gives seconds since 1970."""
     when = time.strftime("%H:%M:%S", time.localtime(event["time"] + offset))
     does = EVENT_KINDS.get(event["kind"], event["kind"]).replace("`peer`", f"member {event['peer']}")
     details = ", ".join(
