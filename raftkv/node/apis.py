@@ -47,14 +47,14 @@ class Apis:
         of_node: Callable[[], list[Metric]],
         reachability: Callable[[], wire.Reachability],
     ) -> None:
-        """For `of_node` see `Metrics`."""
+        """`of_node` returns the metrics that only the node knows, as for `Metrics`."""
         self._config = config
         self._server = server
         self._listener = listener
         self.guard = guard = Guard(server)
         self._has_users = False
         self._announced: dict[int, str] = {}
-        """The client addresses of the members that have some of their own, as clients were last told."""
+        """Member -> the client address that was last announced, for the members with separate addresses for clients."""
         self.peers = PeerApi(peer_calls, listener, server.directory)
         self.native = NativeApi(server, guard, listener, reachability)
         FoundingCalls(server, guard, listener)
@@ -74,7 +74,7 @@ class Apis:
 
     @property
     def http(self) -> HttpApi:
-        """Built at the first request, so that a member joins its cluster before it imports HTTP."""
+        """The HTTP API. It is built at the first request, so that a member joins its cluster before it imports HTTP."""
         with self._http_lock:
             self._http = self._http or self._build_http()
             return self._http
@@ -91,9 +91,12 @@ class Apis:
         return HttpApi(server, methods, self.metrics, web_page, config.cors, config.json_gateway, hosts)
 
     def import_deferred(self) -> None:
-        """Import what the start has left out. Call this soon after it: else an event loop would wait for the imports,
-        and during an upgrade it would find the files of the next release."""
-        with suppress(OSError, ImportError):  # as without a free descriptor; the first request tries again
+        """Import the modules that the start has put off.
+
+        Call this soon after the start. Otherwise an event loop would have to wait for the imports, and during an
+        upgrade it would find the files of the next release.
+        """
+        with suppress(OSError, ImportError):  # for example, no descriptor is free; the first request tries again
             import_module("raftkv.api.http.observation")
             import_module("raftkv.api.http.service")
             if self._listener.tls is not None:
@@ -121,11 +124,11 @@ class Apis:
         self._announced = known
 
     def _tick_admission(self) -> None:
-        """Update what the member admits, and keep it able to say so while its disk is stalled.
+        """Update which calls the member admits, and keep it able to report its status while its disk is stalled.
 
         On a fast disk, the thread that reads the clients' connections also syncs, so it may be the one that is blocked.
-        Its substitute serves the status and the probes. Other calls wait as if they were unread, until the disk
-        responds or the member is hung: if they were served, they would only time out.
+        A substitute thread then serves the status and the probes. Other calls wait as if they were unread, until the
+        disk responds or the member is hung: if they were served, they would only time out.
         """
         status = self._server.host.status()
         loop = self._listener.client_loop

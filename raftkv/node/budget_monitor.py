@@ -22,20 +22,21 @@ from raftkv.state.machine import StateMachine
 from raftkv.storage.interface import DiskUsage, LogStorage
 
 _MEMORY_INTERVAL_S: Final = 5.0
-"""A container's limit can change while it runs."""
+"""How often the memory limit is read again. A container's limit can change while it runs."""
 _STEADY_S: Final = 1.0
-"""The disk's budget is the largest of this many seconds, since a file system may free a deleted file's space late."""
+"""The disk's budget is the maximum over this many seconds, since a file system may free a deleted file's space late."""
 _RECENT_S: Final = 600.0
-"""For `Budget.recent_disk`."""
+"""`Budget.recent_disk` is the maximum over this many seconds."""
 _AMPLE_BYTES: Final = 16 * GIB
-"""With so much free space, and four times the state's size, the node's own files are not added up."""
+"""If the free space exceeds this and four times the state's size, the sizes of the node's own files are not added
+up."""
 _LEASE_BYTES: Final = 700
 _QUEUE_BYTES: Final = 170
 _EVICTABLE_KEY_BYTES: Final = 40
 
 
 class BudgetMonitor:
-    """One thread calls `measure`. Any thread may read the attributes."""
+    """Keeps this member's `budget` up to date. One thread calls `measure`. Any thread may read the attributes."""
 
     def __init__(
         self, storage: LogStorage, machine: StateMachine, room: Room, memory: Callable[[], int] = memory_limit
@@ -57,7 +58,7 @@ class BudgetMonitor:
         """Whether the obsolete files have to be deleted without pauses, because the log needs their space."""
 
     def measure(self, now: float) -> None:
-        """Called several times a second."""
+        """Measure the memory and the disk, and update `budget` and the `Room`. Called several times a second."""
         room = self._room
         if now >= self._memory_read_at + _MEMORY_INTERVAL_S:
             self._memory_read_at = now
@@ -80,7 +81,8 @@ class BudgetMonitor:
         )
 
     def _disk_usage(self) -> DiskUsage | None:
-        """The last successful measurement; None if there is none. Some file systems always report 0 free bytes."""
+        """Measure the disk, and return the last successful measurement. None if there is none: some file systems always
+        report 0 free bytes."""
         with suppress(OSError):
             free, _ = self._storage.space()
             if free > max(_AMPLE_BYTES, 4 * self._room.state_size):

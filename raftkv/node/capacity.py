@@ -22,7 +22,7 @@ from raftkv.server.server import Server
 log = logging.getLogger("raftkv")
 
 _RECENT_S: Final = 60.0
-"""A limit counts as reached for so long after a refusal, and is logged at most once in this time."""
+"""A limit counts as reached for this long after a refusal, and is logged at most once in this time."""
 
 
 class Capacity:

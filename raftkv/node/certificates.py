@@ -45,7 +45,7 @@ class CertifiedKey(NamedTuple):
 
 
 def load_key(pem: bytes) -> PrivateKey:
-    """Raises ValueError."""
+    """Load a private key for ECDSA or RSA, which must have no password. Raises ValueError."""
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         if isinstance(key := serialization.load_pem_private_key(pem, None), PrivateKey):
             return key
@@ -53,7 +53,7 @@ def load_key(pem: bytes) -> PrivateKey:
 
 
 def common_name(certificate_pem: bytes) -> str:
-    """Empty if it has none, or is damaged."""
+    """Return a certificate's common name; empty if it has none, or is damaged."""
     with suppress(ValueError, IndexError, x509.InvalidVersion):
         subject = x509.load_pem_x509_certificate(certificate_pem).subject
         return str(subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
@@ -76,7 +76,7 @@ def as_pem(*parts: x509.Certificate | x509.CertificateRevocationList) -> bytes:
 
 
 def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
-    """Raises ValueError."""
+    """Load a CA's certificate and key. Raises ValueError unless they match, and the CA can sign."""
     try:
         certificate = x509.load_pem_x509_certificate(certificate_pem)
         key = serialization.load_pem_private_key(key_pem, None)
@@ -95,7 +95,7 @@ def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
 
 
 def new_ca(name: str, days: float, issuer: CertifiedKey | None = None, key: PrivateKey | None = None) -> CertifiedKey:
-    """With `issuer`, it is an intermediate CA. Without `key`, it gets a new one."""
+    """Create a CA. With `issuer`, it is an intermediate CA. Without `key`, a new key is generated."""
     signs = x509.KeyUsage(False, False, False, False, False, True, True, False, False)  # certificates and CRLs
     return _sign(name, days, issuer, key, critical=[x509.BasicConstraints(ca=True, path_length=None), signs])
 
@@ -103,8 +103,11 @@ def new_ca(name: str, days: float, issuer: CertifiedKey | None = None, key: Priv
 def new_certificate(
     name: str, hosts: Sequence[str], days: float, issuer: CertifiedKey | None, key: PrivateKey | None = None
 ) -> CertifiedKey:
-    """With hosts, it is for a server, which is a client too; without, for a client. Without `issuer` it is self-signed.
-    Without `key`, it gets a new one. Raises ValueError."""
+    """Create a certificate. Raises ValueError.
+
+    With `hosts`, it is valid for a server and for a client; without, only for a client. Without `issuer`, it is
+    self-signed. Without `key`, a new key is generated.
+    """
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
     others: list[x509.ExtensionType] = [x509.ExtendedKeyUsage(usages)]
     if hosts:
@@ -113,8 +116,10 @@ def new_certificate(
 
 
 def new_revocation_list(ca: CertifiedKey, revoked: Mapping[int, datetime]) -> x509.CertificateRevocationList:
-    """`revoked`: serial number -> since when. The list lasts as long as its CA, since OpenSSL refuses all certificates
-    once it has expired."""
+    """Create a CA's revocation list. `revoked` maps each serial number to the time of its revocation.
+
+    The list lasts as long as its CA, since OpenSSL refuses all certificates once the list has expired.
+    """
     begin, end = datetime.now(timezone.utc) - timedelta(days=1), ca.certificate.not_valid_after_utc
     entries = [x509.RevokedCertificateBuilder(serial, since).build() for serial, since in revoked.items()]
     builder = x509.CertificateRevocationListBuilder(ca.certificate.subject, begin, end, [], entries)

@@ -54,10 +54,12 @@ class ChecksThread:
         self._sender = HashSender(config.peer_timeout, self._replied)
         self._hashes: deque[_Steps] = deque()
         self._file_checks: deque[_Steps] = deque()
-        """The holder of the replica's lock appends jobs to these two, and the thread removes them."""
+        """The queues of hashes and of file checks. The holder of the replica's lock appends jobs, and this thread
+        removes them."""
         self._files_due_at = clock.now() + self._file_interval
         self.scheduling_delays = Durations(FINE_LIMITS_S)
-        """How late this thread wakes up. It waits for neither a disk nor a lock, so only for its turn to run."""
+        """How late this thread wakes up. It waits for neither a disk nor a lock, so this measures only the scheduling
+        delay."""
         self._wants_alarm = False
         self._is_closed = False
         self._wake = threading.Event()
@@ -123,8 +125,8 @@ class ChecksThread:
                         self._wants_alarm = False
                         self._server.raise_corrupt_alarm()
                 elif jobs:
-                    # A hash waits for no disk. If the wait for a busy processor counted as work, the state would stay
-                    # frozen many times as long, while the log grows.
+                    # Measure a hash in CPU time, since it waits for no disk. If the wait for a busy CPU counted as
+                    # work, the state would stay frozen many times as long, while the log grows.
                     timer = time.thread_time if jobs is self._hashes else time.monotonic
                     began = timer()
                     if next(jobs[0], _FINISHED) is _FINISHED:

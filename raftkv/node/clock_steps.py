@@ -12,7 +12,7 @@ log = logging.getLogger("raftkv")
 
 
 def log_steps(before: Clock, after: Clock, has_deadlines: bool = True) -> None:
-    """Takes the clock before and after a clock entry, which has deleted no key yet."""
+    """Log the steps between the clock before and after a clock entry. Call this before the entry deletes keys."""
     counted_ms = after.counted_since(before)
     if counted_ms > STEP_MS and not has_deadlines:  # then an idle leader writes no entries, so the gap may be no outage
         log.info("the deadlines' clock steps ahead by %s, while no key has a deadline", _show(counted_ms))

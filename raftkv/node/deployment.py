@@ -24,7 +24,8 @@ def describe_deployment(config: NodeConfig, joins: bool, address: str, backup_ti
 
 
 def container_warnings(config: NodeConfig) -> list[str]:
-    """DOCTOR reports the same, but only until the system kills the node."""
+    """Return a warning if the configured limits do not fit the container's memory. DOCTOR reports the same, but can't
+    once the system has killed the node."""
     values = {name.upper(): getattr(config, name) for name in FIELDS}
     excess = describe_excess(memory_limit(), values.__getitem__, lambda key: not is_derived(values[key]))
     return [f"{excess}: {EXCESS_ADVICE}"] if excess and is_in_container() else []

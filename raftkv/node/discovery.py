@@ -43,5 +43,5 @@ def find_address(member: int, words: Sequence[str], founders: Mapping[int, str])
 
 
 def _first_label(host: str) -> str:
-    """`kv-0` of `kv-0.kv.default.svc`. An IP address stays whole."""
+    """Return a host name's first label: `kv-0` for `kv-0.kv.default.svc`. An IP address stays whole."""
     return host if re.fullmatch(r"[0-9.]+|\[.*", host) else host.partition(".")[0].lower()

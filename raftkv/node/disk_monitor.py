@@ -47,7 +47,7 @@ class _Write:
 
 
 class DiskMonitor:
-    """One thread calls `tick`. The rest is safe from any thread."""
+    """Times the replica's current write. One thread calls `tick`. The rest is safe from any thread."""
 
     def __init__(
         self,
@@ -137,7 +137,7 @@ class DiskMonitor:
     def _shows_progress(self, peer: wire.StatusReply, membership: Membership) -> bool:
         """Whether another leader has committed entries without this member, and this member's disk is the reason."""
         own = self._replica_status()
-        # In its own term, the member's acknowledgements may have helped to commit all that is on its disk.
+        # A leader of this member's own term may have used its acknowledgements to commit all that is on its disk.
         own_index = self._durable_index() if peer.term == own.term else own.applied_index
         # A peer reports no time if it has not synced yet, or runs 1.6.0. Its disk is probably like this member's.
         peer_sync_s = peer.disk.sync_ms / 1000 or self._storage.sync_times.latest_s

@@ -223,7 +223,7 @@ class RaftNode:
             undo.pop_all()
 
     def _run(self, start: Start) -> None:
-        """The caller holds the lock."""
+        """Build the node and start it. The caller holds `_lock`. Raises OSError."""
         try:
             place = locate(start)
             if start.founders is None and canonical(place.address) != canonical(self.address):
@@ -274,7 +274,8 @@ class RaftNode:
             undo.pop_all()
 
     def _undo_addition(self, start: Start, client: Client) -> None:
-        """If this fails, the member stays a learner, and the next start finds it."""
+        """Remove the learner that `_join` has added, after a failed start. If this fails too, the member stays a
+        learner, and the next start finds it."""
         with suppress(Error, CannotListen), reserved(start.config, self.address, self._fail):
             own = self.id, canonical(self.address), True
             if own in ((member.id, canonical(member.address), member.is_learner) for member in client.members()):
@@ -296,7 +297,11 @@ class RaftNode:
                     log.exception("on_leadership of node %d has failed", self.id)
 
     def _raise_interruption(self) -> None:
-        """The starting thread runs the election of the only voter. If Ctrl-C interrupts that, `_fail` gets it."""
+        """Stop the node and raise, if an interrupt such as Ctrl-C has hit its start.
+
+        The starting thread runs the election of the only voter. An interrupt during that election goes to `_fail`, and
+        not to the caller.
+        """
         if self.error is not None and not isinstance(self.error, Exception):
             self._stop()
             raise self.error
@@ -312,7 +317,8 @@ class RaftNode:
                     self._node.stop(node.STOP_GRACE if self.error is None else 0)
 
     def _fail(self, error: BaseException) -> None:
-        """Stop in another thread: the caller may hold the replica's lock, or be a thread that `stop` waits for."""
+        """Stop or restart the node after an error. This happens in another thread, since the caller may hold the
+        replica's lock, or be a thread that `stop` waits for."""
         if isinstance(error, Misplaced):
             if self._restarting.acquire(blocking=False):
                 log.warning("node %d %s; it starts again", self.id, error)
@@ -325,7 +331,10 @@ class RaftNode:
 
 
 def _about_reloader(error: Exception) -> str:
-    """A reloader runs the program a second time, in a child process with one of these variables."""
+    """Return advice to append to an error if a web framework's reloader may have caused it, or else "".
+
+    A reloader runs the program a second time, in a child process that has one of the variables in `_RELOADERS`.
+    """
     is_taken = isinstance(error, CannotListen) or isinstance(error.__context__, BlockingIOError)
     for variable, (framework, switch) in _RELOADERS.items():
         if is_taken and os.environ.get(variable) == "true":

@@ -24,7 +24,8 @@ from raftkv.storage.interface import LogStorage
 from raftkv.wire import raft_pb2 as wire
 
 _LISTEN_MARGIN: Final = 0.5
-"""An empty founder listens for a leader this many seconds longer than a leader pauses between two attempts."""
+"""An empty founder listens for a leader for as long as a leader pauses between two attempts to reach it, plus this many
+seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,8 @@ class StartMode:
     joins: bool = False
     """The command line can't start a cluster. Only for DOCTOR."""
     ignored_force: str = ""
-    """As in `Examination`. Only for DOCTOR."""
+    """If the node ignores a --force-new-cluster that was left in its command line: how to confirm it. Only for
+    DOCTOR."""
     can_restart: bool = False
     """The process starts itself again after `MustRestart`."""
 
@@ -53,7 +55,8 @@ DEFAULT_START: Final = StartMode()
 
 
 class Founding:
-    """Only `learn_cluster` needs the replica's lock."""
+    """Polls the peers for a `ClusterIdentity`, and passes their statuses to it. Only `learn_cluster` needs the
+    replica's lock."""
 
     def __init__(
         self,
@@ -136,7 +139,8 @@ class Founding:
         cluster_id = machine.cluster_id
         if cluster_id and not self._has_applied_id:
             self._has_applied_id = True
-            # A member that comes later gets the id before its first entry. But so does a founder that is only slow.
+            # A member that comes later learns the id before its first entry. But so does a founder that is only slow,
+            # so a member that the first entry names counts too.
             self.saw_founding = self._was_empty and (not self._peers.membership.cluster_id or self._is_in_first_entry())
         if cluster_id and not self._peers.membership.cluster_id:
             self._peers.learn_cluster(cluster_id)

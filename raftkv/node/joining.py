@@ -27,12 +27,12 @@ from raftkv.wire import raft_pb2 as wire
 FIRST_TIME_S: Final = 15.0
 """How long a new node looks for the leader, in seconds."""
 AGAIN_S: Final = 1.5
-"""The same for a node that has joined before. It is short, since a whole cluster that restarts can't elect a leader
-while its nodes wait for one."""
+"""How long a node that has joined before looks for the leader. It is short, since a whole cluster that restarts can't
+elect a leader while its nodes wait for one."""
 REPAIR_S: Final = 5.0
-"""The same for a damaged node. The others may have been started together with it."""
+"""How long a damaged node looks for the leader. The others may have been started together with it."""
 _DISTANT_CALLS: Final = 10
-"""Distant members get the time for this many more calls."""
+"""If the members are distant, a second attempt gets additional time for this many calls to the slowest one."""
 
 Found = TypeVar("Found")
 
@@ -44,8 +44,8 @@ class RemotePeers:
     tls: Connector | None = None
     transport: str = BUILTIN
     on_refusal: Callable[[str], None] | None = None
-    """`statuses` calls it with the address and the error of each peer that runs, but does not accept this caller. If
-    the refusal has the peer's status, `statuses` returns that instead."""
+    """A callback that `statuses` calls with the address and the error of each peer that runs, but does not accept this
+    caller. If the refusal has the peer's status, `statuses` returns that instead."""
 
     def statuses(self, addresses: Collection[str]) -> dict[str, wire.StatusReply]:
         with closing(self._connect(addresses, AGAIN_S)) as cluster:
@@ -71,19 +71,22 @@ class RemotePeers:
         return leader.address, leader.status
 
     def _connect(self, addresses: Iterable[str], timeout: float) -> Cluster:
-        """The node needs no user's name and password."""
+        """Connect to these addresses as a joining node, which needs no user name or password."""
         access = Access(self.tls, metadata=((MEMBER_HEADER, JOINING),), transport=self.transport)
         return Cluster(addresses, timeout, access)
 
 
 def _statuses_of(cluster: Cluster) -> dict[str, wire.StatusReply]:
-    """Those of the members that respond, however distant they are."""
+    """Return the statuses of the members that respond, by address. The timeout allows for distant members."""
     responses = cluster.statuses(time.monotonic() + FIRST_TIME_S)
     return {member.address: status for member, status in responses if status is not None}
 
 
 def _attached_status(access: Access, address: str) -> wire.StatusReply | None:
-    """TLS refuses a host that has no member, such as one that a recovery has left out, but attaches the status."""
+    """Return the status that a peer attaches to its refusal of this host, or None.
+
+    With TLS, a peer refuses a host that has no member, such as one that a recovery has left out.
+    """
     ends: SimpleQueue[RpcError] = SimpleQueue()
     call = access.call(address, "Status", b"", lambda _, status: ends.put(status))
     try:
@@ -109,8 +112,11 @@ def _with_retries(cluster: Cluster, ask: Callable[[float], Found]) -> Found:
 
 
 def _as_committed(member: int, cluster: Cluster, deadline: float) -> tuple[str, wire.StatusReply]:
-    """A leader that has just served a read: everything that was committed before this call is in its log. If its status
-    names the member, the entry that added the member is committed, too. Raises NotApplied or CannotJoin."""
+    """Return the address and the status of a leader that has just served a read.
+
+    Everything that was committed before this call is in that leader's log. If its status names the member, the entry
+    that added the member is committed, too. Raises NotApplied or CannotJoin.
+    """
     backoff = Backoff()
     error: Exception | None = None
     while True:

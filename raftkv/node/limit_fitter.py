@@ -17,7 +17,8 @@ log = logging.getLogger("raftkv")
 
 
 class LimitFitter:
-    """One thread at a time calls `update`. Any thread may read `fitted`."""
+    """Computes the limits that fit the members' budgets. One thread at a time calls `update`. Any thread may read
+    `fitted`."""
 
     def __init__(self, config: NodeConfig, machine: StateMachine) -> None:
         self._config = config
@@ -29,15 +30,17 @@ class LimitFitter:
         self.fitted = FittedLimits()
 
     def update(self, budgets: Mapping[int, Budget | None], voters: Collection[int], is_leader: bool) -> None:
-        """For the first two arguments see `fit_limits`."""
+        """Compute `fitted` anew, and log the limits that have changed. For the first two arguments see `fit_limits`."""
         machine = self._machine
         state_limit, (_, history_limit) = machine.max_state_bytes, machine.history_limits
-        # Writes that were in the log before a lower limit may have exceeded it, and would leave locks no reserve.
+        # Writes that were in the log before a limit was lowered may have exceeded it, which would leave no reserve for
+        # locks. So their size counts as in force, up to the previous limit.
         in_force = state_limit and max(state_limit, min(machine.state_bytes, self._last_limit))
         self._last_limit = state_limit
         usage = StoreUsage(machine.state_bytes, machine.history.size, in_force, history_limit)
         self.fitted = fitted = fit_limits(self._config, usage, budgets, voters)
-        # A leader waits until the limit that it wants is in force, since only that one has its reason.
+        # A leader logs a limit only once the one that it wants is in force, since it knows the reason only for that
+        # one.
         if not is_leader or state_limit == fitted.state:
             self._log("MAX_STATE_BYTES", state_limit, fitted.state_shortage if is_leader else {})
         if not is_leader or history_limit == fitted.history:

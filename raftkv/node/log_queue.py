@@ -17,8 +17,8 @@ Line = TypeVar("Line")
 
 CAPACITY: Final = 10_000
 _PUT_S: Final = 0.01
-"""How long a thread waits for its line if no other is waiting. So while the output works, a line is written before
-what it announces can be seen, and survives a kill."""
+"""How long a thread waits for its line to be written, if no earlier line is pending. So while the output works, a line
+is written before the event that it announces can be seen, and survives a kill."""
 _FLUSH_S: Final = 2.0
 _CHANGING_FILTERS: Final = threading.Lock()
 _writing: Final = threading.local()
@@ -41,7 +41,7 @@ class LogQueue(Generic[Line]):
         self._progress_at = 0.0
         """When the current write began."""
         self._dropped = 0
-        """Not reported yet. Only the thread that writes uses this."""
+        """The number of dropped lines that are not reported yet. Only the thread that writes uses this."""
 
     def put(self, line: Line) -> None:
         with self._changed:

@@ -30,7 +30,7 @@ from raftkv.wire import raft_pb2 as wire
 
 @dataclasses.dataclass(slots=True)
 class RoundDelays:
-    """Only the thread that holds the replica's lock changes it."""
+    """Counts late heartbeats and slow applies. Only the thread that holds the replica's lock changes it."""
 
     late_heartbeats: int = 0
     slow_applies: int = 0
@@ -43,7 +43,7 @@ def of_rounds(delays: RoundDelays, commits: CommitTimes) -> Iterator[Metric]:
 
 
 def of_space(storage: LogStorage) -> Iterator[Metric]:
-    """Blocks while the file system hangs. Raises OSError."""
+    """Yield the metrics of the disk space. Blocks while the file system hangs. Raises OSError."""
     free, size = storage.space()
     yield metric("raftkv_disk_free_bytes", free)
     yield metric("raftkv_disk_size_bytes", size)
@@ -51,7 +51,10 @@ def of_space(storage: LogStorage) -> Iterator[Metric]:
 
 
 def of_limits(fitted: FittedLimits) -> Iterator[Metric]:
-    """Only the leader knows the budgets of the other members, so only its page has samples of these metrics."""
+    """Yield the metrics that name the members whose memory or disk lowers a limit.
+
+    Only the leader knows the budgets of the other members, so only its metrics page has samples.
+    """
     for name, members in (
         ("raftkv_state_limited_by", fitted.state_shortage),
         ("raftkv_history_limited_by", fitted.history_shortage),
@@ -94,12 +97,16 @@ def of_transfers(raft: Raft) -> Metric:
 
 
 def of_failover(raft: Raft, now: float) -> Metric:
-    """Not a counter: a killed leader may restart and win the election before the first scrape."""
+    """Return the time of this member's last failover. It is not a counter, since a killed leader may restart and win
+    the election before the first scrape."""
     return metric("raftkv_failover_timestamp_seconds", round(max(time.time() - (now - raft.failover_at), 0)))
 
 
 def of_followers(raft: Raft, senders: Mapping[int, PeerSender], is_hung: bool) -> Iterator[Metric]:
-    """Only the leader knows the state of the other members, so only its page has samples of these metrics."""
+    """Yield whether each follower is reachable, and how far it is behind.
+
+    Only the leader knows the state of the other members, so only its metrics page has samples.
+    """
     role, members, last_index = raft.role, raft.configuration.members, raft.log.last_index
     known = sorted([*role.progress.items()]) if isinstance(role, Leader) and not is_hung else []
     matched = {peer: progress.match_index for peer, progress in known if peer in members}
@@ -115,7 +122,11 @@ def of_followers(raft: Raft, senders: Mapping[int, PeerSender], is_hung: bool) -
 def of_links(
     senders: Mapping[int, PeerSender], snapshots: SnapshotSenders, calls: PeerCalls, own_id: int, id_format: str
 ) -> Iterator[Metric]:
-    """`id_format` is for two metrics in which `raftkv-node` has always had decimal ids. etcd's are hexadecimal."""
+    """Yield the metrics of the links to the peers.
+
+    `id_format` formats the peer's id in the two metrics in which `raftkv-node` has always had decimal ids. etcd's are
+    hexadecimal.
+    """
     peers = sorted(senders.items())
     sent = {id: peer.sent_bytes + snapshots.sent_bytes[id] + calls.sent_bytes.get(id, 0) for id, peer in peers}
     yield metric(
@@ -145,7 +156,7 @@ def of_links(
 
 
 def of_clients(listener: Listener, refused: Mapping[StatusCode, int]) -> Iterator[Metric]:
-    """`refused` counts the requests in streams that were refused."""
+    """Yield the metrics of the clients' connections. `refused` counts the requests in streams that were refused."""
     received, sent, connections = listener.traffic()
     yield metric("etcd_network_client_grpc_received_bytes_total", received)
     yield metric("etcd_network_client_grpc_sent_bytes_total", sent)
@@ -161,7 +172,7 @@ def of_clients(listener: Listener, refused: Mapping[StatusCode, int]) -> Iterato
 def examine(
     config: NodeConfig, listener: Listener, machine: StateMachine, metrics: Iterable[Metric], now: float
 ) -> wire.Examination:
-    """`now` is the result of `raftkv.protocol.clock.now`."""
+    """Return this node's figures for DOCTOR. `now` is the result of `raftkv.protocol.clock.now`."""
     settings, other_settings = describe_shared(config)
     return wire.Examination(
         metrics=values(metrics),

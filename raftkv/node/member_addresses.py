@@ -19,13 +19,14 @@ from raftkv.peers.status_poll import status_for_peers
 from raftkv.replica.replica import ReplicaStatus
 
 _VALID_S: Final = 10.0
-"""How long the addresses that other members have named count. They have to expire, since a member may be removed."""
+"""How long the addresses that other members have reported stay valid. They have to expire, since a member may be
+removed."""
 _PAUSE_S: Final = 2.0
-"""The least time between two rounds of questions."""
+"""The least time between two polls of the members."""
 
 
 class MemberAddresses:
-    """Safe from any thread. Only one thread may call `refresh`."""
+    """The addresses at which members may be. Safe from any thread, but only one thread may call `refresh`."""
 
     def __init__(
         self, membership: Callable[[], Membership], status: Callable[[], ReplicaStatus], introduced: Sequence[str]

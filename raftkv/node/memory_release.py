@@ -16,15 +16,16 @@ from raftkv.state.machine import StateMachine
 
 _LEAST_BYTES: Final = 16 << 20
 _DELAYS_S: Final = (1.0, 5.0, 30.0)
-"""Memory is released so long after the state has shrunk. Other threads free the dropped history and the index of the
-deleted keys meanwhile, which takes longer on a busy node."""
+"""Memory is released after each of these delays, counted from when the state has shrunk. Other threads free the dropped
+history and the index of the deleted keys meanwhile, which takes longer on a busy node."""
 _NEAR_LIMIT: Final = 0.6
 _GROWTH: Final = 0.03
-"""Beyond the first fraction of its limit, a process releases memory whenever it has grown by the second."""
+"""Once a process uses more than `_NEAR_LIMIT` of its limit, it releases memory whenever it has grown by `_GROWTH` of
+the limit."""
 
 
 class MemoryRelease:
-    """One thread calls `tick`, without the replica's lock."""
+    """Decides when to release memory, and does so. One thread calls `tick`, without the replica's lock."""
 
     def __init__(self, machine: StateMachine, with_lock: Callable[[Callable[[StateMachine], None]], None]) -> None:
         """`with_lock` lets another thread call a function soon, with the replica's lock held."""
@@ -34,10 +35,10 @@ class MemoryRelease:
         """The largest size of the keys and the history since they last shrank."""
         self._due_times: list[float] = []
         self._least_resident = 0
-        """The least memory that the process has taken since it last released some near its limit."""
+        """The lowest resident memory since the process last released memory because it was near its limit."""
 
     def tick(self, now: float, limit: int) -> None:
-        """`limit` is the memory that the process may use; 0: not known."""
+        """Release memory if that is due. `limit` is the memory that the process may use; 0: not known."""
         self._release_after_shrinking(now)
         resident = resident_memory()
         self._least_resident = min(self._least_resident, resident)
@@ -51,7 +52,7 @@ class MemoryRelease:
             return  # a frozen state still has the deleted values
         size = machine.state_bytes + machine.history.size
         self._largest_size = max(self._largest_size, size)
-        # The history's limit alone never causes a fall by a quarter.
+        # The threshold is a quarter, since trimming the history to its limit never shrinks the state by that much.
         if self._largest_size - size > max(_LEAST_BYTES, self._largest_size // 4):
             self._largest_size = size
             self._due_times = [now + delay for delay in _DELAYS_S]

@@ -20,14 +20,17 @@ SUMMARY_INTERVAL_S: Final = 5.0
 
 
 class MessageLog:
-    """Only the thread that holds the replica's lock may call it. Call `sent` and `received` only if `is_enabled`."""
+    """Logs the messages that one member sends and receives.
+
+    Only the thread that holds the replica's lock may call it. Call `sent` and `received` only if `is_enabled`.
+    """
 
     def __init__(self, now: float) -> None:
         self.is_enabled = log.isEnabledFor(logging.DEBUG)
         self._summarized_at = now
         self._heartbeats = Counter[str]()
         self._calls_with_entries: set[int] = set()
-        """Of the requests that this member has yet to reply to."""
+        """The call numbers of the requests with entries that this member has yet to reply to."""
         self._unacknowledged: dict[int, range] = {}
         """Follower -> the indexes of the entries that were sent to it. A reply does not say whether its request had
         entries, so one that acknowledges none of these counts as a heartbeat's."""
@@ -76,7 +79,7 @@ class MessageLog:
     def tick(self, now: float) -> None:
         """Summarize the heartbeats if that is due, and follow the logger's level. Call this between rounds."""
         self.is_enabled = log.isEnabledFor(logging.DEBUG)
-        self._calls_with_entries.clear()  # those of a foreign cluster get no reply
+        self._calls_with_entries.clear()  # requests from a foreign cluster get no reply
         if now - self._summarized_at >= SUMMARY_INTERVAL_S:
             if self._heartbeats:
                 counts = ", ".join(f"{count} {what}" for what, count in self._heartbeats.items())

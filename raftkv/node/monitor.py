@@ -34,8 +34,11 @@ from raftkv.wire import raft_pb2 as wire
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class Monitor:
-    """The methods are safe from any thread. The node updates `delays`, `commit_times` and `recorder` itself, with the
-    replica's lock held, so that a round in which nothing is measured costs no call."""
+    """Collects the measurements of a node's parts. The methods are safe from any thread.
+
+    The node updates `delays`, `commit_times` and `recorder` itself, with the replica's lock held, so that a round in
+    which nothing is measured costs no call.
+    """
 
     config: NodeConfig
     now: Callable[[], float]
@@ -87,7 +90,8 @@ class Monitor:
         metrics, mode = self.apis.metrics.collect(), self.founding.mode
         found = measurements.examine(self.config, self.listener, self.replica.machine, metrics, self.now())
         found.two_clusters.extend(self.founding.identity.errors)
-        found.missing_packages = describe_fallbacks(*OF_NODE).encode(errors="replace").decode()  # it has paths
+        # The text has paths, which need not be valid UTF-8.
+        found.missing_packages = describe_fallbacks(*OF_NODE).encode(errors="replace").decode()
         found.ignored_force = mode.ignored_force
         address = self.peers.membership.addresses.get(self.replica.raft.id, "")
         found.deployment.CopyFrom(describe_deployment(self.config, mode.joins, address, self._backup_time))

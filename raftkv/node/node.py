@@ -102,15 +102,16 @@ STOP_GRACE: Final = 1.0
 """When the node stops, calls in flight have this many seconds to succeed."""
 _LONG_ROUND: Final = 0.02
 _BETWEEN_PAUSES: Final = 0.005
-"""Seconds after which a round of the replica pauses for heartbeats, and between two such pauses."""
+"""A round of the replica pauses for heartbeats after `_LONG_ROUND` seconds, and then every `_BETWEEN_PAUSES`
+seconds."""
 _FIRST_MEASUREMENT_S: Final = 1.0
-"""How long a starting node waits for the free disk space, which its first save should know."""
+"""How long a starting node waits for the first measurement of its free disk space, which its first save should know."""
 _SLOW_APPLY: Final = 0.1
-"""Seconds, as in etcd."""
+"""An apply that takes longer than this many seconds counts as slow, as in etcd."""
 _VERY_LONG_ROUND: Final = 1.0
 _GRACE_PERIOD: Final = 1.0
-"""Once a round has taken so many seconds, no call times out until so many seconds after its last pause. The round makes
-progress, unlike one that waits for a disk, and its callers should learn the outcome."""
+"""Once a round has taken `_VERY_LONG_ROUND` seconds, no call times out until `_GRACE_PERIOD` seconds after its last
+pause. The round makes progress, unlike one that waits for a disk, and its callers should learn the outcome."""
 
 
 def _show_nothing(done: int, total: int) -> None: ...
@@ -137,7 +138,7 @@ class NodeRuntime:
         self._has_started, self._stopping = False, threading.Event()
         self._round_began_at = self._grace_period_end = self._ping_at = 0.0
         self._pause_at = math.inf
-        """From when on the current round of the replica pauses for heartbeats."""
+        """The time at which the current round of the replica next pauses for heartbeats."""
         self._sync_times = storage.sync_times
         self._messages = MessageLog(self.now())
         self._build_replica(progress, warn)
@@ -159,7 +160,7 @@ class NodeRuntime:
         machine = recover(storage, progress, hooks, warn)
         self._nonce = os.urandom(16)
         self._repeated_limit = machine.max_state_bytes
-        """The limit of the keys from which this member's NO-OP was made."""
+        """The value of `max_state_bytes` from which the payload of this member's NO-OP was last made."""
         self._snapshot_thread = SnapshotThread(storage, self.submit, self._fail, must_hurry=self._must_hurry)
         self._replica: Replica = Replica(
             configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
@@ -210,7 +211,7 @@ class NodeRuntime:
             profile,
             listener.pending_handshakes,
             lambda: self._fitter.fitted,
-            # Limits that are set may rely on swap space.
+            # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
             lambda: self._room.spare_memory if limits.default_state_bytes else math.inf,
         )
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
@@ -367,7 +368,7 @@ class NodeRuntime:
         self._replica_lock.submit(item)
 
     def run_queued(self) -> None:
-        """The event loops call this when they have read all that has arrived."""
+        """Process the queued inputs. The event loops call this when they have read all that has arrived."""
         self.server.backend.flush()
         self._replica_lock.run_queued()
 

@@ -52,7 +52,7 @@ class Start:
     known: Identity | None
     """The identity in the directory; None if there is none, or it can't be read."""
     founders: Mapping[int, str] | None
-    """None: the node joins a running cluster."""
+    """The founding members' addresses, by id. None if the node joins a running cluster."""
     addresses: Collection[str]
     """The addresses on the command line."""
     config: NodeConfig
@@ -60,9 +60,9 @@ class Start:
     token: bytes = b""
     """`Identity.token` for a new cluster."""
     state: State = State.NEW
-    """It counts only if `founders` are given."""
+    """Whether the command line says that the cluster exists. It counts only if `founders` are given."""
     ignored_force: str = ""
-    """As in `Examination`."""
+    """As in `StartMode`."""
     can_restart: bool = False
     """As in `StartMode`."""
 
@@ -90,7 +90,8 @@ def locate(start: Start) -> Place:
 
 @contextmanager
 def storing_refusal(directory: Path) -> Iterator[None]:
-    """Mark the directory if its member gives way before it has opened it. Raises StorageError in that case."""
+    """Mark the directory as superseded if the block raises Superseded, and raise StorageError instead. This is for a
+    member that gives way before it has opened its directory."""
     try:
         yield
     except Superseded as reason:
@@ -156,8 +157,10 @@ def _listen(listener: Listener, config: NodeConfig, address: str, undo: ExitStac
 def listener_for(
     node: Callable[[], NodeRuntime], config: NodeConfig, peers: int, fail: Fail, tls: ServerTls | None = None
 ) -> Listener:
-    """The listener comes before its node, so that no data is touched if an address is in use. `node` is called only
-    after the node's start."""
+    """Create the listener for a node that does not exist yet. `node` is called only after the node's start.
+
+    The listener is created first, so that no data is touched if an address is in use.
+    """
     has_http = not falls_back("h11")
     return Listener(
         listener_limits(config),
@@ -179,7 +182,8 @@ def _refuse_http(connection: ServerConnection) -> Http1Refusal:
 
 
 def check_fallbacks(config: NodeConfig, tls: ServerTls | None) -> None:
-    """TLS and monitoring are signs of production, where a node needs all its packages. Raises ModuleNotFoundError."""
+    """Raise ModuleNotFoundError if a package is missing, and the node uses TLS or monitoring. These are signs of
+    production, where a node needs all its packages."""
     if tls is not None or config.monitoring_listen or config.http_listen:
         refuse_fallbacks()
 

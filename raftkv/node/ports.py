@@ -36,11 +36,11 @@ def plan_ports(config: NodeConfig, address: str) -> list[tuple[Endpoint, Port]]:
 
 
 def correct_port(config: NodeConfig, started_at: str, address: str) -> int:
-    """If the member's `address` has a port at which it serves no members: the port at which it does; otherwise 0.
-    `started_at` was its address when it began to listen."""
+    """Return the port at which this node serves members, if its `address` names one of its other ports; otherwise 0.
+    `started_at` was the node's address when it began to listen."""
     try:
         plan = [(each.address.rpartition(":")[2], port) for each, port in plan_ports(config, started_at)]
-    except ConfigError:  # it has learned of this address during its start
+    except ConfigError:  # the node has learned of this address only during its start
         return 0
     found = [port.is_for_members for number, port in plan if number == address.rpartition(":")[2]]
     return int(plan[0][0] or 0) if found and not any(found) else 0

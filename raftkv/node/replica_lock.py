@@ -70,8 +70,8 @@ class ReplicaLock(Generic[Input]):
         self._to_step: deque[Input] = deque()
         """Inputs of `step_only`."""
         self._loops: dict[int, bool] = {}
-        """The event loops that will call `run_queued`, by thread -> whether that has queued an input. Each thread
-        changes only its own item."""
+        """Thread id of each event loop that will call `run_queued` -> whether that loop has queued an input. Each
+        thread changes only its own item."""
         self._lock = threading.Lock()
         self._deadline = worker.deadline()
         self._unfinished = False
@@ -115,7 +115,9 @@ class ReplicaLock(Generic[Input]):
         this again before each wait."""
         me = threading.get_ident()
         if self._loops.get(me):
-            del self._loops[me]  # no further call follows for what the callbacks of these rounds submit
+            # This thread stops counting as an event loop meanwhile, since no further call would process what the
+            # callbacks of these rounds enqueue.
+            del self._loops[me]
             if self.is_timer_only or not self._lock.acquire(timeout=_ROUND_WAIT) or self._run_and_release():
                 self._try_run()
         self._loops[me] = False
@@ -153,7 +155,7 @@ class ReplicaLock(Generic[Input]):
     # ---- holding the lock --------------------------------------------------------------------------------------------
 
     def take(self, is_wanted: Callable[[Input], bool]) -> list[Input]:
-        """Remove these inputs from the queue. Only for the worker, during a round."""
+        """Remove and return the queued inputs for which `is_wanted` is true. Only for the worker, during a round."""
         taken: list[Input] = []
         others: list[Input] = []
         for item in _take_all(self._queue):

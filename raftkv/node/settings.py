@@ -30,7 +30,8 @@ _ENTRY_OVERHEAD: Final = 10
 """The highest ratio of an entry's size on the wire to its payload. The shortest payload has 5 bytes, and such an entry
 takes less than 50."""
 _REPORTS_S: Final = 1.0
-"""How long a new cluster holds etcd's API back for the version of a founder that has voted, and may have died since."""
+"""How long a new cluster delays etcd's API while it waits for a founder to report its version. The founder has voted,
+but may have died since."""
 
 
 def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
@@ -67,9 +68,12 @@ class SettingsProposer:
         self._waiting_since = math.inf
 
     def propose(self, peer_versions: Callable[[], dict[int, int]], saw_founding: bool, limits: FittedLimits) -> None:
-        """On the leader: propose the limits of the keys and of the history, which etcd's API needs, and the version of
-        the state machine that the members have reported, from that of 1.2.0 on. `saw_founding`: this process has helped
-        to found the cluster."""
+        """Propose the settings that the log lacks. Call this only on the leader.
+
+        These are the limits of the keys and of the history, which etcd's API needs, and the version of the state
+        machine that all members have reported, if it is at least that of release 1.2.0. `saw_founding` says that this
+        process has helped to found the cluster.
+        """
         if self._last_proposal is not None and self._last_proposal.wait(0) is None:
             return
         self._last_proposal = None
@@ -90,8 +94,11 @@ class SettingsProposer:
             self._submit(encode_settings(settings), lambda: True)
 
     def _common_version(self, reported: dict[int, int], is_new: bool) -> int:
-        """A new cluster does not wait for a founder that has never responded: that one has neither data nor a vote,
-        and is like a member that joins later."""
+        """Return the highest version of the state machine that all members support; 0 while a report is missing.
+
+        A new cluster does not wait for a founder that has never responded: that founder has neither data nor a vote,
+        and is like a member that joins later.
+        """
         membership = self._host.membership
         absent = {id for id, named in membership.incarnations.items() if is_new and named == NO_INCARNATION}
         peers = membership.addresses.keys() - {membership.me} - (absent - reported.keys())
@@ -104,7 +111,7 @@ class SettingsProposer:
 
 
 def first_settings(config: NodeConfig, nonce: bytes, state_limit: int = 0) -> bytes:
-    """The payload of a new leader's NO-OP. `nonce` has to be new at each start. That of a cluster's first leader
+    """The payload of a new leader's NO-OP. `nonce` has to be new at each start. The nonce of a cluster's first leader
     becomes the cluster's id. `state_limit` is the limit in force: an election must not lift a lowered one."""
     settings = replace(full_settings(config, nonce), max_history_changes=0, max_history_bytes=0)
     if is_derived(config.max_state_bytes) and 0 < state_limit < config.max_state_bytes:
@@ -113,7 +120,7 @@ def first_settings(config: NodeConfig, nonce: bytes, state_limit: int = 0) -> by
 
 
 def core_config(config: NodeConfig, nonce: bytes, state_limit: int = 0) -> Config:
-    """For the last two arguments see `first_settings`."""
+    """Return the settings of the Raft algorithm. For the last two arguments see `first_settings`."""
     return Config(
         election_timeout=config.election_timeout,
         heartbeat_interval=config.heartbeat_interval,
@@ -144,7 +151,7 @@ def _max_message_bytes(config: NodeConfig) -> int:
 
 
 def _share_of_memory(limit: int, memory: int, least: int) -> int:
-    """A limit of buffers that is not set is at most a sixteenth of the memory."""
+    """Lower a buffer's default limit to a sixteenth of the memory, but not below `least`. A limit that is set stays."""
     return min(limit, max(memory // 16, least)) if memory and is_derived(limit) else limit
 
 
@@ -158,7 +165,7 @@ def lowered_buffers(config: NodeConfig, limits: ServiceLimits, memory: int) -> s
 
 
 def service_limits(config: NodeConfig, memory: int = 0) -> ServiceLimits:
-    """`memory` is that of the machine; 0: not known."""
+    """Return the server's limits. `memory` is the memory that the process may use; 0 if that is not known."""
     return ServiceLimits(
         max_key_bytes=config.max_key_bytes,
         max_value_bytes=config.max_value_bytes,

@@ -23,8 +23,8 @@ _T = TypeVar("_T")
 _SLEEP_RATIO: Final = 8
 """Seconds of sleep for each second of work."""
 _MAX_SLEEP: Final = 0.1
-"""Seconds. A step that is long enough to reach this limit has mostly waited for the disk, without holding the
-interpreter lock."""
+"""The longest sleep, in seconds. A step that is long enough to reach this limit has mostly waited for the disk, without
+holding the interpreter lock."""
 
 
 def pause_after(seconds: float) -> float:

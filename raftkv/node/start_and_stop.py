@@ -56,7 +56,7 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
 
 
 def await_check(raft: Raft, config: NodeConfig, server: Server) -> None:
-    """For the only voter: if it was forced or restored, it is not ready until it has asked its former peers."""
+    """Wait until the only voter of a forced or restored cluster has asked its former peers. It is not ready before."""
     deadline = time.monotonic() + TIMEOUTS_IN_DOUBT * config.peer_timeout
     while server.host.membership.former_peers and not raft.leader_id and time.monotonic() < deadline:
         if server.admission.state is State.STOPPING:

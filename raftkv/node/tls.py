@@ -31,7 +31,7 @@ _KEY_TYPES: Final = {
 }
 """The types of keys with which grpcio can verify a certificate -> how their AlgorithmIdentifier begins in DER."""
 _HANDSHAKE_KEY_TYPES: Final = "RSA", "P-256", "P-384"
-"""Those with which it can also finish a handshake."""
+"""The types of keys with which grpcio can also finish a handshake."""
 
 
 def server_tls(config: NodeConfig) -> ServerTls | None:
@@ -201,7 +201,8 @@ def _member_files(config: NodeConfig) -> tuple[Pair, PemFile | None]:
 
 
 def _pair(prefix: str, certificate: Path, key: Path | None) -> Pair:
-    """If `key` is None, the certificate's file must contain the key too."""
+    """Name the files of a certificate and its key. If `key` is None, the certificate's file must contain the key
+    too."""
     return Pair(PemFile(f"{prefix}_CERT", certificate), PemFile(f"{prefix}_KEY", key or certificate))
 
 

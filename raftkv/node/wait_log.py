@@ -33,7 +33,7 @@ class WaitLog:
         self._logged = ""
 
     def update(self, wait: str, now: float) -> None:
-        """`wait` is the result of `describe_wait`."""
+        """Log the wait if a line is due. `wait` is the result of `describe_wait`."""
         if not wait:
             self._quiet_until = math.inf
             self._logged = ""
