@@ -117,9 +117,11 @@ class ClusterMember:
 
 
 def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
-    """Of the voters that have responded, those whose data directories have no vote. A status does not carry
-    `Member.has_vote`, and a member's own log may lack the entry that took its vote. So the leader's view decides, or
-    else that of the longest log."""
+    """Return the ids of the voters that have responded, but whose data directories have no vote.
+
+    A status does not carry `Member.has_vote`, and a member's own log may lack the entry that took its vote. So the
+    leader's view decides, or else that of the member with the longest log.
+    """
     known = max(replies, key=lambda reply: (reply.serving, reply.last_log_index), default=wire.StatusReply())
     voters = {member.id: member for member in known.members if not member.is_learner}
     return {
@@ -131,8 +133,11 @@ def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
 
 
 def witnesses(replies: Collection[wire.StatusReply]) -> dict[int, int]:
-    """Member -> a member that is in contact with it, according to these statuses. The leader knows that of all. Without
-    its status, only a follower vouches for it: a follower forgets a silent leader after an election timeout."""
+    """Map the id of each member that is known to run to the id of a member that is in contact with it.
+
+    The leader's status names all followers that it reaches. Without that status, a follower's status vouches only for
+    the leader: a follower forgets a silent leader after an election timeout.
+    """
     newest = max(replies, key=lambda each: (each.term, each.role == "leader", each.leader_id), default=None)
     if newest is None or not newest.leader_id:
         return {}
@@ -140,8 +145,9 @@ def witnesses(replies: Collection[wire.StatusReply]) -> dict[int, int]:
 
 
 def _newest(replies: Collection[wire.StatusReply], given: Collection[wire.StatusReply]) -> wire.StatusReply:
-    """The status that knows most about the user's cluster: the one that responds at most of the `given` addresses.
-    The terms of another cluster, which may have a member's address, say nothing about it."""
+    """Return the most up-to-date status of the user's cluster. That is the cluster that has sent most of `given`, the
+    responses from the addresses that the user gave. Another cluster may have taken a member's address, and its terms
+    say nothing about the user's."""
     ids = [reply.cluster_id for reply in given if reply.cluster_id]
     return max(
         replies, key=lambda each: (ids.count(each.cluster_id), each.role == "leader", each.term, each.last_log_index)
@@ -149,7 +155,10 @@ def _newest(replies: Collection[wire.StatusReply], given: Collection[wire.Status
 
 
 class Administration:
-    """Safe from any thread. `Client` has methods of the same names, which document what each call does and raises."""
+    """Manages the cluster. Safe from any thread.
+
+    `Client` has methods of the same names, which document what each call does and raises.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

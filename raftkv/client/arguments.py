@@ -58,14 +58,14 @@ def checked_name(name: str | bytes) -> bytes:
 
 
 def warn_if_pattern(prefix: str | bytes) -> None:
-    """For a prefix with which no key was found."""
+    """Warn if the prefix looks like a glob pattern. Call this only if no key was found with it."""
     if b"*" in as_bytes("prefix", prefix):
         _explain_prefix()
 
 
 @cache
 def _explain_prefix() -> None:
-    """Only once: a key may contain an asterisk."""
+    """Log the warning about patterns, but only once: a key may really contain an asterisk."""
     text = 'raftkv: keys() and items() take a prefix, not a pattern: keys("user:") finds what "user:*" would match'
     logging.getLogger("raftkv.client").warning(text)
 
@@ -173,10 +173,10 @@ def checked_duration(name: str, time: Seconds) -> float:
 
 
 def checked_ttl(ttl: Seconds, name: str = "ttl") -> int:
-    """Leases last whole seconds. A fraction is rounded up, since a lease may end late but never early."""
+    """Check a time to live, and return it in whole seconds. It is rounded up: a lease may end late, but never early."""
     if type(ttl) is int and 0 < ttl <= MAX_TTL_S:
         return ttl
-    return min(math.ceil(checked_duration(name, ttl)), MAX_TTL_S + 1)  # the cluster refuses that
+    return min(math.ceil(checked_duration(name, ttl)), MAX_TTL_S + 1)  # the cluster refuses MAX_TTL_S + 1
 
 
 def checked_wait(timeout: Seconds | None) -> float:

@@ -38,7 +38,7 @@ _MIN_SILENCE_S: Final = 3.0
 """The shortest time to wait for a message, even if the client's timeout is shorter. While the leader saves its state,
 it sends a message only once a second."""
 _CONFIRM_S: Final = 5.0
-"""Long enough for an election."""
+"""How long `confirm_backup` keeps trying: long enough for an election."""
 
 Progress = Callable[[int, int], None]
 """Called with the number of bytes received and the total; both are 0 while the leader saves its state."""
@@ -87,7 +87,9 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
 def confirm_backup(cluster: Cluster) -> None:
     """Tell the cluster that a backup is stored, so that DOCTOR counts it. The backup is good even if this fails.
 
-    It is a field of Status, since every release relays that call, and an older one ignores the field."""
+    The confirmation is a field of the Status request, since every release relays that call, and an older one ignores
+    the field.
+    """
     deadline, backoff = monotonic() + min(cluster.timeout, _CONFIRM_S), Backoff()
     with suppress(NotApplied):
         while True:
@@ -114,7 +116,8 @@ def stream_backup(cluster: Cluster, write: Callable[[bytes], None], progress: Pr
 
 
 class _Output:
-    """Holds the last piece back, so that the reader gets a complete backup only if it has passed the check."""
+    """Passes a backup to `write`, but holds the last piece back. So the reader gets a complete backup only if it has
+    passed the check."""
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self._write = write
@@ -186,7 +189,7 @@ def _locked(path: str) -> BinaryIO:
         try:
             lock_descriptor(file.fileno())
             if not os.path.samestat(os.fstat(file.fileno()), os.stat(path)):
-                raise BlockingIOError  # the former holder has renamed it
+                raise BlockingIOError  # the lock's former holder has renamed the file
         except (BlockingIOError, FileNotFoundError):
             file.close()
             text = f"{path}: another client is writing this backup; {_NO_BACKUP}"

@@ -19,9 +19,11 @@ State = tuple[list[str], float, dict[str, Any]]
 
 _MAX_IDLE: Final = 4
 _IDLE_S: Final = 5.0
-"""An owner is reused only within this time. It would refuse a cluster that has replaced its own, unlike a new one."""
+"""How long an idle owner may be reused. The time is short because an owner, unlike a new client, would refuse a cluster
+that has replaced its own."""
 _idle: Final[dict[BaseClient, float]] = {}
-"""Owners without a copy -> since when. It has no lock, since finalizers change it: removing an item claims it."""
+"""An owner without a copy -> since when it has had none. Finalizers change this dict, so it has no lock: the thread
+that removes an item owns it."""
 
 
 def restore_copy(copy: BaseClient, state: State) -> None:
@@ -53,7 +55,8 @@ def _discard(owner: BaseClient) -> None:
 
 
 def _on_copy_dropped(owner: BaseClient) -> None:
-    """The program may still have a lock, a queue or a watch of the copy. Each of them refers to the portal."""
+    """Free the owner once nothing uses it. The program may still have a lock, a queue or a watch of the dropped copy.
+    Each of them refers to the portal, so wait until the portal is dropped too."""
     owner._queues.clear()
     if (portal := owner._used_portal) is None:
         _on_unused(owner)

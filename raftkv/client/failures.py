@@ -19,8 +19,8 @@ from raftkv.rpc.headers import PROXY_ERROR
 from raftkv.rpc.sockets.connecting import BLOCKED
 
 CERTAIN: Final = 3
-"""If a member ends this many connections in a row during the TLS handshake, no node with TLS is there. A single one
-may have ended because the member was just being stopped."""
+"""If a member ends this many connections in a row during the TLS handshake, the client concludes that no node with TLS
+is there. A single connection may have ended because the member was just being stopped."""
 REFUSALS: Final = StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED
 CodeName = Literal[
     "ABORTED", "ALREADY_EXISTS", "CANCELLED", "DATA_LOSS", "DEADLINE_EXCEEDED", "FAILED_PRECONDITION", "INTERNAL",
@@ -42,7 +42,8 @@ class FailureKind(Enum):
     """The failures that the client has to tell apart from others with the same status. A failure is of the first kind
     one of whose texts occurs in its details."""
 
-    DENIED = (operations.DENIED,)  # first: it goes on with names and keys, which may contain anything
+    # Must be first: its text continues with names and keys, which may contain the other kinds' texts.
+    DENIED = (operations.DENIED,)
     TOKEN_REFUSED = ("invalid auth token", plain(errors.USER_EMPTY.details))
     """The token has expired, or the call had none. Nothing has been done."""
     WRONG_PASSWORD = ("invalid user ID or password", "password was given for no password user")
@@ -55,8 +56,8 @@ class FailureKind(Enum):
     """The messages of a stream together exceed a proxy's limit."""
     UNKNOWN_OPERATION = ("of the batch is unknown",)
     """The leader is too old for the operation."""
-    OUTDATED_MEMBER = ("a member of the cluster is ",)  # `OUTDATED`, which each release ends with other words
-    """Another member is."""
+    OUTDATED_MEMBER = ("a member of the cluster is ",)  # how `OUTDATED` begins in all releases
+    """A member other than the leader is too old for the operation."""
     WATCH_LIMIT = (TOO_MANY_WATCHES,)
     HANDSHAKE_ENDED = (_HANDSHAKE_ENDED,)
 
@@ -93,7 +94,8 @@ AT_LIMIT: Final = {
     Cause.NO_FILES: "open_files",
     Cause.ADDRESS_FULL: "connections_per_address",
 }
-"""The failure of a member that runs, but accepts no further client -> its limit (protocol/capacity.py)."""
+"""The causes that mean that a member runs, but accepts no further client -> the name of the limit that it has reached
+(protocol/capacity.py)."""
 
 
 class MemberFailure(NamedTuple):

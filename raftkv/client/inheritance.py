@@ -18,7 +18,7 @@ from raftkv.client.errors import Error
 from raftkv.rpc.sockets.portable import start_thread
 
 _UNUSED_S: Final = 1.0
-"""If a forked process has not used a client for this long, a client with callbacks goes on by itself."""
+"""If a forked process has not used a client with callbacks for this long, the client renews its parts by itself."""
 
 _process = os.getpid(), 0
 _kept: Final[list[object]] = []
@@ -61,7 +61,7 @@ def renewal_lock() -> threading.RLock:
 
 
 def _copy(kind: Any, *state: object) -> Any:
-    """Clients that release 9add7d6282dd has pickled, as in a queue of jobs, name this function."""
+    """Unpickle a client. Pickles from release 9add7d6282dd name this function, and may still be in a queue of jobs."""
     client = kind.__new__(kind)
     client.__setstate__(state)
     return client
@@ -77,7 +77,7 @@ def _renew_unused(process: int, make_lock: object) -> None:
 
 
 def _after_fork() -> None:
-    forks()  # a grandchild may get the id of the first process
+    forks()  # count this fork now: a grandchild may get the process id of its grandparent
     if WITH_CALLBACKS:
         with suppress(RuntimeError):  # the system cannot start a thread
             start_thread("renew", _renew_unused, os.getpid(), threading.Lock)

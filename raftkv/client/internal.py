@@ -142,8 +142,11 @@ def repeat_refused(job: AsyncJob[Any], on_refusal: Callable[[Error], bool]) -> N
 
 
 async def despite_refusals(job: AsyncJob[Any], write: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Make another write that ends the job, and repeat it in the same way. But not if its outcome is unknown, as when
-    only a retry was refused: a job that it has moved may be done by now, and would be put again."""
+    """Make another write that ends the job, and retry it after a refusal as `repeat_refused` describes.
+
+    The write is not retried if its outcome is unknown, as when only its second attempt was refused: a job that it has
+    moved may be done by now, and would be put again.
+    """
     while True:
         try:
             return await write()

@@ -34,7 +34,7 @@ from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.raft_pb2 import WaitRequest
 
 _SMALL_NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,17}")
-"""The sum of two fits into 64 bits. The cluster judges all other values."""
+"""Matches a number so small that the sum of two fits into 64 bits. Any other increment is left to the cluster."""
 _CANDIDATES: Final = 8
 """How many free jobs a worker reads at once. Other workers may take the first ones before it."""
 
@@ -57,12 +57,13 @@ class StoreOfAnyRelease(RemoteStore):
         return await carry_out(store, call)
 
     async def transact(self, request: rpc.TxnRequest, *arguments: Any, **options: Any) -> rpc.TxnResponse:
-        """Below version 9, the key of a job's priority would have no effect, and nothing would delete it."""
+        """Like `RemoteStore.transact`, but leaves out the keys of jobs' priorities if the cluster's version is below 9.
+        There such a key would have no effect, and nothing would delete it."""
         for op in [*request.success, *request.failure] if self.state_version < DEADLINES_VERSION else ():
             puts = op.request_txn.success
             if len(puts) > 1 and PRIORITY in puts[-1].request_put.key and puts[-1].request_put.value:
                 if not self.state_version:
-                    await self.ask(WaitRequest())  # connects
+                    await self.ask(WaitRequest())  # connect, to learn the version
                 if self.state_version < DEADLINES_VERSION:
                     del puts[-1]
                     _warn_of_priorities()
@@ -85,18 +86,18 @@ async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
     numbers = {name: field for name, field in fields.items() if isinstance(field, int)}
     old.tail = fields.get("id") or fields.get("template") or fields.get("suffix", b"")
     if wake := store.forget(numbers.get("waits", 0)):
-        wake(0)  # no operation begins a wait here
+        wake(0)  # an emulated operation begins no wait at the leader
     return await _OPERATIONS[call.code](old, **numbers)
 
 
 def _none_created(prefix: bytes, revision: int) -> rpc.Compare:
-    """No key under this name has been created after this revision."""
+    """Return the condition that no key under this name has been created after this revision."""
     (key, end), compare = bounds(prefix), rpc.Compare
     return compare(key=key, range_end=end, target=compare.CREATE, result=compare.LESS, create_revision=revision + 1)
 
 
 def _held(key: bytes, lease: int, revision: int) -> list[rpc.Compare]:
-    """The key has this lease and this create revision."""
+    """Return the conditions that the key has this lease and this create revision."""
     created = rpc.Compare(key=key, target=rpc.Compare.CREATE, create_revision=revision)
     return [created, rpc.Compare(key=key, target=rpc.Compare.LEASE, lease=lease)]
 
@@ -141,10 +142,12 @@ class _OldCall:
         return (await self._write([Exists(self.key), *when], put, keeps_value=self.key)).succeeded
 
     async def increment(self, ttl: int) -> int:
-        """A new counter is created together with its lease, and one that exists is changed only if it still has that.
+        """Increment a counter with a time to live. A new counter is created together with its lease, and an existing
+        one is changed only if it still has its lease.
 
         If calls conflict, they fall back on a plain increment, which never does. But if the counter has expired just
-        before, that creates it without a lease. Then this call adds one, or, if it fails first, the next call does."""
+        before, that creates it without a lease. Then this call adds one, or, if it fails first, the next call does.
+        """
         key, amount, found = self.key, self.value, await self.get(self.key)
         if found and found.lease and _SMALL_NUMBER.fullmatch(found.value) and _SMALL_NUMBER.fullmatch(amount):
             result = int(found.value) + int(amount)
@@ -193,7 +196,7 @@ class _OldCall:
         return await self.store.time_to_live(found.lease, self.deadline) if found and found.lease else None
 
     async def get_many(self) -> None:
-        """The client reads the keys one by one then."""
+        """Return None, which makes the client read the keys one by one."""
 
     # ---- locks -------------------------------------------------------------------------------------------------------
 
@@ -222,7 +225,8 @@ class _OldCall:
     async def tickets_before(self, lease: int) -> tuple[list[KeyValue], list[KeyValue], int]:
         """Return the holders of a shared lock, the clients that wait before this one, and the revision."""
         queue = await self._under(self.key + QUEUE, sort_target=rpc.RangeRequest.CREATE)
-        holders = await self._under(self.key + HOLDERS)  # afterwards, so that a client that moves is not missed
+        # Read second, so as not to miss a client that becomes a holder meanwhile.
+        holders = await self._under(self.key + HOLDERS)
         waiting = [each for each in queue.kvs if each.key == key_of(self.key + QUEUE, each.lease)]
         position = next((at for at, each in enumerate(waiting) if each.lease == lease), len(waiting))
         return [*holders.kvs], waiting[:position], queue.header.revision
@@ -272,7 +276,8 @@ class _OldCall:
         except NotApplied as error:
             if error.code != "PERMISSION_DENIED" or not re.fullmatch(rb"[0-9a-f]{32}", self.tail):
                 raise
-            # A producer needs no right to read, and an id that the client has drawn needs no check.
+            # Write without the check of the id. A producer need not have the right to read, and a generated id is
+            # unique.
             await self._write([], *job.puts())
 
     async def take_any_job(self, lease: int, ttl: int, max_attempts: int, turn: int) -> Applied:
@@ -315,7 +320,7 @@ class _OldCall:
         return (await self._write(_held(taken, lease, revision), Delete(job), Delete(taken))).succeeded
 
     async def return_job(self, lease: int, revision: int, delay: int, counts: int, sets_aside: int) -> bool:
-        """The attempt counts in any case: no request of etcd's API lowers the version of a key."""
+        """Return a job. The attempt always counts, since no request of etcd's API can lower the version of a key."""
         taken = self.key + TAKEN + self.tail
         then = await self._setting_aside(self.tail) if sets_aside else []
         then.append(Put(taken, b"", ttl=delay) if delay and not sets_aside else Delete(taken))

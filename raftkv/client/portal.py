@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class Portal:
-    """Safe from any thread."""
+    """Runs coroutines for the blocking objects of a `Client`. Safe from any thread."""
 
     def __init__(self, store: RemoteStore) -> None:
         self.store = store

@@ -52,9 +52,10 @@ from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _ATTEMPT_S: Final = 1.0
-"""How long to wait for the response to a lease's renewal, besides the time of the network, before another attempt."""
+"""How long to wait for the response to a lease's renewal before another attempt, plus the network's latency."""
 _RENEWAL_S: Final = 10.0
-"""How long a renewal may take even if the client's timeout is shorter. That is chosen for the program's calls."""
+"""How long a renewal may take even if the client's timeout is shorter. That timeout is meant for the program's
+calls."""
 
 
 class StoreCall(PendingCall):
@@ -63,7 +64,7 @@ class StoreCall(PendingCall):
     meaning = NOT_DONE
     """The end of the error text if the call certainly had no effect."""
     is_for_watch = False
-    """The client makes the call by itself, so the end of its block does not wait for it."""
+    """Whether the client makes the call for a watch. The end of the client's `with` block does not wait for it."""
     await_step: Callable[[StoreCall], Awaitable[None]] | None = None
     """Waits for each call that serves this one on old nodes (old_nodes.py), and raises if the caller gives up."""
 
@@ -87,8 +88,8 @@ class RemoteStore:
         program keeps only a lock."""
         self.client = client
         self.renew = client._renew
-        """After a fork, it lets the client replace its parts. An object that the program may keep, such as a lock,
-        calls it before it uses the store."""
+        """Lets the client replace its parts after a fork. An object that the program may keep, such as a lock, calls
+        this before it uses the store."""
         self.is_blocking = client._is_blocking
         self.at_start_over: list[Callable[[], None]] = []
         """Functions that forget what belonged to the former cluster."""
@@ -101,7 +102,8 @@ class RemoteStore:
         return store
 
     def __reduce__(self) -> NoReturn:
-        """All these objects refer to the store. The same method in their own classes would break `copy.copy`."""
+        """Refuse pickling, with an error that explains why. Queues, locks and the like all refer to the store, so this
+        covers them. The same method in their own classes would break `copy.copy`."""
         raise WrongType(
             "a queue, job, lock, semaphore, election, lease or watch of raftkv cannot be pickled, since it belongs to "
             "one process: pass the client and the name instead, and call client.queue(name) or client.lock(name) there"
@@ -135,11 +137,12 @@ class RemoteStore:
         self.min_ttl = 0
         """The shortest time to live of a lease that the client renews, so that it outlasts an election; 0: unknown."""
         self.last_return: Signal | None = None
-        """Is set when the latest return of a large job has ended (jobs.py)."""
+        """A signal that is set when the latest return of a large job has ended (jobs.py)."""
         self._tasks: dict[Task, Scheduler] = {}
-        """An event loop keeps no reference to its tasks."""
+        """The running tasks of an `AsyncClient`. They are kept here, since an event loop keeps no reference to its
+        tasks."""
         self._tokens = itertools.count(1)
-        self.cluster = cluster  # last: other threads see by it that the store is no longer the parent's
+        self.cluster = cluster  # set last: it tells other threads that the store is no longer the parent's
 
     def start_over(self) -> None:
         """As `Driver.start_over`, from any thread. The leases count as lost before a call reaches the new cluster."""
@@ -243,7 +246,7 @@ class RemoteStore:
         """Create a lease that also ends when it loses its last key, and return its id. Nobody renews it, so it may be
         shorter than the minimum of `grant`."""
         if ttl > MAX_TTL_S:
-            return (await self.grant(ttl)).ID  # the cluster refuses it
+            return (await self.grant(ttl)).ID  # raises: the cluster refuses this ttl
         request = rpc.LeaseGrantRequest(ID=new_lease_id(), TTL=ttl)
         await self._write(request_operation(RequestKind.LEASE_GRANT, request, ENDS_WITH_KEYS), deadline)
         return request.ID
@@ -277,11 +280,12 @@ class RemoteStore:
         return await self.grant_as(new_lease_id(), ttl)
 
     async def grant_as(self, lease: int, ttl: int, mark: bytes = b"") -> rpc.LeaseGrantResponse:
-        """A write in the session, unlike the method LeaseGrant, is applied once, and before a later revocation."""
+        """Create a lease with this id. This is a write in the session: unlike the method LeaseGrant, it is applied only
+        once, and before any later revocation."""
         self.min_ttl = self.min_ttl or (await self.ask(wire.WaitRequest())).min_lease_ttl
         request = rpc.LeaseGrantRequest(ID=lease, TTL=max(ttl, self.min_ttl), process=this_process())
         if ttl > MAX_TTL_S:
-            await self._call("LeaseGrant", request, NOT_DONE)  # the cluster refuses it
+            await self._call("LeaseGrant", request, NOT_DONE)  # raises: the cluster refuses this ttl
         await self._write(request_operation(RequestKind.LEASE_GRANT, request, mark))
         return rpc.LeaseGrantResponse(ID=lease, TTL=request.TTL)
 
@@ -345,7 +349,8 @@ class RemoteStore:
         await sleep(seconds)
         with ExitStack() as connections:
             while True:
-                # Connecting has used the attempt's time, and a new leader has enough handshakes to do.
+                # Skip the new connection if the client was connecting: that explains the delay, and a new leader has
+                # enough handshakes to do.
                 if not was_connecting and (leader := self.cluster.search.leader) is not None:
                     ended = Signal()
                     connections.callback(self._renew_at(leader.address, method, request, response, ended).cancel)
@@ -569,5 +574,6 @@ def this_process() -> bytes:
 
 
 def new_lease_id() -> int:
-    """With 17 digits or more, it can't be taken for a hexadecimal id (cli/commands/options.py)."""
+    """Return a random lease id. It has at least 17 digits, so it can't be taken for a hexadecimal id
+    (cli/commands/options.py)."""
     return random.SystemRandom().randrange(10**16, 1 << 63)
