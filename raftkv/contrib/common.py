@@ -19,41 +19,45 @@ from raftkv.contrib.settings import Location, client_settings
 T = TypeVar("T")
 
 PAUSE_S: Final = 0.5
-"""Between two attempts during an outage."""
+"""The pause between two attempts during an outage."""
 REFUSED_PAUSE_S: Final = 2.0
-"""Longer, since each attempt may cost the members a handshake or the check of a password."""
+"""The pause after a refusal. It is longer, since each attempt may cost the members a handshake or a password check."""
 _REMIND_S: Final = 60.0
 _LONGEST_KEY: Final = 900
-"""In bytes. This leaves room for a suffix below the default of MAX_KEY_BYTES."""
+"""The length in bytes from which `fitting` shortens a key. It leaves room for a suffix within the default
+MAX_KEY_BYTES."""
 _LASTING: Final = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "RESOURCE_EXHAUSTED", "UNIMPLEMENTED")
-"""A full store counts as lasting: it does not drain while its workers wait."""
+"""The codes of errors that do not mean an outage. A full store is among them: it does not drain while its workers
+wait."""
 _Key = tuple[str, str | None]
 """A hash of a client's settings, which may have a password, and the URL of a test's cluster if that replaces them."""
 _clients: Final[dict[_Key, Client]] = {}
 _task_clients: Final[set[_Key]] = set()
-"""The keys in `_clients` of those that reach tasks or their results."""
+"""The keys in `_clients` of the clients that are used for tasks or their results."""
 _is_worker = False
 _next_refusal_note = 0.0
 _stop_worker: Callable[[], None] | None = None
 
 
 class ClusterReplaced(NotApplied):
-    """An unrelated cluster has the addresses of a worker's, so waiting does not help."""
+    """An unrelated cluster has taken the addresses of a worker's cluster, so waiting does not help."""
 
 
 class SharedClient:
-    """Frameworks create a backend for each thread or request, and close none. So the backends with the same settings
-    share a client, whose calls are batched.
+    """Gives all backends with the same settings one client.
+
+    Frameworks create a backend for each thread or request, and close none. A shared client also batches their calls.
 
     Error reports show the local variables of each frame, and the frames that create a backend have its password. So
-    wrong settings raise only in `get`, without the frames that have read them."""
+    wrong settings raise only in `get`, without the frames that have read them.
+    """
 
     def __init__(self, location: Location, options: Mapping[str, Any], **defaults: Any) -> None:
         self._location, self._options, self._defaults = location, options, defaults
         self._settings = hashlib.sha256(ascii((location, options, defaults)).encode()).hexdigest()
 
     def get(self) -> Client:
-        """Don't keep the result: a function that runs at exit may need a new client."""
+        """Return the client. Don't keep it: a function that runs at exit may need a new one."""
         return self._get((self._settings, fixture_url(self._location)))
 
     def _get(self, key: _Key) -> Client:
@@ -65,7 +69,8 @@ class SharedClient:
                 new.close()
         client = _clients[key]
         if _is_worker:
-            with suppress(NotApplied):  # the call shows whether the unrelated cluster is still there
+            # The caller's next call shows whether the unrelated cluster is still there.
+            with suppress(NotApplied):
                 internal.follow_restore(client)
         return client
 
@@ -90,14 +95,20 @@ def shared_client(location: Location, **options: Any) -> Client:
 
 
 def become_worker(stop: Callable[[], None] | None = None) -> None:
-    """The client that waits for jobs follows a restored cluster by itself. From now on, so do the other clients of this
-    process and its children, or it would take tasks that it can't finish. `stop` begins the worker's shutdown."""
+    """Mark this process and its children as a worker. `stop` begins the worker's shutdown.
+
+    From now on, all their clients follow a restored cluster. The client that waits for jobs does that by itself, and
+    without the others the worker would take tasks that it can't finish.
+    """
     global _is_worker, _stop_worker
     _is_worker, _stop_worker = True, stop or _stop_worker
 
 
 def follow_restore() -> None:
-    """Call this after a call has found no cluster. Raises ClusterReplaced."""
+    """Let a worker's task clients follow a restored cluster. Call this after a call has found no cluster.
+
+    If an unrelated cluster has the addresses, this stops the worker and raises ClusterReplaced.
+    """
     for client in filter(None, map(_clients.get, [*_task_clients])) if _is_worker else ():
         try:
             internal.follow_restore(client)
@@ -150,7 +161,7 @@ def is_worker() -> bool:
 
 
 def note_refusal(error: BaseException) -> None:
-    """Such a wait ends only if someone acts, so the warning is repeated."""
+    """Warn that the worker waits for a login or a right. Only an operator can end the wait, so the warning repeats."""
     global _next_refusal_note
     if time.monotonic() >= _next_refusal_note:
         _next_refusal_note = time.monotonic() + _REMIND_S

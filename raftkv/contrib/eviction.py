@@ -12,15 +12,15 @@ from raftkv.client.internal import can_pass, is_spared, quote_bytes
 from raftkv.contrib.common import warn_once
 
 _CHECK_S: Final = 60.0
-"""A quota may be set while the program runs."""
+"""How often `warn_of_eviction` reads the quotas again, since one may be set while the program runs."""
 _KEY_BYTES: Final = 200
 """What a quota counts for a key with a time to live, beyond its name and its value."""
 _next_checks: Final[WeakKeyDictionary[Client, dict[tuple[str, ...], float]]] = WeakKeyDictionary()
 
 
 def warn_of_eviction(client: Client, prefix: str, *folders: str) -> None:
-    """The data is in these folders of the prefix. Call this after a call that has succeeded, so that an outage costs
-    no second timeout."""
+    """Warn if an evicting quota covers one of these folders of the prefix. Call this after a call that has succeeded,
+    so that an outage costs no second timeout."""
     times, now = _next_checks.setdefault(client, {}), time.monotonic()
     if now < times.get(data := (prefix, *folders), now):
         return

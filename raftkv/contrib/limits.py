@@ -41,7 +41,7 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         return self._shared.get()
 
     def _key(self, key: str) -> bytes:
-        """Quoted, so that no key begins with another one and `#`."""
+        """Return the key in the store. It is URL-quoted, so that no key begins with another key followed by `#`."""
         return fitting(self._prefix + quote(key, errors="surrogatepass"))
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
@@ -75,7 +75,8 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         if self.get_moving_window(key, limit, expiry)[1] + amount > limit:
             return False
-        prefix, now = self._key(key) + b"#hit/", time.time()  # not after the write, which may outlast the window
+        # Take the time before the write, which may outlast the window.
+        prefix, now = self._key(key) + b"#hit/", time.time()
         hit = prefix + uuid4().hex.encode()
         revision = self._client.put(hit, f"{now} {amount}", ttl=expiry)
         if _moving_window(self._client.range(prefix=prefix, revision=revision), expiry, now)[1] <= limit:
@@ -129,7 +130,8 @@ def _in_thread(name: str) -> Callable[..., Awaitable[Any]]:
 class AsyncStorage(
     aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounterSupport, base.TimestampedSlidingWindow
 ):
-    """Built on the blocking client, since a storage is created at import and may serve several event loops."""
+    """The storage for asyncio. It is built on the blocking client, since a storage is created at import and may serve
+    several event loops."""
 
     STORAGE_SCHEME = ("async+raftkv",)
     base_exceptions = Error

@@ -17,7 +17,7 @@ from raftkv.client.internal import FIXTURES, checked_addresses
 from raftkv.contrib.settings import Location, read_location
 
 _KEPT_OPTIONS: Final = "timeout", "fail_fast", "transport"
-"""All other arguments of a client say where the real cluster is, or how to log in to it."""
+"""The arguments of a client that still apply in a test. All others say where the real cluster is, or how to log in."""
 _OUTLIVED: Final = "this thread has outlived its test's raftkv cluster: stop it before the test ends"
 _NOT_ACTIVE: Final = (
     "this would reach the real raftkv cluster, since the test's cluster is not active yet, or no longer: "
@@ -56,7 +56,8 @@ def fixture_url(location: Location) -> str | None:
 
 
 def redirected(url: str | None, location: str | None, arguments: dict[str, Any]) -> tuple[str | None, dict[str, Any]]:
-    """Apply the result of `fixture_url` to that of `client_settings`."""
+    """Return the location and arguments of a client: those of the test's cluster if `fixture_url` has returned a `url`,
+    and otherwise the given ones, from `client_settings`."""
     if url is None:
         return location, arguments
     given = arguments | (checked_addresses(location)[1] if location else {})

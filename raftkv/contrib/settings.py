@@ -34,7 +34,7 @@ _ADVICE: Final = {
 }
 _BETWEEN_URLS: Final = re.compile(r"[,;]\s*(?=raftkv://)", re.IGNORECASE)
 _URL: Final = re.compile(r"(?:raftkv://)?(.*@)?([^?]*?)(?:/(\d+))?/*(\?.*)?", re.IGNORECASE | re.DOTALL)
-"""Login, addresses, database and options. `Client` checks these parts."""
+"""Splits a URL into login, addresses, database and options. `Client` checks these parts."""
 
 
 def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:

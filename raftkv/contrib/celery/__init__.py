@@ -49,10 +49,11 @@ def _prepare_worker() -> None:
 
     become_worker(partial(_stop_worker, _main_process()))
     signals.task_received.connect(guard)
-    # A new worker asks the others which tasks are revoked, but only with the brokers that Celery knows.
+    # Celery lets a new worker ask the others which tasks are revoked only with certain brokers. Add raftkv to them.
     if "raftkv" not in Mingle.compatible_transports:
         Mingle.compatible_transports.add("raftkv")
-        Mingle.sync = unless_full("asking the others")(Mingle.sync)  # only workers can empty a full store
+        # Go on if the store is full: only workers can empty it.
+        Mingle.sync = unless_full("asking the others")(Mingle.sync)
 
 
 def _on_worker_init(sender: Any, **_: object) -> None:
@@ -62,7 +63,7 @@ def _on_worker_init(sender: Any, **_: object) -> None:
 
 
 def _on_task_received(**_: object) -> None:
-    """A worker that a program embeds does not show in `_has_worker_begun`."""
+    """Prepare a worker at its first task. This covers an embedded worker, which `_has_worker_begun` does not detect."""
     if not is_worker():
         _prepare_worker()
 
@@ -72,7 +73,7 @@ def _has_worker_begun() -> bool:
 
 
 def _prepare_child(**_: object) -> None:
-    """A process of the pool that is spawned inherits nothing."""
+    """Prepare a process of the pool. If it is spawned instead of forked, it inherits nothing from the worker."""
     become_worker(partial(_stop_worker, _main_process()))
 
 

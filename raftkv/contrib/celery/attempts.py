@@ -39,8 +39,11 @@ def must_move_to_end(job: AsyncJob[bytes]) -> bool:
 
 
 async def move_to_end(client: AsyncClient, job: AsyncJob[bytes]) -> None:
-    """The tasks that a dying worker had prefetched return with the one that kills it. The random times change their
-    order, and the delay also gives lower priorities a turn."""
+    """Put the job at the end of its queue, with a short random delay.
+
+    The tasks that a dying worker had prefetched return together with the task that killed it. The random times change
+    their order, and the delay also gives lower priorities a turn.
+    """
     chance = random.SystemRandom()
     await asyncio.sleep(chance.uniform(0, 0.1))
     priority = int(await client.get(_key(job, _PRIORITY)) or 0)

@@ -24,7 +24,8 @@ from raftkv.contrib.celery.transport import Transport
 from raftkv.contrib.common import LOG, PAUSE_S, fitting, is_outage, shared_client
 
 _MAX_AHEAD_S: Final = 3600
-"""A last run that is further in the future was recorded by a wrong clock, and must not delay its entry for so long."""
+"""How far in the future a recorded last run may be. A later one comes from a wrong clock, and is ignored so that it
+does not delay its entry."""
 
 
 class Scheduler(beat.Scheduler):
@@ -75,11 +76,12 @@ class Scheduler(beat.Scheduler):
         return delay
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
-        """`tick` sends the task, and repeats that while the broker is unavailable."""
+        """Only note that the entry is due. `tick` sends its task, and retries while the broker is unavailable."""
         self._unsent[entry.name] = entry
 
     def close(self) -> None:
-        if self._is_ticking:  # a signal's handler calls this, and the service does again once `tick` has ended
+        # Called from a signal handler; the service calls `close` again once `tick` has ended.
+        if self._is_ticking:
             return
         if self._election is not None:
             with suppress(Error):  # it does not lead, or its lease will expire
@@ -135,8 +137,9 @@ class Scheduler(beat.Scheduler):
 
     def _send(self, entry: Any) -> None:
         producer = self.producer  # this may wait for the broker
-        # A leader that is cut off from the cluster learns that only when its lease ends. Until then, another broker
-        # would accept runs that this process can't record, and the next leader would repeat them.
+        # Check that the cluster can be reached. A partitioned leader learns of the partition only when its lease ends.
+        # Until then, a broker other than raftkv would accept runs that this process can't record, and the next leader
+        # would repeat them.
         self._client.exists(self._key(entry.name))
         with _deferred_stop_signals():
             if self._election is None or not self._election.is_leader:
@@ -167,7 +170,8 @@ class Scheduler(beat.Scheduler):
             del self._unrecorded[name]
 
     def _key(self, name: str) -> bytes:
-        """Eviction spares a key with this ending and a hexadecimal value."""
+        """Return the key for an entry's last run. Eviction spares a key that ends with /tick and has a hexadecimal
+        value."""
         return fitting(f"{self._prefix}runs/{name}") + b"/tick"
 
     def _warn(self, problem: str) -> None:
@@ -186,8 +190,11 @@ def _decode(value: bytes) -> float:
 
 @contextmanager
 def _deferred_stop_signals() -> Iterator[None]:
-    """Celery's handler raises SystemExit wherever the main thread is. Between sending a task and recording that, it
-    would make the next leader repeat the run."""
+    """Defer SIGTERM and SIGINT until the end of the block.
+
+    Celery's handler raises SystemExit wherever the main thread is. If that happened between sending a task and
+    recording the run, the next leader would repeat the run.
+    """
     received: list[int] = []
     handlers = {}
     try:

@@ -36,7 +36,7 @@ _MAX_OPERATIONS: Final = 64
 
 
 class Bindings:
-    """What one connection has declared."""
+    """The bindings and queue arguments that one connection has declared."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker, self._prefix = broker, f"{broker.prefix}bindings/"
@@ -62,7 +62,8 @@ class Bindings:
 
     def bind(self, queue: str, exchange: str, routing_key: str, row: tuple[Any, ...]) -> None:
         self._rows[queue][key := self._key(queue, exchange, routing_key)] = row
-        # Each new process binds its queue before its first send. A read waits for no disk.
+        # Skip the write if the binding is stored already. Each new process binds its queue before its first send, and a
+        # read, unlike a write, waits for no disk.
         if self._expires(queue) or call(self._broker.client.get, key) != json.dumps([*row, None]).encode():
             self._write(queue, {key: row})
 
@@ -72,7 +73,8 @@ class Bindings:
 
     def forget(self, queue: str) -> None:
         keys = {*self._rows.pop(queue, ()), self._key(queue, "", "")}
-        if expires := self._expires(queue):  # first, or a binding that is declared meanwhile could seem expired
+        # End the lease first, or a binding that is declared meanwhile could seem expired.
+        if expires := self._expires(queue):
             name, signs = self._broker.queue_key(queue), {key + _ALIVE for key in keys}
             call(run_on_store, self._broker.client, end_lease, name, _lease_ttl(expires), signs)
         self._arguments.pop(queue, None)
@@ -99,7 +101,8 @@ class Bindings:
                 with suppress(Error, OperationalError):
                     self.renew(queue)
                     pause = interval
-                    if time.monotonic() >= search_at:  # the more workers there are, the less often each one looks
+                    # Pause a second for each binding: the more workers there are, the less often each one searches.
+                    if time.monotonic() >= search_at:
                         search_at = time.monotonic() + self._delete_expired()
 
         def end() -> None:
@@ -123,7 +126,8 @@ class Bindings:
         return json.loads(value)[1] if value else {}
 
     def _write(self, queue: str, rows: dict[bytes, tuple[Any, ...]]) -> None:
-        """An empty row stores no binding. It only renews the lease of a queue that another connection has declared."""
+        """Store bindings of the queue. An empty row stores none: it only renews the lease of a queue that another
+        connection has declared."""
         expires = self._expires(queue)
 
         def attempt(reserve: int) -> None:
@@ -163,7 +167,7 @@ class Bindings:
         return [tuple(row) for _, row, _ in found]
 
     def _delete_expired(self) -> int:
-        """Returns the number of bindings."""
+        """Delete the queues that have expired. Returns the number of all bindings that it has read."""
         found = self._read(self._prefix)
         used = {row[2] for _, row, is_used in found if is_used} | {*self._consumers.copy().values()}
         for queue in {row[2] for _, row, _ in found} - used:
@@ -174,8 +178,8 @@ class Bindings:
         return len(found)
 
     def _has_lease(self, queue: str, bindings: list[Entry]) -> bool:
-        """A queue may be in use although its keys `/alive` are missing: an operator who undoes a deletion with IMPORT
-        restores the bindings and the jobs, but no key that has a lease."""
+        """Whether the queue's lease is still alive. A queue may be in use although its keys `/alive` are missing: an
+        operator who undoes a deletion with IMPORT restores the bindings and the jobs, but no key that has a lease."""
         ttls = {_lease_ttl(json.loads(entry.value)[3]) for entry in bindings}
         client, name = self._broker.client, self._broker.queue_key(queue)
         return any(call(run_on_store, client, has_lease, name, ttl) for ttl in ttls)

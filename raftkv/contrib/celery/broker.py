@@ -31,7 +31,8 @@ from raftkv.contrib.celery.calls import Purpose, await_client, call, write
 from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
-"""The pointer to a large broadcast has a key of its own, since a worker of 1.1.0 would crash on reading it."""
+"""The suffix of the key for the pointer to a large broadcast. A worker of 1.1.0 would crash if it found a pointer in
+the usual key."""
 RAW: Final = bytes, bytes
 """The codec of jobs."""
 _UNCLAIMED_S: Final = 3600
@@ -63,8 +64,9 @@ class Broker:
         return self.client.queue(self.queue_key(name), RAW)
 
     def put(self, name: str, message: dict[str, Any], **options: Any) -> None:
-        """`options` are `priority` and `expires` of the job."""
-        # kombu passes the same properties again when it retries, so a put with an unknown outcome is not doubled.
+        """Put a message into the queue `name`. `options` are the job's `priority` and `expires`."""
+        # Keep the job's id in the properties. kombu passes the same ones again when it retries, so a put with an
+        # unknown outcome does not create a second job.
         properties = dict(message["properties"])
         id = message["properties"]["raftkv_id"] = properties.pop("raftkv_id", None) or uuid4().hex
         value = json.dumps({**message, "properties": properties}).encode()
@@ -120,8 +122,12 @@ class Broker:
         return count + cancelled
 
     def _sent_key(self, queue: str, message: dict[str, Any]) -> str | None:
-        """A task that runs again, because its worker has died, would send its retry or its successor again, and so the
-        whole rest of its chain would run twice. For such a message, return a key that is the same in both runs."""
+        """If the running task sends its own retry or its successor, return a key that is the same in each run of the
+        task. Return None for any other message.
+
+        A task that runs again, because its worker has died, would otherwise send this message again, and the whole rest
+        of its chain would run twice.
+        """
         if not (task := current_app.current_worker_task):
             return None
         request, headers = task.request, message["headers"]
@@ -135,7 +141,7 @@ class Broker:
 
 
 def note_next_task(task: Any, **_: object) -> None:
-    """Older releases of Celery remove the next task from the chain before they send it."""
+    """Remember the next task of the chain for `_sent_key`. Older releases of Celery remove it before they send it."""
     task.request.raftkv_next = (task.request.chain or [])[-1:]
 
 
@@ -153,6 +159,6 @@ def _purpose(message: dict[str, Any]) -> Purpose:
 
 
 def _runs_purge_command() -> bool:
-    """Whether this program is `celery purge`. An application's or a worker's terminal is not ours to write to."""
+    """Whether this program is `celery purge`. Only that command may show progress on the terminal."""
     context = get_current_context(silent=True)
     return context is not None and context.command.name == "purge"

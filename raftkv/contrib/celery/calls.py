@@ -41,11 +41,15 @@ _ENDS_TASK: Final = ContextVar("ends_task", default=False)
 
 
 class StoreFull(OperationalError):
-    """Not an `Error`, which kombu takes for a lost connection: a worker would retry for ever, and run no task."""
+    """The store or a quota is full.
+
+    This is no raftkv `Error`, because kombu takes those for a lost connection: a worker would retry for ever, and run
+    no task.
+    """
 
 
 class Refused(OperationalError):
-    """A worker lacks a login or a right. It waits as it does for space."""
+    """A worker lacks a login or a right. It then waits, as it does when the store is full."""
 
 
 class Purpose(Enum):
@@ -68,7 +72,8 @@ def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
 
 
 def await_client(url: str, **options: Any) -> Client:
-    """Each new process of the pool reads the profile, which may be half copied or unreadable during its renewal."""
+    """Return the shared client. A worker that is at a task waits until the client can be created: each new process of
+    the pool reads the profile, which may be half copied or unreadable during its renewal."""
 
     def attempt() -> Client:
         try:
@@ -140,7 +145,8 @@ def _with_reserve_if_full(attempt: Callable[[int], T], reserve: int) -> T:
 
 
 def _despite_time_limit(wait: Callable[[Callable[[], T]], T], attempt: Callable[[], T]) -> T:
-    """A soft time limit would fail each task that waits for the cluster, also one whose own code has ended."""
+    """Call `wait(attempt)`, and repeat it if the task's soft time limit has ended a long wait. Otherwise the limit
+    would fail each task that waits for the cluster, even one whose own code has finished."""
     began = time.monotonic()
     try:
         return wait(attempt)
@@ -174,8 +180,8 @@ def unless_full(what: str) -> Iterator[None]:
 
 
 class _Unstored:
-    """Final states that a worker's main process could not store. That process has to answer commands, so a thread
-    repeats the writes. The receiver acknowledges no task that is among `task_ids`."""
+    """The final states of tasks that a worker's main process could not store. That process has to respond to commands,
+    so a thread retries the writes. The receiver acknowledges no task that is among `task_ids`."""
 
     def __init__(self) -> None:
         self.task_ids: dict[str, int] = {}
@@ -210,8 +216,11 @@ UNSTORED: Final = _Unstored()
 
 
 def ends_task(method: Callable[..., None]) -> Callable[..., None]:
-    """Wrap a method of the backend that a worker's main process calls too. After an error, that process would
-    reconnect, and give back the tasks that it runs."""
+    """Wrap a method of the backend that stores a task's state, so that a full store or a refusal raises no error.
+
+    A worker's main process calls these methods too. After an error, it would reconnect, and give back the tasks that it
+    runs.
+    """
 
     @wraps(method)
     def wrapper(backend: Any, task_id: str, *arguments: Any, **options: Any) -> None:
@@ -228,7 +237,8 @@ def ends_task(method: Callable[..., None]) -> Callable[..., None]:
             if _ENDS_TASK.get():  # the outer call is repeated as a whole
                 raise
             UNSTORED.add(task_id, attempt)
-        except ValueError as error:  # it would end the worker, and then each other one that gets this message
+        except ValueError as error:
+            # Raising this would end the worker, and then each other worker that gets the message.
             if current_task:  # Celery then stores this error instead
                 raise
             LOG.error("raftkv: the worker goes on without storing a task's state: %s", error)

@@ -32,7 +32,7 @@ class Chord:
         self._backend, self._id = backend, group_id
         self._client: Client = backend.client
         self._name: bytes = backend.get_key_for_chord(group_id) + b"/"
-        """What the backend's methods take as the beginning of the keys."""
+        """The prefix of the chord's keys, as the backend's methods take it: without the backend's own prefix."""
         self._prefix = backend.prefix + self._name
         self._ttl = getattr(backend, "_chord_result_expires", backend.expires) or None  # older Celery lacks it
         self._keys_with_ttl: list[bytes] = []
@@ -64,7 +64,8 @@ class Chord:
         self._keep_through_outages(*(key.removeprefix(self._backend.prefix) for key in (marker, added)))
 
     def end_part(self, request: Any, state: str, result: Any, values: dict[bytes, str | bytes]) -> None:
-        """`values` are written in the same transaction."""
+        """Count a part that has ended, and finish the chord if it was the last. `values` are further keys to write in
+        the same transaction."""
         backend, ttl, id = self._backend, self._ttl, str(request.id).encode()
         if not values and ttl != (backend.expires or None):
             backend.expire(backend.get_key_for_task(request.id), ttl)
@@ -82,8 +83,11 @@ class Chord:
             self._prolong()
 
     def _count(self, id: bytes, values: dict[bytes, str | bytes], value: bytes, reserve: int) -> list[list[Entry]]:
-        """Returns `count`, `size` and `added`. A time to live costs a transaction a second commit, so the parts that
-        end within a second share the lease of the first."""
+        """Store a part's result and count it. Returns the entries of the keys `count`, `size` and `added`.
+
+        A time to live costs a transaction a second commit, so the parts that end within a second share the lease of the
+        first.
+        """
         backend, part, now = self._backend, self._prefix + b"part/" + id, time.monotonic()
 
         def transact(**expiry: Any) -> Outcome:
@@ -143,8 +147,10 @@ class Chord:
         return [result for *_, result in parts]
 
     def _prolong(self) -> None:
-        """As with Redis, a chord whose parts keep ending does not expire. The key `size` is renewed last, since
-        `end_part` decides by its time to live whether to call this again."""
+        """Renew the time to live of the chord's keys. As with Redis, a chord whose parts keep ending does not expire.
+
+        The key `size` is renewed last, since `end_part` decides by its time to live whether to call this again.
+        """
         backend, parts = self._backend, self._keys(b"part/")
         results = [backend.get_key_for_task(key.removeprefix(self._name + b"part/")) for key in parts]
         own = [*parts, *self._keys(b"added"), backend.get_key_for_group(self._id), self._name + b"size"]

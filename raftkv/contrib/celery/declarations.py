@@ -18,10 +18,12 @@ def effective_arguments(queue: str, declared: Mapping[str, Any], options: Mappin
             f"the queue {queue!r} has a dead-letter exchange, to which raftkv sends nothing. So that no message is "
             "lost, its messages do not expire, and rejected ones are set aside"
         )
-        arguments.pop("x-message-ttl", None)  # publishers of 1.2.0 read the stored arguments too
+        # Remove it, since publishers of 1.2.0 would obey the stored argument.
+        arguments.pop("x-message-ttl", None)
         arguments.pop("x-dead-letter-routing-key", None)
     ignored = [name for name in arguments if name not in _SUPPORTED]
-    # Celery's own temporary queues expire instead, and those of kombu's `Broadcast` store nothing.
+    # Two kinds of queue need no warning: Celery's own temporary queues expire instead, and those of kombu's `Broadcast`
+    # store nothing.
     if not (arguments.get("x-expires") or queue.startswith("bcast.")):
         ignored += [name for name in ("auto_delete", "exclusive") if options.get(name)]
     warn_of_ignored(f"the queue {queue!r}", ignored)

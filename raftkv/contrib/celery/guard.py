@@ -39,7 +39,8 @@ def _guarded(base: Any) -> type:
             return job
 
         def on_accepted(self, *arguments: Any, **options: Any) -> None:
-            """A thread or greenlet calls this before it runs the task; prefork only when the task has begun."""
+            """Drop the task if it is lost, or else record its start. A pool of threads or greenlets calls this before
+            it runs the task. prefork calls it only when the task has begun, which is too late to drop it."""
             pool = self.raftkv_consumer.pool
             if not _is_prefork(pool) and _drop_if_lost(self):
                 raise sys.modules["greenlet"].GreenletExit if pool.is_green else TaskRevokedError(self.id)
@@ -48,13 +49,14 @@ def _guarded(base: Any) -> type:
             super().on_accepted(*arguments, **options)
 
         def on_failure(self, *arguments: Any, **options: Any) -> Any:
-            """A process may die before it has reported that it begins, for example while it unpickles the task."""
+            """Record that the task has begun, so that the attempt counts. A process may die before it reports that, for
+            example while it unpickles the task."""
             self.message.channel.note_begun(self.message.delivery_tag)
             return super().on_failure(*arguments, **options)
 
         def _success_was_stored(self) -> Any:
-            """Celery 5.7 acknowledges a task whose process has died if its result was stored. A part of a chord has to
-            run again even then, since the process may have died before it sent the chord's body."""
+            """Return False for a part of a chord, so that it runs again. Celery 5.7 acknowledges a task whose process
+            has died if its result was stored. But the process may have died before it sent the chord's body."""
             runs_again = self.chord and self.task.acks_late and self.task.reject_on_worker_lost
             return not runs_again and super()._success_was_stored()
 
@@ -76,8 +78,11 @@ def _drop_if_lost(request: Any) -> bool:
 
 
 class _AcceptedIfLost:
-    """Once prefork has replaced a process, tasks also wait inside the pool. It sends such a task to the next free
-    process unless the task's flag `_accepted` is true. This object stands in for the flag until then."""
+    """Stands in for the flag `_accepted` of a task in the prefork pool, and becomes true if the task is lost.
+
+    Once prefork has replaced a process, tasks also wait inside the pool. The pool sends each to the next free process
+    unless its flag `_accepted` is true.
+    """
 
     def __init__(self, job: Any, request: Any) -> None:
         self._job, self._request = job, request

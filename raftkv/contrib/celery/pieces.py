@@ -21,7 +21,7 @@ _FRAMING_BYTES: Final = 256 << 10
 """What Celery may add to an argument or a result of the largest size."""
 _PIECE_BYTES: Final = 512 << 10
 MARGIN_S: Final = 60
-"""Pieces expire so much later than their pointer."""
+"""How much later the pieces expire than their pointer."""
 keys: Final = piece_keys
 
 
@@ -49,7 +49,8 @@ def store(
             client.transaction(then=piece, reserve=reserve)
         result = put(pointer)
     except Error as error:
-        if not isinstance(error, OutcomeUnknown):  # halves of values would keep each other out of a full store
+        # Delete the pieces, or several half-stored values could block each other in a full store.
+        if not isinstance(error, OutcomeUnknown):
             with suppress(Error):
                 discard(client, prefix, pointer)
         raise
@@ -64,7 +65,7 @@ def name_of(value: bytes | None) -> str | None:
 
 
 def join(found: Sequence[bytes | None]) -> bytes | None:
-    """Returns None if a piece is missing."""
+    """Join the pieces of a value. Returns None if one is missing."""
     return None if None in found else b"".join(filter(None, found))
 
 

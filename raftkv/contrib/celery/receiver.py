@@ -57,10 +57,11 @@ _MAX_CONCURRENT_TAKES: Final = 32
 _BATCH_WINDOW_S: Final = 0.025
 """Jobs that arrive or end within this time of each other are taken or settled in one batch."""
 _FULL_BATCH: Final = 8
-"""A worker that holds fewer jobs shortens the window in proportion, or it would run out of tasks while it waits."""
+"""A worker that holds fewer jobs than this shortens the window in proportion. Otherwise it would run out of tasks while
+it waits."""
 _MAX_HELD: Final = 256
-"""Celery prefetches tasks with a countdown without a limit, and each has a lease to renew. Once the worker holds this
-many jobs, it returns further such tasks to their queue, with a delay until they are nearly due."""
+"""Once the worker holds this many jobs, it returns further tasks with a countdown to their queue, with a delay until
+they are nearly due. Celery would prefetch any number of them, and each has a lease to renew."""
 _MAX_UNCONFIRMED: Final = 10_000
 """Limits `Receiver._unconfirmed`. If another worker has taken a job meanwhile, nothing else removes its entry."""
 _RELEASED_DELAY_S: Final = 2
@@ -68,7 +69,7 @@ _RELEASED_DELAY_S: Final = 2
 _SETTLE_TIMEOUT_S: Final = 10.0
 """How long `get` and `close` wait for acknowledgements that are in flight."""
 _REFUSED_TIMEOUT_S: Final = 3.0
-"""Likewise for those that are being refused."""
+"""How long `get` and `close` wait if all acknowledgements in flight are being refused."""
 
 
 @dataclass(eq=False)
@@ -112,7 +113,8 @@ class Delivery:
 
 
 class Receiver:
-    """The connection's thread calls the plain methods, and hands the coroutines to `run` or `start`."""
+    """Takes and settles jobs in an event loop of its own. The connection's thread calls the plain methods, and hands
+    the coroutines to `run` or `start`."""
 
     def __init__(self, broker: Broker, ttl: float, max_attempts: int | None = None) -> None:
         self._broker, self._ttl, self._max_attempts = broker, ttl, max_attempts
@@ -127,8 +129,8 @@ class Receiver:
         if an operator has retried it, or if the cluster's id has changed: a restored cluster may lack its result."""
         self._settling: set[asyncio.Task[None]] = set()
         self._refused: dict[object, str] = {}
-        """Task of `_settling` that repeats a refused write -> its queue. No task of such a queue may begin, since an
-        early acknowledgement would be refused too."""
+        """A task of `_settling` that retries a refused write -> its queue. Celery may begin no task of that queue
+        meanwhile, since an early acknowledgement would be refused too."""
         self._unsent_settlements: deque[tuple[str, bool, bool, float]] = deque()
         """The arguments of the calls of `settle` since the last `_flush`."""
         self._is_flush_scheduled = False
@@ -344,7 +346,8 @@ class Receiver:
             try:
                 delivery = await self._take(queues, timeout)
             except Error as error:
-                # A take that waits retries in an outage, so its error is permanent. Other takes fall back to it.
+                # A take that waits has already retried through outages, so its error is permanent. After an error of
+                # any other take, the next one waits.
                 if timeout is None and not await _pause_if_refused(error):
                     raise
                 return False
@@ -479,7 +482,7 @@ class Receiver:
         while delivery.task_id in UNSTORED.task_ids:  # if the worker dies without a stored result, the job must return
             await asyncio.sleep(PAUSE_S)
         if name := pieces.name_of(job.value):
-            # The pieces go together with the job, and only while it is held: a cancelled job still needs them.
+            # Delete the pieces together with the job, and only while the job is held: a cancelled job still needs them.
             then = [Delete(prefix=self._broker.pieces_of(delivery.queue) + name.encode()), *attempts.deletions(job)]
             await _retry(partial(despite_refusals, job, lambda: self._client.transaction(job, then)))
         await job.ack()

@@ -25,10 +25,11 @@ from raftkv.contrib.eviction import warn_of_eviction
 _POLL_S: Final = 0.05
 """How often `result.get()` reads a result that is not ready, at first."""
 _READ_AT_ONCE: Final = 64
-"""So many results of the largest size fit into a response."""
+"""The most results that one read asks for. That many of the largest size fit into a response."""
 _SMALL_BYTES: Final = 64 << 10
 _LAST_POINTER: Final[ContextVar[bytes | None]] = ContextVar("last_pointer", default=None)
-"""Celery reads a task's state before it stores a new one. If the old one is large, this shows the pieces to delete."""
+"""The pointer that the last `get` has found, if the value was large. Celery reads a task's state before it stores a new
+one, so this tells which pieces to delete then."""
 _RESULT_OF_PART: Final[ContextVar[dict[bytes, str | bytes] | None]] = ContextVar("result_of_part", default=None)
 """A small result of a chord's part waits here, since it is written in the transaction that counts the part."""
 
@@ -93,7 +94,8 @@ class Backend(KeyValueStoreBackend):
     def write(
         self, purpose: Purpose, key: bytes, value: str | bytes, ttl: float | None, put: Callable[[bytes, int], Any]
     ) -> Any:
-        """`put` gets the value or the pointer to its pieces, and the level of the reserve."""
+        """Write a value of any size by calling `put`, which gets the value or the pointer to its pieces, and the level
+        of the reserve."""
         data, prefix = ensure_bytes(value), self._pieces_of(key)
 
         def attempt(reserve: int) -> Any:
@@ -116,8 +118,8 @@ class Backend(KeyValueStoreBackend):
         self.put(key, value, self.expires or None)
 
     def _set_with_state(self, key: bytes, value: str | bytes, state: str) -> None:
-        """Only SUCCESS replaces a final state. Celery sends a retry before it stores RETRY, so the next attempt may
-        have ended by then."""
+        """Store a task's state. Only SUCCESS replaces a final state: Celery sends a retry before it stores RETRY, so
+        the next attempt may have ended by then."""
         name, ttl = self.prefix + key, self.expires or None
 
         def put_unless_final(data: bytes, reserve: int) -> bool:
@@ -166,8 +168,11 @@ class Backend(KeyValueStoreBackend):
     def wait_for(
         self, task_id: str, timeout: Any = None, interval: float = 0.5, no_ack: bool = True, on_interval: Any = None
     ) -> Any:
-        """`on_interval` reads each parent, and a chord has many. So it gets a tenth of the time at most, and this time
-        counts for the timeout."""
+        """Poll until the task has ended, and return its state.
+
+        `on_interval` reads each parent of the task, and a chord has many. So it gets at most a tenth of the time, and
+        this time counts for the timeout.
+        """
         began, next_call = time.monotonic(), 0.0
         while (meta := self.get_task_meta(task_id))["status"] not in states.READY_STATES:
             waited = time.monotonic() - began
@@ -191,7 +196,7 @@ class Backend(KeyValueStoreBackend):
             Chord(self, group_id).save_header(self.app.GroupResult(group_id, results))
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Celery calls this before it sends the last part."""
+        """Store the chord's size, and its header if that was lazy. Celery calls this before it sends the last part."""
         chord = Chord(self, group_id)
         if (results := self._lazy_headers.pop(group_id, None)) is not None:
             chord.save_header(self.app.GroupResult(group_id, list(results)))

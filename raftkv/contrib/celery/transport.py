@@ -115,7 +115,8 @@ class Channel(virtual.Channel):
         self._broker.put(queue, message, priority=priority, expires=expires)
 
     def _priority(self, message: dict[str, Any], highest: int | None) -> int:
-        """A queue hands out high numbers first, as RabbitMQ does. Redis begins with 0."""
+        """Convert a message's priority to that of a job. In a queue with `x-max-priority`, high numbers come first, as
+        with RabbitMQ. In any other queue 0 comes first, as with Redis."""
         if highest:
             return max(0, min(int(message["properties"].get("priority") or 0), int(highest), 255))
         wanted = self._get_message_priority(message)

@@ -8,7 +8,7 @@ __all__ = ["Cache"]
 
 
 def __getattr__(name: str) -> object:
-    if name == "TaskBackend":  # only now, since the cache also serves a Django that has no tasks
+    if name == "TaskBackend":  # imported on demand: the cache also works with a Django that has no tasks
         from raftkv.contrib.django.task_backend import TaskBackend
 
         return TaskBackend

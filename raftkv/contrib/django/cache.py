@@ -23,7 +23,7 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 _STEP_KEYS: Final = 500
 _TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
-"""Begins the key of a session whose only copy is in the cache."""
+"""Matches the start of the key of a session whose only copy is in the cache."""
 _OF_TLS: Final = re.compile("SSL.*|TLS|CA|CERT|KEY|PROFILE", re.IGNORECASE)
 _COUNTER: Final = b"I%d\n."
 """An integer in pickle's protocol 0. The cluster can add to it, and `pickle.loads` reads it."""
@@ -38,7 +38,8 @@ def _pickled(value: Any) -> bytes:
 
 
 def _in_steps(items: Iterable[Any]) -> Iterator[list[Any]]:
-    """The calls of other clients would queue behind a hundred thousand keys that are sent at once."""
+    """Yield the items in lists of `_STEP_KEYS`. If a hundred thousand keys were sent at once, the calls of other
+    clients would queue behind them."""
     rest = iter(items)
     while some := list(islice(rest, _STEP_KEYS)):
         yield some
@@ -65,8 +66,11 @@ def _in_outage(fallback: Callable[..., Any] = lambda *_, **__: None) -> Callable
 
 class _CacheClient(SharedClient):
     def _create(self, options: Mapping[str, Any], test_url: str | None) -> Client | Error:
-        """raftkv 1.1.0 ignored the options in upper case, so a wrong one must not stop a site that ran with it. But the
-        client never does without TLS that an option asks for."""
+        """Create the client. If that fails, try again without the options in upper case, except those for TLS.
+
+        raftkv 1.1.0 ignored these options, so a wrong one must not stop a site that ran with it. But the client never
+        does without TLS that an option asks for.
+        """
         if not isinstance(first := super()._create(options, test_url), Error):
             return first
         kept = {name: value for name, value in options.items() if name.islower() or _OF_TLS.fullmatch(name)}
@@ -82,7 +86,8 @@ class Cache(BaseCache):
     def __init__(self, location: str | Iterable[str], params: dict[str, Any]) -> None:
         """`OPTIONS` other than those below are arguments of `Client`."""
         super().__init__(params)
-        if breaks_sentry(location):  # the check needs INSTALLED_APPS, and a WSGI server runs no checks
+        # Warn here too: the system check needs INSTALLED_APPS, and a WSGI server runs no checks.
+        if breaks_sentry(location):
             warn_once(f"{SENTRY_PROBLEM}: {SENTRY_HINT}")
         options = dict(params.get("OPTIONS", {}))
         self._ignores_outages = options.pop("IGNORE_EXCEPTIONS", options.pop("ignore_exceptions", False))
@@ -129,7 +134,8 @@ class Cache(BaseCache):
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             self.delete(key, version)
             return
-        client, ttl = self._client, ttl and math.ceil(ttl)  # their errors are no refusals
+        # Outside the `try` block: their errors do not mean that the value was refused.
+        client, ttl = self._client, ttl and math.ceil(ttl)
         try:
             client.set(self._key(key, version), _pickled(value), ttl)
         except NotApplied as error:
@@ -150,7 +156,8 @@ class Cache(BaseCache):
         return put_if_exists(self._client, self._key(key, version), _pickled(value), ttl)
 
     def _drop_refused(self, key: Any, version: int | None, error: NotApplied) -> None:
-        """A value that does not fit is not cached, and the old one is outdated. Raises any other error."""
+        """If the value was refused because it does not fit, delete the old one, which is outdated. Raise any other
+        error, and any error for a session."""
         if error.code not in _TOO_LARGE or _SESSION.match(str(key)):
             raise error
         LOG.warning("raftkv: a value is not cached: %s", error)
@@ -191,7 +198,7 @@ class Cache(BaseCache):
         return pickle.loads(cast(bytes, self._client.update(self._key(key, version), add)))
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        """Before Django 6.1, the inherited method reads and then writes."""
+        """Increment atomically. Before Django 6.1, the inherited method reads and then writes."""
         return await sync_to_async(self.incr)(key, delta, version)
 
     @_in_outage(lambda keys, version=None: {})

@@ -19,10 +19,12 @@ from raftkv.contrib.common import LOG
 from raftkv.contrib.eviction import removal_command
 
 _CHECK_S: Final = 60.0
-"""The cluster may have been upgraded, or replaced by one without the quota."""
+"""How often a process checks that the quota exists. The cluster may have been upgraded, or replaced by one without
+it."""
 _REFUSALS: Final = "FAILED_PRECONDITION", "PERMISSION_DENIED"
 _checked_at: Final[WeakKeyDictionary[Client, dict[tuple[str, str], float]]] = WeakKeyDictionary()
-"""Django creates a backend for each thread or request, but they share their client."""
+"""When each quota was last checked. It is kept for each client, since Django creates a backend for each thread or
+request."""
 
 
 def prefix_of(cache: Mapping[str, Any]) -> str:
@@ -41,7 +43,8 @@ def _protect_sessions(prefix: str, key_prefix: str, backend: type) -> None:
 
 
 def _prefix_of_sessions(backend: type) -> str:
-    """Empty unless their only copy is in raftkv. LOCATION is ignored, since a cluster can be named in many ways."""
+    """Return the prefix of the cache that holds the sessions, or "" unless their only copy is in raftkv. LOCATION is
+    ignored, since a cluster can be named in many ways."""
     if not settings.configured or not issubclass(import_module(settings.SESSION_ENGINE).SessionStore, SessionStore):
         return ""
     cache = settings.CACHES.get(settings.SESSION_CACHE_ALIAS)
@@ -49,8 +52,11 @@ def _prefix_of_sessions(backend: type) -> str:
 
 
 def keep_quota(client: Client, prefix: str, max_bytes: int | str, key_prefix: str, backend: type) -> None:
-    """A process sets the quota once, and later only if there is none. Otherwise the old and the new processes of a
-    deployment would keep changing it. Raises ImproperlyConfigured."""
+    """Make sure that the prefix has an evicting quota. Raises ImproperlyConfigured.
+
+    A process sets the quota once, and later only if there is none. Otherwise the old and the new processes of a
+    deployment would keep changing it.
+    """
     times, now = _checked_at.setdefault(client, {}), time.monotonic()
     last = times.get((prefix, repr(max_bytes)))
     if last is not None and now - last < _CHECK_S:

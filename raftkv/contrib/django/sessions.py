@@ -45,8 +45,11 @@ class SessionStore(cache.SessionStore):
             await sync_to_async(self._replace)(*arguments)
 
     def _can_replace(self) -> bool:
-        """Other backends have no conditional write, and a subclass with its own `set` may store values in another
-        format. Tracing libraries wrap methods in place, so this compares classes and not methods."""
+        """Whether the session can be saved with `Cache.set_if_exists`.
+
+        Other backends have no conditional write, and a subclass with its own `set` may store values in another format.
+        Tracing libraries wrap methods in place, so this compares classes and not methods.
+        """
         owner = next((each for each in type(self._cache).__mro__ if "set" in vars(each)), None)
         return self.session_key is not None and owner is Cache
 

@@ -54,12 +54,14 @@ __all__ = ["TaskBackend", "signals", "task_backends"]
 
 Record = dict[str, Any]
 Run = Callable[[Record, bool], None]
-"""Has the effect of `TaskBackend.run`."""
+"""A function that has the effect of `TaskBackend.run`, for example in another process."""
 _TIMES: Final = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 _LONGEST_DELAY_S: Final = 3600
-"""The cluster may count an outage too short for a queue's delay. So a worker checks `run_after` this often."""
+"""The longest delay of a job, after which a worker checks `run_after` again. A delay alone could end too late, since
+the cluster may not count the whole time of an outage."""
 _PADDING: Final = " " * 512
-"""Follows a new record. Recording the task's end then needs no further space, and so works on a full store."""
+"""Spaces that follow a new record. Recording the task's end then needs no further space, and so works in a full
+store."""
 
 
 class Stop(Protocol):
@@ -121,7 +123,9 @@ class TaskBackend(BaseTaskBackend):
         }
         job = self._queue(task.queue_name).putting(task.module_path, _delay(record), id=id, priority=record["priority"])
         put, result = Put(self._key(id), json.dumps(record) + _PADDING), self._result(record, task)
-        client = self._client  # now: if the transaction outlives a test's cluster, a later client is the real one's
+        # Get the client now. If the database's transaction outlives a test's cluster, a later client would use the real
+        # cluster.
+        client = self._client
 
         def store() -> None:
             client.transaction(then=[put, job])
@@ -186,7 +190,8 @@ class TaskBackend(BaseTaskBackend):
         connections.close_all()
 
     def _take(self, queue: Queue[str], stop: Stop) -> Job[str] | None:
-        """A worker that the cluster has never accepted fails, since its settings are probably wrong."""
+        """Take the next job, and wait out refusals. But raise a refusal if the cluster has never accepted this worker,
+        since its settings are then probably wrong."""
         while not stop.is_set():
             try:
                 return queue.take(stop=stop, through_outages=True)
@@ -216,13 +221,14 @@ class TaskBackend(BaseTaskBackend):
                     job.release(count_attempt=False)  # an earlier worker may just have finished the task
                     return
             except Error as error:
-                if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"):  # a full store has to drain
+                # Run the task even so, since a full store has to drain.
+                if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"):
                     raise
         run(record, has_attempts)
 
     def run(self, record: Record, has_attempts: bool) -> None:
         """Run a task whose job another process holds, and store its result."""
-        # After a restore, the task's own call would fail.
+        # Let this process's client find the cluster first. After a restore, the task's own first call would fail.
         outlast_refusals(lambda: self._client.exists(self._key(record["id"])))
         self._run(record, has_attempts)
 
@@ -262,7 +268,8 @@ class TaskBackend(BaseTaskBackend):
             signals.task_finished.send_robust(type(self), task_result=self._result(record, result.task))
 
     def _store_end(self, record: Record) -> None:
-        """A worker that has lost the job may finish the task too. A failure never replaces that worker's success."""
+        """Store the record of a finished task. A failure never replaces another worker's result: a worker that has lost
+        the job may finish the task too."""
         put = Put(self._key(record["id"]), json.dumps(record), ttl=self._result_ttl)
         if record["status"] == "SUCCESSFUL":
             try:

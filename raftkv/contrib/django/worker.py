@@ -36,11 +36,11 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class _ChildEnded(Exception):
-    """Returns the job to its queue."""
+    """The child has ended during a task. This exception leaves the job's `with` block, which returns the job."""
 
 
 class _SharedFlag:
-    """Unlike an event it has no lock, so a signal handler may set it. Forked processes share it."""
+    """A flag that forked processes share. Unlike an event it has no lock, so a signal handler may set it."""
 
     def __init__(self) -> None:
         self._memory = mmap.mmap(-1, 1)
@@ -61,7 +61,8 @@ class Worker:
         self._original_handlers = {number: signal.getsignal(number) for number in _SIGNALS}
         self._forking = threading.local()
         self._pipes: list[Connection] = []
-        """This process's ends. A pipe shows the end of its peer only if no other process has inherited it."""
+        """This process's ends of the pipes. A child closes those that it inherits: a pipe shows that its peer has ended
+        only if no other process has that end open."""
 
     def run(self, queues: list[str]) -> str:
         """Run tasks until a signal arrives. If the worker has ended for another reason, return that."""
@@ -157,7 +158,7 @@ class Worker:
                 self._pipes.pop().close()
 
     def _serve(self, loops: list[Callable[[Callable[[], None]], None]]) -> None:
-        """Each loop gets a function to call after each task."""
+        """Run the loops, in threads if there are several. Each loop gets a function to call after each task."""
         if len(loops) == 1:
             self._guard(loops[0], self._handle_signals)  # a task may have replaced the handlers
             return
@@ -177,7 +178,8 @@ class Worker:
                 raise
 
     def _announce_stop(self) -> None:
-        """The signal handler can't print, since it may have interrupted a task's `print`."""
+        """Wait for the stop, and print a message. The signal handler can't: it may have interrupted a task's
+        `print`."""
         while not self._stop.is_set():
             time.sleep(_POLL_S)
         self._say("stops when the running tasks are done")
@@ -203,14 +205,16 @@ class Worker:
                 signal.signal(number, handler)
 
     def _block(self) -> None:
-        """A signal that reached a task's child before `_reset_in_child` would be lost."""
+        """Block the stop signals during a fork. One that reached a task's child before `_reset_in_child` would be
+        lost."""
         self._forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
     def _unblock(self) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, self._forking.mask)
 
     def _reset_in_child(self) -> None:
-        """A task's child must end at SIGTERM, as `multiprocessing.Pool` expects, and must not stop the worker."""
+        """Undo the worker's signal handling in a process that a task has forked. That process must end at SIGTERM, as
+        `multiprocessing.Pool` expects, and must not stop the worker."""
         self._stop = _SharedFlag()
         self._close_pipes()
         self._restore_signals()
@@ -218,7 +222,8 @@ class Worker:
 
 
 def _ask_for_kill_with_parent() -> None:
-    """Unlike a thread that watches the parent, this also ends a task that keeps the GIL."""
+    """Ask Linux to kill this process when its parent ends. Unlike a thread that watches the parent, this also ends a
+    task that keeps the GIL."""
     if sys.platform == "linux":
         with suppress(ImportError, OSError):  # Python can be built without ctypes
             import ctypes

@@ -30,7 +30,7 @@ class Command(BaseCommand):
         parser.add_argument("--threads", type=int, default=1, help="number of threads in each process (default: 1)")
 
     def execute(self, *arguments: Any, **options: Any) -> Any:
-        # Before the system checks, which import the project's views, and with them its tasks.
+        # Check this before Django's system checks, which import the project's views, and with them its tasks.
         if django.VERSION < (6,) and find_spec("django_tasks") is None:
             raise CommandError("before Django 6, tasks need another package: pip install django-tasks")
         return super().execute(*arguments, **options)
@@ -59,7 +59,8 @@ class Command(BaseCommand):
 
 
 def _show_log(verbosity: int) -> None:
-    """Without DEBUG, Django's default LOGGING prints nothing. What the project has configured stays."""
+    """Make the worker's log visible, since Django's default LOGGING prints nothing without DEBUG. Levels and handlers
+    that the project has configured stay."""
     if not LOG.level and not logging.getLogger("raftkv").level:
         LOG.setLevel(logging.INFO if verbosity else logging.WARNING)
     if not LOG.hasHandlers():
