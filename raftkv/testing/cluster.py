@@ -27,7 +27,7 @@ from raftkv.wire.raft_pb2 import StatusReply
 SETTINGS: Final = {"ELECTION_TIMEOUT": 0.25, "HEARTBEAT_INTERVAL": 0.05, "LEASE_DURATION": 0.2, "PEER_BACKOFF": 0.2}
 """These settings are shorter than the defaults, so that tests need not wait long for a new leader."""
 _ROOT: Final = "root"
-"""The name of a user and its role, and the user's password unless the test chooses one."""
+"""The name of the user root and of its role. It is also root's password, unless the test chooses one."""
 _EVERYTHING: Final = "everything"
 """The role of the other users."""
 _EVERY_KEY: Final = b"\0"
@@ -124,7 +124,7 @@ class RaftCluster:
     def _tls_settings(self, directory: Path) -> dict[str, str]:
         has_own_files = {"TLS_CERT", "TLS_KEY", "TLS_CA"} <= self._settings.keys()
         settings = tls_settings(Path(str(self._settings["TLS_CERT"])) if has_own_files else make_certificate(directory))
-        if self._uses_grpcio:  # it has neither PEER_TLS_* nor optional certificates of clients
+        if self._uses_grpcio:  # grpcio supports neither PEER_TLS_* nor optional client certificates
             del settings["PEER_TLS_NAME"]
             settings["CLIENT_CERTS"] = "off"
         return settings
@@ -232,7 +232,7 @@ class RaftCluster:
         return [node for node in self.nodes if node is not leader and node.is_running]
 
     def _find_leader(self) -> Node | None:
-        """Of two leaders that serve, that of the later term."""
+        """Return the leader that serves, or None. If two do, return the one with the later term."""
         nodes = filter(self._has_majority, self.nodes)
         terms = {node: reply.term for node in nodes if (reply := node.status()) and reply.serving}
         return max(terms, key=terms.__getitem__, default=None)

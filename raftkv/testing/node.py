@@ -40,7 +40,7 @@ class Links:
         return connection
 
     def route(self, address: str, seconds: float, call: Any) -> str:
-        """The same for a stream on grpcio, which connects by itself."""
+        """Like `connect`, for a stream on grpcio, which makes its own connection. Returns the address unchanged."""
         port = int(address.rpartition(":")[2])
         self._await_link(port, seconds)
         self._add(call, port)

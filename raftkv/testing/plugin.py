@@ -121,7 +121,8 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
     """Keep the adapters from the real cluster during the whole setup and teardown of a test that has a fixture."""
     definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
     found = [each[-1] for name in ("raft_cluster", "shared_raft_cluster") if (each := definitions.get(name))]
-    if not any(each.func.__module__ == __name__ for each in found):  # a program may have its own of the same name
+    # A project may have a fixture of its own with the same name.
+    if not any(each.func.__module__ == __name__ for each in found):
         yield
         return
     from raftkv.client.access.fixtures import FIXTURES
