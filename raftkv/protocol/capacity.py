@@ -1,4 +1,7 @@
-"""The limits at which a node goes on refusing until somebody acts, in the words of its log, its clients and DOCTOR."""
+"""Describes the limits at which a node keeps refusing clients until an operator acts, and their fixes.
+
+The node's log, its clients and DOCTOR share these texts.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +25,9 @@ SHORTAGES: Final = {
     ),
     "open_files": Shortage("open files", f"{_MORE_FILES}, or that of its system (fs.file-max)"),
 }
-"""By the label `limit` of the metrics `raftkv_limit_*`."""
+"""The label `limit` of the metrics `raftkv_limit_*` -> what has run out, and the fix."""
 LEASES_FIX_WITHOUT_MEMORY: Final = "revoke unused leases, let keys share a lease, or give the members more memory"
 """Replaces the fix for leases if a higher MAX_STATE_BYTES would not fit into the memory."""
 TOO_MANY_WATCHES: Final = "too many watches"
-"""The beginning of the reason for which a watch is refused. That response has no status."""
+"""The beginning of the reason if a watch is refused at the limit. Clients need it, since that response has no
+status."""

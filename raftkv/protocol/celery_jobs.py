@@ -23,19 +23,22 @@ _HEADERS: Final = re.compile(rb'"headers": ?(?=\{)')
 _MAX_NAME_BYTES: Final = 255
 _ETA: Final = re.compile(rb'"eta": ?"([^"]{19,40})"')
 _HEADER_BYTES: Final = 32 << 10
-"""The headers of a message follow its body, within so many bytes of its end."""
+"""The headers of a message follow its body, and lie within this many bytes of the message's end."""
 _SIGN_OF_LIFE_KEY: Final = re.compile(rb"bindings/.*/alive$|sent/[0-9a-f]{32}$")
 _SEARCHED_BYTES: Final = 1024
-"""A key of etcd's API may be as long as a request, and the time of a search can grow with the square."""
+"""How much of a key's end is searched. A key of etcd's API may be as long as a request, and the time of a search can
+grow with the square of the length."""
 
 
 def is_sign_of_life(key: bytes) -> bool:
-    """Whether the key's lease is a sign of life. A snapshot lacks those leases' mark, so only the name tells."""
+    """Whether the key's lease is a sign of life (client/keys/signs_of_life.py). A snapshot does not record that of a
+    lease, so only the key's name tells."""
     return _SIGN_OF_LIFE_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
 
 
 def is_control_queue(name: bytes) -> bool:
-    """Replies to `celery inspect`, and events. In ordinary use, their reader leaves and they expire."""
+    """Whether the queue holds replies to `celery inspect`, or events. It is normal for their reader to leave, and for
+    them to expire."""
     return name.endswith(b".pidbox") or _QUEUES + b"celeryev." in name
 
 

@@ -11,7 +11,7 @@ from urllib.parse import quote, unquote_to_bytes
 from raftkv.version import __version__
 
 HEADER: Final = "raftkv-client"
-"""The fields of `ClientIdentity`, percent-encoded and separated by spaces. Nodes of 1.4.0 ignore it."""
+"""The header with the fields of `ClientIdentity`, percent-encoded and separated by spaces. Nodes of 1.4.0 ignore it."""
 MAX_HEADER_BYTES: Final = 500
 _FIELD_BYTES: Final = 64
 BYTES_PER_OPERATION: Final = 10 << 10
@@ -33,18 +33,19 @@ class Program(NamedTuple):
 
     @classmethod
     def of(cls, user: str, program: str, library: str) -> Program:
-        """A client that does not name its program, as etcd's clients do not, is known by its library."""
+        """Return a client's `Program`. A client that names none, such as one of etcd's, is known by its library."""
         return cls(user, program or library or "an unknown program")
 
 
 def own_header() -> tuple[str, str]:
-    """Not cached, since the process may fork."""
+    """Return the name and value of the header that describes this process. It is not cached, since the process may
+    fork."""
     fields = socket.gethostname(), str(os.getpid()), _program(), f"raftkv/{__version__}"
     return HEADER, " ".join([quote(field.encode(errors="replace")[:_FIELD_BYTES]) for field in fields])
 
 
 def _program() -> str:
-    """Never an argument, which may be a secret."""
+    """Return the name of the running script or package. It never includes an argument, which may be a secret."""
     path, spec = "".join(getattr(sys, "argv", ())[:1]), getattr(sys.modules.get("__main__"), "__spec__", None)
     name = os.path.basename(path)
     if name == "__main__.py":
@@ -53,7 +54,8 @@ def _program() -> str:
 
 
 def parse_identity(header: bytes, user_agent: bytes) -> ClientIdentity:
-    """Accepts any bytes. Of a client without the header, only the library is known."""
+    """Parse a client's header, which may have any bytes. Without the header, only the library is known, by
+    `user_agent`."""
     host, pid, program, library, *_ = [*map(unquote_to_bytes, header.split(b" ", 4)), b"", b"", b""]
     number = int(pid) if pid.isdigit() and len(pid) <= 10 else 0
     return ClientIdentity(as_text(host), number, as_text(program), as_text(library or user_agent.partition(b" ")[0]))
@@ -66,7 +68,7 @@ def as_text(data: bytes, limit: int = _FIELD_BYTES) -> str:
 
 
 def process_name(host: str, pid: int) -> str:
-    """As a lease records it."""
+    """Return the name of a process as a lease records it."""
     return f"{host}, process {pid}"
 
 

@@ -21,7 +21,8 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 MAX_SLEW: Final = 0.0025
-"""A quarter of the default CLOCK_DRIFT, and five times the largest error of an oscillator that RFC 5905 corrects."""
+"""How far this clock's rate may differ from the raw clock's. It is a quarter of the default CLOCK_DRIFT, and five times
+the largest error of an oscillator that RFC 5905 corrects."""
 _INTERVAL_S: Final = 0.005
 """How long a correction stays valid. Linux slews by at most 10%, which is 0.5 ms in this time."""
 _PRECISION_S: Final = 0.0001
@@ -34,17 +35,17 @@ would look as if the wall clock went back, and could hide a later outage (state/
 
 class _Correction(NamedTuple):
     valid_until: float
-    """A reading of CLOCK_BOOTTIME."""
+    """Until when the correction is valid, by CLOCK_BOOTTIME."""
     offset: float
     """What to add to CLOCK_BOOTTIME. It is 0 unless there has been a fast slew."""
     floor: float
-    """No earlier correction has given a later time than this."""
+    """The earliest time that `now` may return. No earlier correction has given a later one."""
     measured_at: float
-    """A reading of the raw clock."""
+    """When the slew was measured, by the raw clock."""
     followed_slew: float
     """How much of the system's total slew this clock has followed."""
     ignored_slew: float
-    """How much of it this clock will never follow."""
+    """How much of the system's total slew this clock will never follow."""
 
 
 class _SlewLimitedClock:

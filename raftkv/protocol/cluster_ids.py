@@ -27,7 +27,7 @@ TWO_CLUSTERS_ADVICE: Final = (
 
 
 def origin_of(cluster_id: bytes) -> bytes:
-    """Empty for an empty id."""
+    """Return the four bytes of the id's origin; empty for an empty id."""
     return cluster_id[_ORIGIN]
 
 
@@ -74,7 +74,7 @@ def is_marked_as_copy(cluster_id: bytes) -> bool:
 
 
 def generation_of(cluster_id: bytes) -> int:
-    """0 for a cluster that was founded, or made by version 1.0.0 or earlier."""
+    """Return the id's generation; 0 for a cluster that was founded, or made by version 1.0.0 or earlier."""
     is_marked = cluster_id[-_HASH_BYTES:] == _hash(cluster_id[:-_HASH_BYTES])
     return int.from_bytes(cluster_id[_GENERATION], "big") if is_marked else 0
 

@@ -11,7 +11,7 @@ _HAS_TLS: Final = {"http": False, "https": True, "unix": False, "unixs": True}
 
 class Endpoint(NamedTuple):
     scheme: str
-    """Empty if the text has none."""
+    """The URL's scheme; empty for a plain `host:port`."""
     address: str
     """`host:port`, `:port`, or the path of a Unix socket."""
 
@@ -24,7 +24,7 @@ class Endpoint(NamedTuple):
 
     @property
     def has_tls(self) -> bool | None:
-        """None if there is no scheme."""
+        """Whether the scheme asks for TLS; None if there is no scheme."""
         return _HAS_TLS.get(self.scheme)
 
     @property
@@ -44,7 +44,7 @@ def split_url(url: str) -> Endpoint:
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """Raises AddressError."""
+    """Parse and check `host:port`, `:port` or a URL. Raises AddressError."""
     endpoint = split_url(text)
     if "://" in text and endpoint.scheme not in _HAS_TLS:
         raise AddressError(f"{text!r} must begin with http://, https://, unix:// or unixs://, or be <host>:<port>")
@@ -62,5 +62,5 @@ def split_list(text: str) -> list[str]:
 
 
 def parse_endpoints(text: str) -> list[Endpoint]:
-    """Raises AddressError."""
+    """Parse a list of endpoints with commas or spaces between them. Raises AddressError."""
     return [parse_endpoint(word) for word in split_list(text)]

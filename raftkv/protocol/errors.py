@@ -54,7 +54,7 @@ OLD_AUTH_REVISION: Final = _stored(28, StatusCode.INVALID_ARGUMENT, "etcdserver:
 lost a right, or the lease that the write revokes has other keys now."""
 NOT_A_NUMBER: Final = _stored(29, StatusCode.FAILED_PRECONDITION, "the key's value is not a whole number")
 NOT_A_WINDOW: Final = "the key's value is not the end of a window; use another key"
-"""Other details for NOT_A_NUMBER."""
+"""The text that replaces that of NOT_A_NUMBER if the key of a rate limit's window has a wrong value."""
 OVERFLOW: Final = _stored(30, StatusCode.OUT_OF_RANGE, "the result would not fit into 64 bits")
 QUOTA_EXCEEDED: Final = _stored(31, StatusCode.RESOURCE_EXHAUSTED, "a prefix would exceed its quota: QUOTA lists them")
 QUOTA_OVERLAPS: Final = _stored(32, StatusCode.FAILED_PRECONDITION, "the prefix overlaps another one that has a quota")

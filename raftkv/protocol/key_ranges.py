@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 LARGE_DELETION: Final = 100
-"""Nodes and clients log a warning for a deletion of so many keys."""
+"""Nodes and clients log a warning for a deletion of at least this many keys."""
 _SHOWN_BYTES: Final = 80
 
 

@@ -14,14 +14,15 @@ from typing import Annotated, Any, get_type_hints
 Key = Annotated[bytes, "key"]
 """A key, or the name of a lock or a queue."""
 Value = Annotated[bytes, "value"]
-"""MAX_VALUE_BYTES limits it."""
+"""A value, which MAX_VALUE_BYTES limits."""
 OtherKey = Annotated[bytes, "other"]
-"""A second key, in place of the value. MAX_KEY_BYTES limits it, which an effect could not check."""
+"""A second key, in place of the value. The leader checks it against MAX_KEY_BYTES, which the state machine could not
+do."""
 Number = Annotated[int, "number"]
 Seconds = Annotated[int, "seconds"]
 """A duration from 0 to MAX_TTL_S."""
 LeaseId = Annotated[int, "lease"]
-"""The caller needs the right to write the keys of this lease."""
+"""The id of a lease. The caller needs the right to write its keys."""
 Tail = Annotated[bytes, "tail"]
 """A few bytes, such as an id."""
 Expected = Annotated[bytes, "expected"]
@@ -55,7 +56,8 @@ class Layout:
         return key, value, numbers + arguments[-1] if self._has_tail else numbers
 
     def _decoder(self, signature: type[Any]) -> Callable[[bytes, bytes, bytes], Any]:
-        """Every member decodes every write, and the constructor of a NamedTuple would take twice as long."""
+        """Return the function for `decode`. It bypasses the NamedTuple's constructor, which would take twice as long:
+        every member decodes every write."""
         new, unpack, size, count = tuple.__new__, self._packed.unpack_from, self._packed.size, len(self.kinds)
         if not size and (self._has_value or not self._has_tail):
             return lambda *fields: new(signature, fields[:count])

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 QUEUE, HOLDERS = b"/queue", b"/holders"
 READER, WRITER, PERMIT = b"read", b"write", b""
 SCHEDULE_MARK: Final = b"/tick"
-"""After the name of a lock, the marker by which a schedule claims a run."""
+"""The suffix, after a lock's name, of the marker by which a schedule claims a run."""
 DONE_MARK: Final = b"/done"
-"""Likewise, the key by which `run_once` records that its function has returned."""
+"""The suffix, after a lock's name, of the key by which `run_once` records that its function has returned."""
 _CLAIM: Final = re.compile(rb"(read|write|) ([1-9][0-9]{0,18})")
 
 

@@ -82,7 +82,8 @@ class MemberCall:
 
     @property
     def is_proxied(self) -> bool:
-        """See `Stream.is_proxied`. A login wraps the transport's stream."""
+        """Whether an HTTP proxy has accepted the call (`Stream.is_proxied`). A login may wrap the transport's
+        stream."""
         return getattr(getattr(self._stream, "opened", self._stream), "is_proxied", False)
 
     def cancel(self) -> None:

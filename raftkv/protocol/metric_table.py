@@ -14,7 +14,8 @@ COUNTER: Final = "counter"
 GAUGE: Final = "gauge"
 HISTOGRAM: Final = "histogram"
 UNTYPED: Final = "untyped"
-"""For those of etcd's names that break the conventions, which `promtool check metrics` accepts with no other type."""
+"""The type of those of etcd's metrics whose names break Prometheus' conventions. `promtool check metrics` accepts them
+with no other type."""
 
 
 class Row(NamedTuple):

@@ -81,8 +81,8 @@ class Returns(Enum):
     REVISION = 5
     """A condition, and in `Result.value` a revision as etcd counts them, or 0."""
     VALUE = 6
-    """The same, and bytes in `Result.response`, which are never empty. A session does not store them: for a repeated
-    operation, a function in state/operations.py finds them again."""
+    """Like REVISION, plus bytes in `Result.response`, which are never empty. A session does not store them: for a
+    repeated operation, a function in state/operations.py finds them again."""
 
 
 class Needs(Enum):
@@ -188,8 +188,8 @@ def has_any(codes: bytes, wanted: bytes) -> bool:
 
 ETCD_WRITES: Final = codes_where(lambda row: row.returns is Returns.RESPONSE)
 GUARDED: Final = codes_where(lambda row: row.version >= 8)
-"""The state machine refuses these during an alarm, and with an empty key. Logs have older operations that were applied
-in spite of both."""
+"""The codes of the operations from version 8 on. The state machine refuses them during an alarm, and with an empty key.
+It can't refuse older operations for these reasons, since existing logs have some that were applied."""
 NEED_HISTORY: Final = ETCD_WRITES + GUARDED
 """These operations are valid only once the history has begun, since only then do snapshots have leases."""
 
@@ -227,7 +227,7 @@ previous revision."""
 
 MAX_TTL_S: Final = 9_000_000_000
 MAX_PROCESS_BYTES: Final = 100
-"""So much is kept of the name of the process that asks for a lease."""
+"""The most bytes that a lease keeps of the name of the process that has asked for it."""
 
 FOR_PINGS: Final = 2
 FOR_LOCKS: Final = 3
@@ -298,7 +298,7 @@ class Result:
 
 
 DONE: Final = Result(Status.DONE)
-"""Shared, since nearly every write has this result."""
+"""The plain success. It is shared, since nearly every write has this result."""
 
 
 class OperationLike(Protocol):
@@ -432,7 +432,8 @@ def _reason_to_refuse(code: int, key_length: int, value_length: int, expected_le
     shortest_key = key_length
     if _HAS_OTHER_KEY[code]:
         shortest_key, key_length, value_length = min(key_length, value_length), max(key_length, value_length), 0
-    if code not in GUARDED or expected_length > _REQUEST_BYTES:  # numbers and a tail are no value
+    # The third field of these operations has numbers and a tail, which do not count as a value.
+    if code not in GUARDED or expected_length > _REQUEST_BYTES:
         value_length = max(value_length, expected_length)
     if value_length > limits.max_value_bytes:
         return f"the value has {value_length} bytes; at most {limits.max_value_bytes} are allowed"

@@ -20,11 +20,12 @@ _EFFECTS = {
     "prompt_toolkit": "the prompt has no completion",
     "rich": "tables have no colours",
 }
-_missing = {"fastcrc"} if sys.platform == "emscripten" else set()  # it has no build for Pyodide
+_missing = {"fastcrc"} if sys.platform == "emscripten" else set()  # fastcrc has no build for Pyodide
 
 
 def allow_fallbacks() -> None:
-    """Call this before importing the modules that ask `falls_back`."""
+    """Let this process do without the packages that are missing. Call this before importing the modules that ask
+    `falls_back`."""
     _missing.update(name for name in _EFFECTS if sys.modules.get(name) is None and find_spec(name) is None)
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 LogEntry = tuple[int, bytes, bytes, int]
-"""term, operation, payload and time_ms."""
+"""A log entry's term, operation, payload and time_ms."""
 
 MAX_MESSAGE_BYTES: Final = (1 << 31) - 1
 """The largest message that protobuf allows."""
@@ -79,7 +79,7 @@ def lease_field(lease: int) -> bytes:
 
 
 def encode_append_request(numbers: list[int], entries: list[LogEntry], identity: bytes) -> bytes:
-    """`identity` is the last field, already encoded."""
+    """Encode an AppendEntries request. `identity` is its last field, already encoded."""
     fields: list[int] = []
     parts: list[bytes] = []
     _add_all(fields, numbers, 1, 5)
@@ -124,7 +124,7 @@ def decode_append_request(data: bytes, end: int) -> tuple[list[int], list[LogEnt
 
 
 def _decode_entry(data: bytes, position: int, end: int) -> LogEntry:
-    """Raises IndexError."""
+    """Decode the entry from `position` up to `end`. Raises IndexError if it is unusual or malformed."""
     term = time_ms = 0
     operation = payload = b""
     while position < end:
@@ -132,7 +132,8 @@ def _decode_entry(data: bytes, position: int, end: int) -> LogEntry:
         number, position = _number(data, position + 1)
         if tag == 0x08:
             term = number
-        elif tag == 0x12 and not operation:  # the library would refuse an earlier one that is not UTF-8
+        elif tag == 0x12 and not operation:
+            # Leave a repeated field to the library, which refuses it if an earlier value is not UTF-8.
             operation = data[position : position + number]
             position += number
         elif tag == 0x1A:

@@ -24,7 +24,7 @@ JOBS, TAKEN, FAILED = b"/.jobs/", b"/.taken/", b"/.failed/"
 PRIORITY: Final = TAKEN + b".priority/"
 FAILURE_RECORDS: Final = TAKEN + b".failed/"
 MAX_PRIORITY: Final = 255
-"""The lowest priority is the negative of this."""
+"""The highest priority of a job. The lowest is the negative of this."""
 MAX_GROUP: Final = 1000
 """The most queues of one take."""
 IN_QUEUES: Final = b"/."
@@ -35,13 +35,14 @@ _HEAD: Final = struct.Struct("<Q?I")
 def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
     """Return the queue's name, one of JOBS, TAKEN and FAILED, and the job's id. For other keys the second is empty."""
     of_job, of_holder = key.partition(JOBS), key.partition(TAKEN)
-    if of_job[1] or of_holder[1]:  # no name contains these two, but an id may
+    if of_job[1] or of_holder[1]:  # no name contains JOBS or TAKEN, but an id may
         return of_job if len(of_job[0]) < len(of_holder[0]) else of_holder
     return key.rpartition(FAILED)
 
 
 def is_failed_job(name: bytes, key: bytes) -> bool:
-    """The prefix does not tell: the keys of a queue `<name>/.failed` begin with it too."""
+    """Whether the key is a failed job of the queue `name`. Its prefix alone does not tell: the keys of a queue named
+    `<name>/.failed` have it too."""
     return split_key(key)[:2] == (name, FAILED)
 
 
@@ -67,7 +68,7 @@ def split_names(joined: bytes) -> list[bytes]:
 
 class TakenJob(NamedTuple):
     id: bytes
-    """After a take from several queues, the job's whole key."""
+    """The job's id. After a take from several queues, it is the job's whole key."""
     value: bytes
     attempts: int
     has_more: bool

@@ -70,12 +70,15 @@ NOT_RENEWED: Final = -1
 ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
 SIGN_OF_LIFE: Final = b"sign of life"
-"""Beside a grant of client/keys/signs_of_life.py. It selects a reserve at the leader; the state machine ignores it."""
+"""Stored beside a grant of client/keys/signs_of_life.py. It selects a reserve at the leader, and the state machine
+ignores it."""
 OF_USERS_RESERVE: Final = b"user's reserve"
-"""Beside a grant that a follower has admitted, since the leader does not learn its user. Likewise ignored."""
+"""Stored beside a grant that a follower has admitted, since the leader does not learn the grant's user. The state
+machine ignores it."""
 CANCELLED_BY_OPERATOR: Final = b"cancelled by an operator"
 RELEASED_BY_OPERATOR: Final = b"released by an operator"
-"""Beside the transactions of CANCEL --force and RELEASE, so that the leader logs them. Likewise ignored."""
+"""Stored beside the transactions of CANCEL --force and RELEASE, so that the leader logs them. The state machine ignores
+these marks."""
 
 
 def put_operation(request: rpc.PutRequest) -> Operation:
@@ -86,9 +89,12 @@ def put_operation(request: rpc.PutRequest) -> Operation:
 
 
 def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") -> Operation:
-    """`secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash
-    of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys, and for
-    a grant or a transaction it may be one of the marks above."""
+    """Encode a request as an operation with `Code.REQUEST`.
+
+    `secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash of a
+    password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys, and for a grant or a
+    transaction it may be one of the marks above.
+    """
     return Operation(Code.REQUEST, bytes([kind]), request.SerializeToString(), secret)
 
 

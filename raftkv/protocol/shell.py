@@ -17,10 +17,10 @@ from raftkv.protocol.platforms import IS_WINDOWS
 
 HOSTS_FILE: Final = r"C:\Windows\System32\drivers\etc\hosts" if IS_WINDOWS else "/etc/hosts"
 _PLAIN: Final = r"-\w*|(?!-[^-])[\w./\\:=+-]+"
-"""PowerShell splits a word such as -a.b in two."""
+"""Matches a word that needs no quotes on Windows. A word such as -a.b needs them, since PowerShell splits it in two."""
 _SPECIAL_IN_DOUBLE_QUOTES: Final = r'["\u201c-\u201e$`%!]|\\\Z'
 _SINGLE_QUOTE: Final = r"['\u2018-\u201b]"
-"""PowerShell also accepts typographic quotes."""
+"""Matches a single quote. PowerShell also accepts typographic ones."""
 
 
 def quote(word: str) -> str:

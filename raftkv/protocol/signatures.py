@@ -52,7 +52,7 @@ class Put(NamedTuple):
     key: Key
     value: Value
     encoded_lease: Tail = b""
-    """Empty for a key without a lease (requests.py)."""
+    """The id of the key's lease, encoded (requests.py); empty for a key without a lease."""
 
 
 class Request(NamedTuple):
@@ -158,7 +158,7 @@ class Mark(NamedTuple):
     lease: LeaseId
     revision: Number
     ttl: Seconds
-    """That of the mark."""
+    """The time to live of the marker."""
     suffix: Tail
 
     def ranges(self) -> Ranges:

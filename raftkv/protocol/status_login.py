@@ -9,4 +9,4 @@ from typing import Final
 
 HEADER: Final = "raftkv-status-login"
 TOKEN_PREFIX: Final = "status."
-"""No ordinary token has a dot."""
+"""The beginning of a token that is good only for `Status`. No ordinary token has a dot."""

@@ -22,7 +22,7 @@ _MARKS: Final = (
 
 
 class NotText(ValueError):
-    """The message completes a sentence that begins with the file's name."""
+    """The file is not valid text. The message completes a sentence that begins with the file's name."""
 
 
 def read_lines(source: BinaryIO, can_begin: Callable[[str], bool] = lambda text: True) -> Iterator[str]:

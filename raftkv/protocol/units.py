@@ -24,21 +24,21 @@ _BYTES: Final[Mapping[str, int]] = {
 
 
 def parse_seconds(text: str) -> float:
-    """Raises ValueError."""
+    """Parse a time, and return it in seconds. Raises ValueError."""
     number, unit = _split(text, _SECONDS)
     multiplier, divisor = _SECONDS[unit or "s"]
     return float(number) * multiplier / divisor
 
 
 def parse_whole(text: str) -> int:
-    """Also takes 8.589934592e+09, as Helm writes a large number. Raises ValueError."""
+    """Parse an integer, also in the form 8.589934592e+09, in which Helm writes a large number. Raises ValueError."""
     if re.fullmatch(r"[0-9.]+[eE]\+?[0-9]+", text) and float(text).is_integer():
         return int(float(text))
     return int(text)
 
 
 def parse_bytes(text: str) -> int:
-    """Raises ValueError."""
+    """Parse a size, and return it in bytes. Raises ValueError."""
     number, unit = _split(text, _BYTES)
     if not unit:
         return parse_whole(number)

@@ -24,9 +24,11 @@ from raftkv.protocol.operations import OPERATIONS
 from raftkv.version import __version__
 
 OLDEST_PEER_RELEASE: Final = "1.2.0"
-"""Members of earlier releases are refused (peers/old_peers.py). Their data directories and their clients still work."""
+"""The oldest release that other members may run. Members of earlier ones are refused (peers/old_peers.py). Their data
+directories and their clients still work."""
 OLDEST_PEER_VERSION: Final = 9
-"""The version of that release. An upgraded cluster may still have recorded a lower one, if a member has been absent."""
+"""The version of OLDEST_PEER_RELEASE. An upgraded cluster may still have recorded a lower one, if a member has been
+absent."""
 _FIRST_REFUSING_RELEASE: Final = "1.4.0"
 """The release that has introduced this OLDEST_PEER_RELEASE."""
 OLDEST_VERSION: Final = 6
@@ -43,7 +45,7 @@ TOO_OLD: Final = (
     f"is older than raftkv {OLDEST_PEER_RELEASE}, the oldest release that {__version__} works with: "
     "upgrade it too, or upgrade the cluster through that release"
 )
-"""Follows the name of a node that is refused."""
+"""The rest of the message about a node that is refused as too old. It follows the node's name."""
 
 
 def is_too_old(release: str) -> bool:
