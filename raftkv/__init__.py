@@ -131,5 +131,6 @@ if not TYPE_CHECKING:  # a type checker that saw this function would accept any 
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
-def __dir__() -> "list[str]":  # in quotes for an old Python, to which front_door.py explains what it needs
+# Quoted, so that an old Python gets as far as the version check in front_door.py.
+def __dir__() -> "list[str]":
     return __all__

@@ -31,7 +31,8 @@ _POLL_S: Final = 0.05
 
 
 def main(argv: Sequence[str]) -> int:
-    """Returns the exit status: 0 stopped by a signal, 1 a node cannot run, 2 wrong arguments or settings."""
+    """Run the program. Returns the exit status: 0 stopped by a signal, 1 a node cannot run, 2 wrong arguments or
+    settings."""
     program = f"{program_name()} serve"
     signals: list[int] = []
     handle_stop_signals(lambda number, _: signals.append(number))
@@ -50,7 +51,7 @@ def _run(arguments: argparse.Namespace, signals: Sequence[int]) -> int:
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
-    """Raises WrongUsage."""
+    """Parse the command line, and add `addresses` and the default `data_dir`. Raises WrongUsage."""
     host, _, port = client_arguments.DEFAULT_ADDRESS.rpartition(":")
     parser = Parser(
         prog=program,
@@ -120,7 +121,7 @@ def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[
             try:
                 node.wait_ready(math.inf)
             except RuntimeError:
-                return 2 if node.exit_status == 2 else 1  # it has said why
+                return 2 if node.exit_status == 2 else 1  # the node has printed the reason
             with suppress(OSError):  # a closed pipe must not stop the nodes
                 print(node.output, end="", flush=True)
         first = arguments.addresses[0]
