@@ -88,7 +88,12 @@ class _Revocation(Signal):
     def __init__(self, acknowledges_job: bool) -> None:
         super().__init__()
         self.began = now()
-        self.acknowledges_job = acknowledges_job
+        self.acknowledged = Signal() if acknowledges_job else None
+        """Is set when the acknowledgement that precedes the revocation has succeeded, or has failed for good."""
+
+    def end_acknowledgement(self) -> None:
+        if self.acknowledged is not None:
+            self.acknowledged.set()
 
 
 class KeptLease:
@@ -108,7 +113,8 @@ class KeptLease:
     _reporter: tuple[int, Reporter] | None = None
     """The token of the hold, and the source of the reports that its renewals carry."""
     has_finished_job = False
-    """Whether the lease's `Undo` acknowledges a job. If so, the end of the client's `with` block waits for it."""
+    """Whether the lease's `Undo` acknowledges a job. If so, the end of the client's `with` block waits for it, unless
+    the lease is lost: then it is never sent."""
     _is_lost = False
     _is_in_doubt = False
     """Whether the grant's response came so late that the lease may have ended. It is being renewed, and the program
@@ -204,7 +210,7 @@ class KeptLease:
         was_kept = self.end()
         has_keys, undo = self._retirements[0]
         if has_keys:
-            self._renewer.revoke(self._id, undo, self.has_finished_job)
+            self._renewer.revoke(self._id, undo, self.has_finished_job and not self._is_lost)
         elif was_kept:
             self._renewer.keep_spare(self._id, self._ttl, self._sent)
         self._renewer.reserved.pop(self, None)  # only now, so that `close` finds the lease or its revocation
@@ -362,8 +368,8 @@ class LeaseRenewer:
         """Wait for the finished jobs that the background acknowledges, since their `work` has ended."""
         until = now() + seconds
         for done in self._revocations.copy().values():
-            if done.acknowledges_job:
-                await done.wait(max(until - now(), 0.0))
+            if done.acknowledged is not None:
+                await done.acknowledged.wait(max(until - now(), 0.0))
 
     def release_timeout(self, seconds: float) -> float:
         """Return how long a holder waits for its release. That is usually `seconds`.
@@ -545,7 +551,7 @@ class LeaseRenewer:
                 if at >= sent + _fresh_s(ttl) and spares.pop(id, None) is not None:
                     self.revoke(id)
 
-    async def _revoke(self, id: int, undo: Undo | None, done: Signal) -> None:
+    async def _revoke(self, id: int, undo: Undo | None, done: _Revocation) -> None:
         """Run `undo`, revoke the lease, and set `done`.
 
         During an outage, this retries until the outage is over. Otherwise the lease's key could keep other clients from
@@ -557,6 +563,7 @@ class LeaseRenewer:
                     if undo is not None:
                         await undo()
                         undo = None
+                    done.end_acknowledgement()
                     return await self.store.revoke(id)
                 except Error as error:
                     if undo is not None and not self.store.outage.is_transient(error):
@@ -567,6 +574,7 @@ class LeaseRenewer:
                         await sleep(_AGAIN_S)
         finally:
             self._revocations.pop(id, None)
+            done.end_acknowledgement()
             done.set()
 
     def _lose_all(self) -> None:

@@ -326,6 +326,26 @@ async def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, st
     assert not lease.is_alive
 
 
+@pytest.mark.parametrize("is_lost", [False, True], ids=["acknowledged", "lost"])
+async def test_wait_for_acknowledgements_does_not_include_the_revocation(clock, store, is_lost):
+    async def hang(*_):
+        await is_over.wait()
+
+    async def acknowledge():
+        await (hang() if is_lost else asyncio.sleep(0))
+        acknowledged.append(lease.id)
+
+    store.revoke, is_over, acknowledged = hang, asyncio.Event(), []
+    lease = await AsyncLease(renewer := LeaseRenewer(store), 10).grant()
+    lease.has_finished_job = True
+    clock.now += 10 * is_lost
+    lease.retire(undo=acknowledge)
+    await asyncio.wait_for(renewer.await_acknowledgements(600), 10)
+    assert acknowledged == ([] if is_lost else [lease.id])
+    is_over.set()
+    await renewer.await_revocations(10)
+
+
 @pytest.mark.parametrize("is_key_deleted_first", [False, True])
 def test_lease_that_ends_during_an_outage_is_revoked_after_it(clock, store, is_key_deleted_first):
     async def main():
