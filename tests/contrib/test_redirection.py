@@ -150,12 +150,13 @@ def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_cluste
         from raftkv.testing import RaftCluster
 
         other = os.environ["RAFTKV_URL"] + "&timeout=30"
+        bare = other.partition("@")[2].partition("?")[0]
 
         def test_other(shared_raft_cluster):
-            for _ in range(2):
+            for location in other, other, bare:
                 with warnings.catch_warnings(), pytest.raises(RuntimeWarning):
-                    warnings.simplefilter("error")
-                    Cache(other, {}).set("refused", 1)
+                    warnings.filterwarnings("error", "an adapter of raftkv")
+                    Cache(location, {}).set("refused", 1)
             with pytest.warns(RuntimeWarning, match="not the cluster of the test") as caught:
                 Cache(other, {}).set("key", 1)
                 Cache(other, {}).get("key")
