@@ -766,7 +766,7 @@ class AsyncClient(BaseClient):
         await asyncio.sleep(0)  # lets these tasks end, since the loop may stop next
 
     def _finish_closing(self, renewer: LeaseRenewer | None) -> None:
-        """This has a thread of its own, which no cancellation reaches."""
+        """Wait for the revocations, and close the parts. Runs in a thread of its own, which no cancellation reaches."""
         if renewer is not None:
             run_blocking(renewer.finish_closing())
         self._close_parts()
@@ -807,7 +807,8 @@ class AsyncClient(BaseClient):
         try:
             return await driver.finish(call)
         except NotApplied as error:
-            self._renew()  # an inherited driver refuses all calls, so the others need not pay for this check
+            # An inherited driver refuses all calls, so checking for a fork only here costs successful calls nothing.
+            self._renew()
             if self._driver is not driver and not call.is_submitted:
                 return await self._send(call)
             if not old_nodes.replaces(call, error):

@@ -43,7 +43,7 @@ class BaseClient:
     _used_store: RemoteStore | None = None
     _used_renewer: LeaseRenewer | None = None
     _used_portal: Portal | None = None
-    """Only a `Client` has one."""
+    """The client's portal, once it has been used. Only a `Client` has one."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class BaseClient:
         cluster = Cluster(self._addresses, self._timeout, access, before)
         self._driver = self._driver_type(cluster, self._fails_fast)
         self._queues: dict[object, _KeptQueue] = {}
-        """Name -> the latest result of `queue`. Programs call that for each job."""
+        """A name -> the latest result of `queue`. This is a cache, since programs call `queue` for each job."""
         if renewer := self._used_renewer:
             keep(renewer)
             renewer.reset()
@@ -152,20 +152,21 @@ class BaseClient:
             self._used_store.background.join()
 
     def _call(self, code: int, key: bytes, value: bytes, expected: bytes, kind: type[PendingCall]) -> Any:
-        """Make a call in the session, and return its result; an `AsyncClient` returns a coroutine. `kind` words its
-        errors."""
+        """Make a call in the session, and return its result; an `AsyncClient` returns a coroutine. `kind` is the call's
+        class, which decides the wording of its errors."""
         raise NotImplementedError
 
     def __getstate__(self) -> tuple[list[str], float, dict[str, Any]]:
-        """A copy, as for a spawned process, has only the arguments, including the password."""
-        options = {"fail_fast": True} if self._fails_fast else {}  # so that earlier releases can load other clients
+        """Return only the client's arguments, including the password. A copy, as in a spawned process, has no more."""
+        # Omitted unless set, so that earlier releases can load the state.
+        options = {"fail_fast": True} if self._fails_fast else {}
         access = self._cluster.access
         return addresses_in(access.profile) or self._addresses, self._timeout, {**access.arguments, **options}
 
     def __setstate__(self, state: tuple[list[str], float, dict[str, Any]]) -> None:
         self._addresses, self._timeout, arguments = state
         self._fails_fast = arguments.pop("fail_fast", False)
-        # The state does not name the profile, since earlier releases could not load it then.
+        # Find the profile again by its files. The state does not name it, since earlier releases could not load that.
         folders = (Path(arguments[name]).absolute().parent for name in ("ca", "cert") if arguments.get(name))
         profile = next((folder for folder in folders if addresses_in(folder) == self._addresses), None)
         self._open(make_access(**arguments, profile=profile), None)

@@ -806,12 +806,13 @@ class Client(BaseClient):
 
     def _begin(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Future[Any]:
         if TEST_ADDRESSES:
-            self._renew()  # which refuses a client of another cluster
+            self._renew()  # raises if the client does not use the test's cluster
         call, driver = UnattendedCall(code, key, value, expected, monotonic() + self._timeout), self._driver
         try:
             return driver.begin(call)
         except NotApplied as error:
-            self._renew()  # an inherited driver refuses all calls, so the others need not pay for this check
+            # An inherited driver refuses all calls, so checking for a fork only here costs successful calls nothing.
+            self._renew()
             if self._driver is not driver:
                 return self._begin(code, key, value, expected)
             failed: Future[Any] = Future()

@@ -19,7 +19,7 @@ class Error(Exception):
 
     _default_code = "UNKNOWN"
     _has_timed_out = False
-    """The call was repeated until its deadline, so `code` only says how the last attempt has failed."""
+    """Whether the call was retried until its deadline. If so, `code` only says how the last attempt failed."""
     _kind: Enum | None = None
     """A `FailureKind` of failures.py."""
     _consequence = ""
