@@ -101,7 +101,8 @@ class _ServedNode(NodeProcess):
     def __init__(self, launcher: Launcher, id: int, arguments: argparse.Namespace) -> None:
         data_dir = arguments.data_dir / f"node-{id}" if arguments.nodes > 1 else arguments.data_dir
         super().__init__(id, arguments.addresses[id - 1], data_dir)
-        self._output_file, self.log_file = launcher.directory / f"{id}.out", Path(os.devnull)
+        self._output_file = launcher.directory / f"{id}.out"
+        self.log_file = Path(os.devnull)
         self._launcher = launcher
         self._words = [__name__, *self._arguments(arguments.addresses, arguments.config)]
         if arguments.log_level:

@@ -221,8 +221,10 @@ class Administration:
     def transfer_leadership(self, target: int | None) -> int:
         if target is not None:
             _check_id(target)
-        deadline, backoff = self._deadline(NOT_DONE), Backoff()
-        former, doubt = 0, None
+        deadline = self._deadline(NOT_DONE)
+        backoff = Backoff()
+        former = 0
+        doubt = None
         while True:
             try:
                 leader, _ = self._confirmed_leader(deadline, NOT_DONE)
@@ -256,7 +258,8 @@ class Administration:
         try:
             return self._cluster.call(leader, path, request, deadline)
         except RpcError as error:
-            code, (reason, advice) = error.code.name, split_details(error.details)
+            code = error.code.name
+            reason, advice = split_details(error.details)
             if code in NO_EFFECT:
                 raise received_error(NotApplied, code, plain(reason), meaning + advice) from None
             if error.had_no_effect or meaning == NOT_READ:
@@ -294,7 +297,8 @@ class Administration:
             self._pause(backoff, deadline, self._cluster.no_leader(meaning))
 
     def _change(self, request: wire.ChangeMembershipRequest) -> None:
-        deadline, backoff = self._deadline(NOT_DONE), Backoff()
+        deadline = self._deadline(NOT_DONE)
+        backoff = Backoff()
         while True:
             leader = self._confirmed_leader(deadline, NOT_DONE)[0]
             try:

@@ -167,7 +167,8 @@ class AsyncClient(BaseClient):
             client.incr("calls/anna", ttl=60)
         """
         if ttl is not None:
-            key, number = checked_key(key), encoded_amount(amount)
+            key = checked_key(key)
+            number = encoded_amount(amount)
             operation = ops.IncrementWithTtl(key, number, ttl=checked_ttl(ttl))
             return int(await self._call(*encode_arguments(operation)))
         return int(await self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
@@ -187,7 +188,8 @@ class AsyncClient(BaseClient):
         the key's value is that Unix time, by the clock of the first caller. The count is in the key
         `<key>#count/<end>`. Both keys expire. A counter that `incr` has created is rejected, so do not use one key with
         both methods."""
-        ttl, now_ms = checked_ttl(seconds, "seconds"), round(time.time() * 1000)
+        ttl = checked_ttl(seconds, "seconds")
+        now_ms = round(time.time() * 1000)
         operation = ops.CountInWindow(checked_key(key), encoded_amount(amount), ttl=ttl, now_ms=now_ms)
         return int(await self._call(*encode_arguments(operation)))
 

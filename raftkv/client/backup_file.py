@@ -90,7 +90,8 @@ def confirm_backup(cluster: Cluster) -> None:
     The confirmation is a field of the Status request, since every release relays that call, and an older one ignores
     the field.
     """
-    deadline, backoff = monotonic() + min(cluster.timeout, _CONFIRM_S), Backoff()
+    deadline = monotonic() + min(cluster.timeout, _CONFIRM_S)
+    backoff = Backoff()
     with suppress(NotApplied):
         while True:
             leader = cluster.leader(deadline)
@@ -160,7 +161,8 @@ def earlier_backups(made: BackupInfo) -> list[Path]:
     """The other backups of this cluster in the same directory, the latest first. The log's index orders them, since a
     clock may be wrong. Those of other clusters don't count, so a cluster that was founded anew by mistake can't
     displace the only copies of the data. Raises OSError."""
-    own, name = Path(made.path), re.compile(rf"[0-9T.]+Z-{made.cluster_id.hex()}-([0-9]+)\.raftkv")
+    own = Path(made.path)
+    name = re.compile(rf"[0-9T.]+Z-{made.cluster_id.hex()}-([0-9]+)\.raftkv")
     found = [(int(match[1]), path) for path in own.parent.iterdir() if (match := name.fullmatch(path.name))]
     return [path for index, path in sorted(found, reverse=True) if path != own and index <= made.last_index]
 
@@ -201,7 +203,8 @@ def _locked(path: str) -> BinaryIO:
 
 def _receive(cluster: Cluster, file: SnapshotFile | _Output, progress: Progress, saving: Progress) -> Contents:
     """Receive and check a backup from the leader. After a failure, this tries again only if no data has arrived yet."""
-    deadline, backoff = monotonic() + cluster.timeout, Backoff()
+    deadline = monotonic() + cluster.timeout
+    backoff = Backoff()
     silence_s = max(cluster.timeout, _MIN_SILENCE_S)
     while True:
         leader = cluster.leader(deadline, _NO_BACKUP)
@@ -265,9 +268,11 @@ class _Download:
         message = next(self._messages, None)
         if message is None:
             return False
-        reply, file = BackupReply.FromString(message), self._file
+        reply = BackupReply.FromString(message)
+        file = self._file
         data = reply.data  # each use of the field would copy it
-        self.size, self._piece = self.size or reply.size, BytesIO(data)
+        self.size = self.size or reply.size
+        self._piece = BytesIO(data)
         if data:
             if reply.offset != file.size or crc32c(data) != reply.data_checksum:
                 raise NotApplied(f"what came at byte {file.size} is damaged; {_NO_BACKUP}", "DATA_LOSS")

@@ -174,7 +174,8 @@ class BaseClient:
     def __repr__(self) -> str:
         if "_cluster" not in vars(self):  # the constructor has failed
             return super().__repr__()
-        user, is_closed = self._cluster.access.arguments.get("user"), self._cluster.worker.is_closed
+        user = self._cluster.access.arguments.get("user")
+        is_closed = self._cluster.worker.is_closed
         details = [" ".join(self._addresses), *([f"user {user!r}"] if user else []), *["closed"] * is_closed]
         return f"<{type(self).__name__} {', '.join(details)}>"
 

@@ -198,7 +198,8 @@ class Client(BaseClient):
             client.incr("calls/anna", ttl=60)
         """
         if ttl is not None:
-            key, number = checked_key(key), encoded_amount(amount)
+            key = checked_key(key)
+            number = encoded_amount(amount)
             operation = ops.IncrementWithTtl(key, number, ttl=checked_ttl(ttl))
             return int(self._call(*encode_arguments(operation)))
         return int(self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
@@ -218,7 +219,8 @@ class Client(BaseClient):
         the key's value is that Unix time, by the clock of the first caller. The count is in the key
         `<key>#count/<end>`. Both keys expire. A counter that `incr` has created is rejected, so do not use one key with
         both methods."""
-        ttl, now_ms = checked_ttl(seconds, "seconds"), round(time.time() * 1000)
+        ttl = checked_ttl(seconds, "seconds")
+        now_ms = round(time.time() * 1000)
         operation = ops.CountInWindow(checked_key(key), encoded_amount(amount), ttl=ttl, now_ms=now_ms)
         return int(self._call(*encode_arguments(operation)))
 
@@ -807,7 +809,8 @@ class Client(BaseClient):
     def _begin(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Future[Any]:
         if TEST_ADDRESSES:
             self._renew()  # raises if the client does not use the test's cluster
-        call, driver = UnattendedCall(code, key, value, expected, monotonic() + self._timeout), self._driver
+        call = UnattendedCall(code, key, value, expected, monotonic() + self._timeout)
+        driver = self._driver
         try:
             return driver.begin(call)
         except NotApplied as error:

@@ -56,7 +56,8 @@ class Error(Exception):
     @classmethod
     def _because(cls, reason: str, consequence: str, code: str) -> Error:
         error = cls(f"{reason}; {consequence}" if consequence else reason, code)
-        error._reason, error._consequence = reason, consequence
+        error._reason = reason
+        error._consequence = consequence
         return error
 
 

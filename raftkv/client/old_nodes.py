@@ -92,7 +92,8 @@ async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
 
 def _none_created(prefix: bytes, revision: int) -> rpc.Compare:
     """Return the condition that no key under this name has been created after this revision."""
-    (key, end), compare = bounds(prefix), rpc.Compare
+    key, end = bounds(prefix)
+    compare = rpc.Compare
     return compare(key=key, range_end=end, target=compare.CREATE, result=compare.LESS, create_revision=revision + 1)
 
 
@@ -106,8 +107,12 @@ class _OldCall:
     """One call. The method for an operation takes that operation's numbers (signatures.py) as arguments."""
 
     def __init__(self, store: RemoteStore, call: PendingCall) -> None:
-        self.store, self.key, self.value, self.deadline = store, call.key, call.value, call.deadline
-        self.tail, self.is_void = b"", call.is_void
+        self.store = store
+        self.key = call.key
+        self.value = call.value
+        self.deadline = call.deadline
+        self.tail = b""
+        self.is_void = call.is_void
 
     async def get(self, key: bytes) -> KeyValue | None:
         return next(iter((await self.store.range(rpc.RangeRequest(key=key), self.deadline)).kvs), None)
@@ -148,7 +153,9 @@ class _OldCall:
         If calls conflict, they fall back on a plain increment, which never does. But if the counter has expired just
         before, that creates it without a lease. Then this call adds one, or, if it fails first, the next call does.
         """
-        key, amount, found = self.key, self.value, await self.get(self.key)
+        key = self.key
+        amount = self.value
+        found = await self.get(self.key)
         if found and found.lease and _SMALL_NUMBER.fullmatch(found.value) and _SMALL_NUMBER.fullmatch(amount):
             result = int(found.value) + int(amount)
             if (await self._write([Unchanged(entry_of(found))], Put(key, b"%d" % result, found.lease))).succeeded:
@@ -167,10 +174,8 @@ class _OldCall:
 
     async def increment_existing(self) -> int | None:
         before, _, after = self.tail.partition(b"%d")
-        pattern, update = (
-            re.escape(before) + b"(0|-?[1-9][0-9]{0,18})" + re.escape(after),
-            Update(self.store, self.key, id),
-        )
+        pattern = re.escape(before) + b"(0|-?[1-9][0-9]{0,18})" + re.escape(after)
+        update = Update(self.store, self.key, id)
         try:
             while (value := await update.read()) is not None:
                 number = int(found[1]) + int(self.value) if (found := re.fullmatch(pattern, value)) else None
@@ -185,7 +190,8 @@ class _OldCall:
 
     async def count_in_window(self, ttl: int, now_ms: int) -> int:
         while (found := await self.get(self.key)) is None or _end_of_window(end := found.value) <= now_ms / 1000:
-            end, when = b"%.3f" % (now_ms / 1000 + ttl), Unchanged(entry_of(found)) if found else Absent(self.key)
+            end = b"%.3f" % (now_ms / 1000 + ttl)
+            when = Unchanged(entry_of(found)) if found else Absent(self.key)
             if (await self._write([when], Put(self.key, end, ttl=ttl))).succeeded:
                 break
         increment = IncrementWithTtl(self.key + b"#count/" + end, self.value, ttl)
@@ -208,7 +214,8 @@ class _OldCall:
                 return Applied(False, 0)
             await self._use(lease, ttl)
             is_free = _none_created(self.key, header.revision)
-            ttl, written = 0, await self._write([is_free], Put(key, self.value, lease))
+            ttl = 0
+            written = await self._write([is_free], Put(key, self.value, lease))
             if written.succeeded:
                 return Applied(True, written.header.revision)
         await self._use(lease, ttl)
@@ -247,7 +254,8 @@ class _OldCall:
                 return Applied(False, (await self._write([], Put(waiting, self.value, lease))).header.revision)
             parts = (HOLDERS,) if await self.get(waiting) else (HOLDERS, QUEUE)
             when = [_none_created(self.key + part, revision) for part in parts]
-            ttl, written = 0, await self._write(when, Put(holding, claim.kind, lease), Delete(waiting))
+            ttl = 0
+            written = await self._write(when, Put(holding, claim.kind, lease), Delete(waiting))
             if written.succeeded:
                 return Applied(True, written.header.revision)
 
@@ -309,7 +317,8 @@ class _OldCall:
                     continue
                 await self._use(lease, ttl)
                 then = Put(self.key + TAKEN + id, b"", lease), Put(job.key, b""), Get(job.key)
-                ttl, written = 0, await self._write(when, *then, keeps_value=job.key)
+                ttl = 0
+                written = await self._write(when, *then, keeps_value=job.key)
                 if written.succeeded:
                     value = written.responses[2].response_range.kvs[0].value
                     return Applied(True, written.header.revision, TakenJob(id, value, job.version, True).encode())
@@ -327,7 +336,8 @@ class _OldCall:
         return (await self._write(_held(taken, lease, revision), *then)).succeeded
 
     async def _setting_aside(self, id: bytes) -> list[Any]:
-        job, failed = await self.get(self.key + JOBS + id), self.key + FAILED + id
+        job = await self.get(self.key + JOBS + id)
+        failed = self.key + FAILED + id
         while job is not None and await self.get(failed) is not None:
             failed = with_revision(failed, job.create_revision)
         return [] if job is None else [Put(failed, job.value), Delete(job.key)]

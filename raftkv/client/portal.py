@@ -54,7 +54,8 @@ class Portal:
                 return
 
     def _check(self) -> None:
-        worker, driver = self.store.cluster.worker, self.store._driver
+        worker = self.store.cluster.worker
+        driver = self.store._driver
         if driver.io.owners:
             driver.for_caller()  # notices a signal handler that has suspended an I/O step, and may wait here
         if worker.refusal() or worker.is_own_thread():

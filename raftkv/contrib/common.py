@@ -53,7 +53,9 @@ class SharedClient:
     """
 
     def __init__(self, location: Location, options: Mapping[str, Any], **defaults: Any) -> None:
-        self._location, self._options, self._defaults = location, options, defaults
+        self._location = location
+        self._options = options
+        self._defaults = defaults
         self._settings = hashlib.sha256(ascii((location, options, defaults)).encode()).hexdigest()
 
     def get(self) -> Client:
@@ -101,7 +103,8 @@ def become_worker(stop: Callable[[], None] | None = None) -> None:
     without the others the worker would take tasks that it can't finish.
     """
     global _is_worker, _stop_worker
-    _is_worker, _stop_worker = True, stop or _stop_worker
+    _is_worker = True
+    _stop_worker = stop or _stop_worker
 
 
 def follow_restore() -> None:

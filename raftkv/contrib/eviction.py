@@ -21,7 +21,8 @@ _next_checks: Final[WeakKeyDictionary[Client, dict[tuple[str, ...], float]]] = W
 def warn_of_eviction(client: Client, prefix: str, *folders: str) -> None:
     """Warn if an evicting quota covers one of these folders of the prefix. Call this after a call that has succeeded,
     so that an outage costs no second timeout."""
-    times, now = _next_checks.setdefault(client, {}), time.monotonic()
+    times = _next_checks.setdefault(client, {})
+    now = time.monotonic()
     if now < times.get(data := (prefix, *folders), now):
         return
     times[data] = now + _CHECK_S

@@ -33,7 +33,8 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
     def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "limits/", **options: Any) -> None:
         """`options` are arguments of `Client`."""
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
-        self._shared, self._prefix = SharedClient(uri, options, fail_fast=True), key_prefix
+        self._shared = SharedClient(uri, options, fail_fast=True)
+        self._prefix = key_prefix
         self._shared.get()  # refuses a wrong URL now
 
     @property
@@ -75,8 +76,8 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         if self.get_moving_window(key, limit, expiry)[1] + amount > limit:
             return False
-        # Take the time before the write, which may outlast the window.
-        prefix, now = self._key(key) + b"#hit/", time.time()
+        prefix = self._key(key) + b"#hit/"
+        now = time.time()  # taken before the write, which may outlast the window
         hit = prefix + uuid4().hex.encode()
         revision = self._client.put(hit, f"{now} {amount}", ttl=expiry)
         if _moving_window(self._client.range(prefix=prefix, revision=revision), expiry, now)[1] <= limit:

@@ -68,7 +68,8 @@ def read_location(location: Location) -> tuple[str | None, set[str]]:
         return ",".join(parts).replace(";", ",") or None, set()
     urls = [found.groups("") for part in parts if (found := _URL.fullmatch(part.strip()))]
     logins, places, databases, queries = zip(*urls, strict=True)
-    login, query = max(logins), max(queries)
+    login = max(logins)
+    query = max(queries)
     if {*logins} - {login, ""} or {*queries} - {query, ""}:
         raise WrongValue("the URLs must name members of one cluster: give all the same login and options")
     if any(number.strip("0") for number in databases):

@@ -46,7 +46,8 @@ def own_header() -> tuple[str, str]:
 
 def _program() -> str:
     """Return the name of the running script or package. It never includes an argument, which may be a secret."""
-    path, spec = "".join(getattr(sys, "argv", ())[:1]), getattr(sys.modules.get("__main__"), "__spec__", None)
+    path = "".join(getattr(sys, "argv", ())[:1])
+    spec = getattr(sys.modules.get("__main__"), "__spec__", None)
     name = os.path.basename(path)
     if name == "__main__.py":
         return getattr(spec, "parent", "") or os.path.basename(os.path.dirname(path))

@@ -57,13 +57,17 @@ class _SlewLimitedClock:
         self._correction = _Correction(-math.inf, 0.0, -math.inf, -math.inf, 0.0, 0.0)
 
     def now(self) -> float:
-        correction, boot_time, attempts = self._correction, self._boot_time(), 0
+        correction = self._correction
+        boot_time = self._boot_time()
+        attempts = 0
         while boot_time >= correction.valid_until and attempts < _ATTEMPTS:
             renewed = self._renew(correction, boot_time)
             # The first thread wins. A lock could deadlock in a signal handler, or after a fork.
             if self._correction is correction:
                 self._correction = renewed
-            correction, boot_time, attempts = self._correction, self._boot_time(), attempts + 1
+            correction = self._correction
+            boot_time = self._boot_time()
+            attempts = attempts + 1
         return max(boot_time + correction.offset, correction.floor)
 
     def _renew(self, old: _Correction, boot_time: float) -> _Correction:
@@ -74,7 +78,8 @@ class _SlewLimitedClock:
             after = system.clock_gettime(system.CLOCK_MONOTONIC_RAW)
             if after - before < _PRECISION_S:
                 break
-        slew, allowed = slewed - (before + after) / 2, MAX_SLEW * (after - old.measured_at)
+        slew = slewed - (before + after) / 2
+        allowed = MAX_SLEW * (after - old.measured_at)
         followed = min(max(slew - old.ignored_slew, old.followed_slew - allowed), old.followed_slew + allowed)
         ignored = max(old.ignored_slew, slew - followed - _MAX_LAG_S)
         floor = max(old.floor, old.valid_until + old.offset)

@@ -42,7 +42,8 @@ class Layout:
         self.numbers = self.names("number", "seconds", "lease")
         self.leases = self.names("lease")
         self._packed = struct.Struct(f"<{len(self.numbers)}q")
-        self._has_value, self._has_tail = bool(self.names("value", "other")), bool(self.names("tail", "expected"))
+        self._has_value = bool(self.names("value", "other"))
+        self._has_tail = bool(self.names("tail", "expected"))
         self.decode = self._decoder(signature)
         """Takes the three fields, and returns the arguments. Raises struct.error if numbers are missing."""
 
@@ -58,7 +59,10 @@ class Layout:
     def _decoder(self, signature: type[Any]) -> Callable[[bytes, bytes, bytes], Any]:
         """Return the function for `decode`. It bypasses the NamedTuple's constructor, which would take twice as long:
         every member decodes every write."""
-        new, unpack, size, count = tuple.__new__, self._packed.unpack_from, self._packed.size, len(self.kinds)
+        new = tuple.__new__
+        unpack = self._packed.unpack_from
+        size = self._packed.size
+        count = len(self.kinds)
         if not size and (self._has_value or not self._has_tail):
             return lambda *fields: new(signature, fields[:count])
         if self._has_value:

@@ -84,7 +84,8 @@ def encode_append_request(numbers: list[int], entries: list[LogEntry], identity:
     parts: list[bytes] = []
     _add_all(fields, numbers, 1, 5)
     for term, operation, payload, time_ms in entries:
-        begin, end = list[int](), list[int]()
+        begin = list[int]()
+        end = list[int]()
         _add(begin, 0x08, term)
         if operation:
             _add(begin, 0x12, len(operation))
@@ -105,7 +106,8 @@ def encode_append_request(numbers: list[int], entries: list[LogEntry], identity:
 
 def decode_append_request(data: bytes, end: int) -> tuple[list[int], list[LogEntry]] | None:
     """Decode the fields before `end`, where the identity begins."""
-    numbers, position = [0] * 11, 0
+    numbers = [0] * 11
+    position = 0
     entries: list[LogEntry] = []
     try:
         while position < end:
@@ -170,7 +172,8 @@ def _add_number(fields: list[int], number: int) -> None:
 def _number(data: bytes, position: int) -> tuple[int, int]:
     """Return the number at this position, and the position after it. Raises IndexError."""
     byte = data[position]
-    number, shift = byte & 0x7F, 0
+    number = byte & 0x7F
+    shift = 0
     while byte > 0x7F:
         shift += 7
         if shift > 56:
@@ -192,7 +195,8 @@ _ONE_FOUND: Final = b"\x3a\x01\x01\x42"
 
 def client_request(id: int, tag: bytes, data: bytes) -> tuple[bytes, bytes]:
     """Encode a request with one field besides its id. Returns it, and the bytes with which its reply begins."""
-    head, size = b"\x08" + (_SHORT[id] if id < 0x4000 else _varint(id)), len(data)
+    head = b"\x08" + (_SHORT[id] if id < 0x4000 else _varint(id))
+    size = len(data)
     return b"".join((head, tag, _SHORT[size] if size < 0x4000 else _varint(size), data)), head
 
 

@@ -34,7 +34,8 @@ def read_lines(source: BinaryIO, can_begin: Callable[[str], bool] = lambda text:
     first = source.readline()
     encoding = _encoding_of(first)
     decoder = codecs.getincrementaldecoder(encoding)("surrogateescape" if encoding == "utf-8" else "strict")
-    begun, has_line_feed = "", False
+    begun = ""
+    has_line_feed = False
     try:
         for data in chain([first], source, [b""]):
             *lines, begun = (begun + decoder.decode(data, final=not data)).split("\n")

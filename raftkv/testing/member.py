@@ -63,7 +63,8 @@ class Node(LocalMember):
     def _disconnect(self) -> None:
         if self._connection is not None:
             self._connection.close()
-            self._connection, self._unconfirmed = None, 0
+            self._connection = None
+            self._unconfirmed = 0
 
     def resume(self) -> None:
         """Continue a paused process. If the cluster's `cut_off` or `reconnect` was called during the pause, wait until

@@ -127,7 +127,8 @@ def make_access(
     if isinstance(password, os.PathLike):
         password = Path(password).absolute()
     given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
-    connector, login = _make_tls(inherited, *files) if has_tls else None, _checked_login(user, password)
+    connector = _make_tls(inherited, *files) if has_tls else None
+    login = _checked_login(user, password)
     access = Access(connector, *login, transport=chosen, arguments={**given, "tls": has_tls, "transport": chosen})
     if connector is not None and any(files):
         from raftkv.client.access.renewal import Renewal  # here, because most programs do not need it

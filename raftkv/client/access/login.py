@@ -130,7 +130,8 @@ class Login:
     ) -> MemberCall | None:
         """Ask the member at `address` for a token that is good for `method`. `done` gets it (empty: the cluster needs
         none), or None with the status of the failure."""
-        began, proxy_silence_s = monotonic(), self._proxy_silence_s
+        began = monotonic()
+        proxy_silence_s = self._proxy_silence_s
 
         def open_stream(*arguments: Any, **options: Any) -> OpenedStream:
             if method == _STATUS:
@@ -155,7 +156,8 @@ class Login:
                 self._fails_since = self._fails_since or monotonic()
             if token is not None:
                 self._refused.clear()
-                self._has_logged_in, self._fails_since = True, None
+                self._has_logged_in = True
+                self._fails_since = None
                 self._proxy_silence_s = _PROXY_SILENCE_S
             elif monotonic() - began > proxy_silence_s / 2:
                 self._proxy_silence_s = 2 * proxy_silence_s

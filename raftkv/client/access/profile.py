@@ -43,7 +43,8 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     if is_default:
         addresses, in_variable = arguments.addresses_in_environment()
         options |= in_variable | in_url
-    named, folder = options.pop("profile"), None
+    named = options.pop("profile")
+    folder = None
     if named is None and os.environ.get(VARIABLE):
         folder, members = _read(VARIABLE, os.environ[VARIABLE])
         if _is_other_local_cluster(addresses, members):

@@ -63,7 +63,8 @@ class Renewal:
             self._call(address, "Status", b"", lambda *_: None, silence_s=CONNECT_S)
 
     def _warn(self) -> None:
-        (_, pair), now = self.tls.files, time.time()
+        _, pair = self.tls.files
+        now = time.time()
         end = min((each.not_after for each in self.tls.chain), default=None)
         if pair is None or end is None or end > now + WARNING_DAYS * _DAY_S:
             return

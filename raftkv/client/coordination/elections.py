@@ -55,7 +55,8 @@ class AsyncElection(AsyncHolding):
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
         super().__init__(renewer, name, on_lost)
-        self._store, self._ttl = renewer.store, ttl
+        self._store = renewer.store
+        self._ttl = ttl
 
     def _new_ticket(self, value: bytes) -> Ticket:
         return _Candidacy(self._renewer, self._name, self._ttl, value)
@@ -89,7 +90,8 @@ class AsyncElection(AsyncHolding):
 
     async def proclaim(self, value: str | bytes) -> None:
         """Change the leader's value. Raises NotHeld if this program does not lead."""
-        data, ticket = as_bytes("value", value), self.holder()
+        data = as_bytes("value", value)
+        ticket = self.holder()
         await ticket.transact(
             rpc.RequestOp(request_put=rpc.PutRequest(key=ticket.key, value=data, lease=ticket.lease.id))
         )

@@ -64,11 +64,13 @@ class AsyncHolding(AsyncReleasing):
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
         self._renewer = renewer  # set first, so that pickling fails with the renewer's error
-        self._wait_queue, self._epoch = WaitQueue(1), renewer.epoch
+        self._wait_queue = WaitQueue(1)
+        self._epoch = renewer.epoch
         self.lost = cast(asyncio.Event, renewer.new_loss(self._wait_queue.has_run_out))
         """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
         key was deleted. It is cleared when this object acquires the lock or the leadership again."""
-        self._name, self._on_lost = name, on_lost
+        self._name = name
+        self._on_lost = on_lost
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}, {self._describe()}>"
@@ -171,7 +173,8 @@ class AsyncHolding(AsyncReleasing):
     def _forget_parent(self) -> None:
         if self._epoch != self._renewer.epoch:
             keep(self._wait_queue)
-            self._wait_queue.tickets, self._epoch = [], self._renewer.epoch
+            self._wait_queue.tickets = []
+            self._epoch = self._renewer.epoch
 
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:

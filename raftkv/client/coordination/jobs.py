@@ -76,8 +76,11 @@ class Jobs(Generic[V]):
     ) -> None:
         for name in names:
             check_parts("a name", name, b".jobs", b".taken")
-        self.renewer, self.ttl, self.max_attempts = renewer, ttl, max_attempts or 0
-        self.names, self.name = names, join_names(names)
+        self.renewer = renewer
+        self.ttl = ttl
+        self.max_attempts = max_attempts or 0
+        self.names = names
+        self.name = join_names(names)
         self.turns: Iterator[int] = itertools.repeat(0) if ordered else itertools.count(1)
         self.codec: Codec[V] = Codec(codec)
         self.seems_empty = False
@@ -110,10 +113,12 @@ class _JobTicket(Ticket):
 
     def __init__(self, jobs: Jobs[Any], through_outages: bool) -> None:
         super().__init__(jobs.renewer, jobs.name, jobs.ttl, JOBS)
-        self._jobs, self._through_outages = jobs, through_outages
+        self._jobs = jobs
+        self._through_outages = through_outages
 
     async def _take(self, waits: bool) -> bool:
-        jobs, is_group = self._jobs, len(self._jobs.names) > 1
+        jobs = self._jobs
+        is_group = len(self._jobs.names) > 1
         operation: Callable[..., Any] = partial(ops.TakeAnyJob, turn=next(jobs.turns)) if is_group else ops.TakeJob
         while True:
             if jobs.seems_empty and not await self._has_job(waits):
@@ -125,7 +130,9 @@ class _JobTicket(Ticket):
                 self._name, _, id = job.id.partition(JOBS)
                 job = job._replace(id=id)
             if applied.is_done:
-                self.job, self.key, self.revision = job, self._name + TAKEN + job.id, applied.revision
+                self.job = job
+                self.key = self._name + TAKEN + job.id
+                self.revision = applied.revision
                 jobs.seems_empty = not job.has_more
                 self.lease.trusts_clock = self.is_void() or not self._through_outages
                 return self.lease.is_alive
@@ -217,7 +224,8 @@ class _JobTicket(Ticket):
         self.depth = 0
         if not self.lease.has_finished_job:
             self._undo = None
-        backoff, doubt = Backoff(), None
+        backoff = Backoff()
+        doubt = None
         while self._has_key:
             shared = follow_up
             follow_up = None
@@ -228,7 +236,8 @@ class _JobTicket(Ticket):
                 is_done = await (self._store.finish_with(call, shared) if shared else self._store.finish(call))
                 if not (is_done or (doubt and await self._was_acknowledged())):
                     self._lose()
-                self.report_loss, self._has_key = None, False
+                self.report_loss = None
+                self._has_key = False
             except Error as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 if shared and not error._has_timed_out:  # the cause may be the other write, so try alone
@@ -261,7 +270,8 @@ class _JobTicket(Ticket):
     async def _leave_in_turn(self, operation: ops.ReturnJob) -> bool:
         """Like `_leave`, but after the client's previous return of a large job has ended. Each member copies the job,
         so hundreds of these operations in one entry would stop all writes for seconds."""
-        store, done = self._store, Signal()
+        store = self._store
+        done = Signal()
         self._undo = partial(store.apply, *encode_arguments(operation))
         previous, store.last_return = store.last_return, done
         try:
@@ -277,7 +287,8 @@ class AsyncJob(AsyncHolding, Generic[V]):
 
     def __init__(self, jobs: Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
         super().__init__(jobs.renewer, jobs.name, on_lost)
-        self._jobs, self._ticket = jobs, _JobTicket(jobs, through_outages)
+        self._jobs = jobs
+        self._ticket = _JobTicket(jobs, through_outages)
         self._value: list[V] = []
         """The value, once it has been decoded."""
         self._is_settled = False

@@ -121,7 +121,9 @@ class KeptLease:
     does not have it yet."""
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
-        self._renewer, self._ttl, self._epoch = renewer, ttl, renewer.epoch
+        self._renewer = renewer
+        self._ttl = ttl
+        self._epoch = renewer.epoch
         self.report_loss: Callable[[], None] | None = report_loss
         self._retirements: list[tuple[bool, Undo | None]] = []
         """The arguments of each call of `retire`. The first call decides, so no revocation overtakes its undo."""
@@ -169,11 +171,15 @@ class KeptLease:
 
     def reserve(self, id: int, undo: Undo | None = None) -> None:
         """Record that the lease with this id, which may be new, may get a key before the program holds that key."""
-        self._id, self._renewer.reserved[self] = id, undo
+        self._id = id
+        self._renewer.reserved[self] = undo
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
         """Keep a lease alive whose time to live counts from `sent`."""
-        self._id, self._ttl, self._sent, self.renew_at = id, ttl, sent, sent + ttl / _RENEWALS
+        self._id = id
+        self._ttl = ttl
+        self._sent = sent
+        self.renew_at = sent + ttl / _RENEWALS
         self.loop = None if self._renewer.for_threads else asyncio.get_running_loop()
         self._renewer.keep(self)
 
@@ -253,7 +259,8 @@ class KeptLease:
     def lose(self) -> None:
         """Report that the cluster has ended the lease, or may end it from now on. Does nothing after `end`."""
         if self in self._renewer.kept:
-            self._is_lost, report = True, self.report_loss
+            report = self.report_loss  # read first: a holder that sees the loss may close its ticket, which clears this
+            self._is_lost = True
             if self.end() and report is not None and not self._is_in_doubt:
                 self._renewer.warn_if_stalled(self._ttl)
                 report()
@@ -327,12 +334,14 @@ class LeaseRenewer:
             raise NotApplied(f"the client is closed; {NOT_DONE}", "CANCELLED")
 
     def keep(self, lease: KeptLease) -> None:
-        self.kept[lease], self.new[lease] = True, None
+        self.kept[lease] = True
+        self.new[lease] = None
         self.check_open()  # only now, so that either `close` or the holder retires the lease
         self._start()
 
     def keep_spare(self, id: int, ttl: int, sent: float) -> None:
-        self._spares[ttl][id], self.has_changed = sent, True
+        self._spares[ttl][id] = sent
+        self.has_changed = True
         if not self._is_running:
             with suppress(NotApplied):  # without a thread, the lease expires
                 self._start()
@@ -444,7 +453,8 @@ class LeaseRenewer:
             self._is_running = True
             try:
                 while self._has_leases():
-                    is_busy, self.has_changed = self.has_changed or bool(self.new), False
+                    is_busy = self.has_changed or bool(self.new)
+                    self.has_changed = False
                     self._tick(at := now())
                     await self._await_work(at, is_busy)
                 self._timers.clear()
@@ -469,10 +479,12 @@ class LeaseRenewer:
         if (at := now()) >= due_at or self.has_changed or self.new or self.later or self._is_closed:
             has_work.set()
         else:
-            self._ran_at, self.ticks = at, self.ticks + 1
+            self._ran_at = at
+            self.ticks = self.ticks + 1
 
     def _tick(self, at: float) -> None:
-        timers, leases = self._timers, [lease for lease in self.new.copy() if self.new.pop(lease, True) is None]
+        timers = self._timers
+        leases = [lease for lease in self.new.copy() if self.new.pop(lease, True) is None]
         self._monitor_loops(leases, at)
         if len(timers) > 2 * len(self.kept):
             timers[:] = sorted(timer for timer in timers if timer[3] in self.kept)
@@ -487,7 +499,8 @@ class LeaseRenewer:
                 lease.lose()
             elif lease in self.kept:
                 if lease.renew_at <= soon:
-                    self._due[lease], lease.renew_at = None, lease._next_renewal(at)
+                    self._due[lease] = None
+                    lease.renew_at = lease._next_renewal(at)
                 heappush(timers, (lease.next_event(), next(self._numbers), lease.id, lease))
         for _ in range(min(math.ceil(len(self._due) / self.store.max_renewals), _MAX_SENDERS - self._senders)):
             self._senders += 1
@@ -496,7 +509,8 @@ class LeaseRenewer:
             if self.ticks > since and self.later.pop(work, None) is not None:
                 self.store.spawn_in_background(work())
         self._revoke_spares(at)
-        self._ran_at, self.ticks = at, self.ticks + 1
+        self._ran_at = at
+        self.ticks = self.ticks + 1
 
     def _monitor_loops(self, new: list[KeptLease], at: float) -> None:
         for lease in new:
@@ -532,7 +546,8 @@ class LeaseRenewer:
         elections = [id for lease, id in ids.items() if lease._is_for_election]
         reports = [report for lease in ids if (report := lease._report())]
         try:
-            sent, ttls = now(), await self.store.renew_leases([*ids.values()], elections, reports)
+            sent = now()
+            ttls = await self.store.renew_leases([*ids.values()], elections, reports)
         except Error:
             await sleep(_AGAIN_S)
             self._due.update(dict.fromkeys(ids))
@@ -617,11 +632,15 @@ class AsyncLease(KeptLease):
             return self
         self._renewer.check_open()
         self.lose()
-        self._sent, self._retirements, self._epoch = 0.0, [], self._renewer.epoch
-        id, sent = new_lease_id(), now()
+        self._sent = 0.0
+        self._retirements = []
+        self._epoch = self._renewer.epoch
+        id = new_lease_id()
+        sent = now()
         try:
             granted = await self._renewer.store.grant_as(id, self._ttl)
-            self._id, self._is_lost = id, False
+            self._id = id
+            self._is_lost = False
             self.lost.clear()
             await self.begin_granted(granted.TTL, sent)
         except BaseException as error:

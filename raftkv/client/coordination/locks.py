@@ -28,7 +28,8 @@ class LockTicket(Ticket):
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, value: bytes, is_shared: bool = False) -> None:
         """`value` is the value of the ticket's key; for a shared lock, an encoded `Claim`."""
         super().__init__(renewer, name, ttl, is_shared)
-        self._value, self._is_shared = value, is_shared
+        self._value = value
+        self._is_shared = is_shared
 
     async def _take(self, waits: bool) -> bool:
         revision = TRY_NOW
@@ -37,7 +38,8 @@ class LockTicket(Ticket):
             if not revision and self._has_key:
                 request = WaitRequest(name=self._name, lease=self.lease.id, is_shared=self._is_shared)
                 revision = await self._wait_at_leader(request)
-        self.key, self.revision = key_of(self._name + HOLDERS * self._is_shared, self.lease.id), revision
+        self.key = key_of(self._name + HOLDERS * self._is_shared, self.lease.id)
+        self.revision = revision
         return revision > 0 and self.lease.is_alive
 
     async def _enter(self, waits: bool) -> int:
@@ -73,7 +75,9 @@ class AsyncLock(AsyncHolding):
         self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None, reentrant: bool, claim: bytes = b""
     ) -> None:
         super().__init__(renewer, name, on_lost)
-        self._ttl, self._is_reentrant, self._claim = ttl, reentrant, claim
+        self._ttl = ttl
+        self._is_reentrant = reentrant
+        self._claim = claim
         self._open_blocks: list[object] = []
         """For each `with` block of a reentrant `Lock`, the thread that has entered it."""
 

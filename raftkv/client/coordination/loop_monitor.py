@@ -19,7 +19,8 @@ class LoopMonitor(Generic[T]):
         self.leases: dict[T, None] = {}
         """The leases that are renewed only while this loop runs."""
         self.stalled_s = 0.0
-        self._loop, self._checked_at = loop, at
+        self._loop = loop
+        self._checked_at = at
         self._awaits_callback = Flag()
         """Set until the loop has run the latest callback."""
         self._task_id = 0

@@ -167,7 +167,8 @@ class IntervalSchedule(Schedule):
     async def _claim(self) -> bool:
         backoff = Backoff()
         while await self._await_run():
-            ttl, sent = math.ceil(self._interval + self._claim_s), now()
+            ttl = math.ceil(self._interval + self._claim_s)
+            sent = now()
             try:
                 await self._lock._mark(SCHEDULE_MARK[1:], self._claim_id, ttl)
             except NotHeld:

@@ -62,7 +62,9 @@ class AsyncSemaphore(AsyncReleasing):
     def __init__(
         self, renewer: LeaseRenewer, name: str | bytes, count: int, ttl: Seconds, on_lost: OnLost | None
     ) -> None:
-        count, self._name, ttl = checked_number("count", count), checked_name(name), checked_ttl(ttl)
+        count = checked_number("count", count)
+        self._name = checked_name(name)
+        ttl = checked_ttl(ttl)
         self._new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
         self._permits: dict[AsyncLock, _Owner] = {}
         """The held permits and their owners, oldest first. Removing an item is atomic."""
@@ -86,7 +88,8 @@ class AsyncSemaphore(AsyncReleasing):
 
     async def release(self) -> None:
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
-        caller, permits = self._caller(), self._permits.copy()
+        caller = self._caller()
+        permits = self._permits.copy()
         own = [permit for permit, owner in permits.items() if owner.caller == caller]
         await self._release_first([*reversed(own), *permits])  # a caller that has no permit releases the oldest
 

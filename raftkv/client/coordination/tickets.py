@@ -129,12 +129,16 @@ class Ticket:
     _own_queue: WaitQueue | None = None
     """The queue that was passed to `acquire`."""
     _stop: Stop | None = None
-    _began, _timeout = 0.0, math.inf
+    _began = 0.0
+    _timeout = math.inf
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, kind: object) -> None:
         """Tickets of the same name and `kind` wait for the same thing."""
-        self._renewer, self._store = renewer, renewer.store
-        self._name, self._ttl, self._target = name, ttl, (kind, name)
+        self._renewer = renewer
+        self._store = renewer.store
+        self._name = name
+        self._ttl = ttl
+        self._target = (kind, name)
         self._signal = Signal()
         self.wake = self._signal.set
         self.lease = KeptLease(renewer, ttl, self._on_loss)
@@ -155,7 +159,10 @@ class Ticket:
 
         Returns False if the lock or job stays unavailable, or `stop` is set. Raises NotApplied if the cluster does not
         respond in time."""
-        self._began, self._timeout, self._stop, self._own_queue = monotonic(), timeout or math.inf, stop, queue
+        self._began = monotonic()
+        self._timeout = timeout or math.inf
+        self._stop = stop
+        self._own_queue = queue
         try:
             if await (self._wait_and_take(queue) if timeout else self._take_if_free(queue)):
                 self._store.outage.end()
@@ -200,26 +207,32 @@ class Ticket:
                     raise
                 self._replace_lease()
                 await self._store.outage.pause(error, backoff)
-            self._is_behind, self.revision = False, 0
+            self._is_behind = False
+            self.revision = 0
 
     async def _wait_for_front(self, queue: WaitQueue) -> None:
-        self.waits_in, queue.has_overflowed = queue, True
+        self.waits_in = queue
+        queue.has_overflowed = True
         await self._sleep_until(lambda: self in queue.front())
         self.waits_in = None
 
     async def _attach(self, operation: Callable[..., tuple[Any, ...]], may_queue: bool = False) -> Applied:
         """Apply an operation that may attach a key to the lease. If the lease is new, the operation also grants it.
         `may_queue`: an operation that fails but returns a revision has attached a waiter's key."""
-        store, lease, had_key = self._store, self.lease, self._has_key
+        store = self._store
+        lease = self.lease
+        had_key = self._has_key
         store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
-        ttl, sent = max(self._ttl, store.min_ttl), now()
+        ttl = max(self._ttl, store.min_ttl)
+        sent = now()
         if not lease.id:
             self._renewer.reuse(lease, ttl, sent)
         is_new = not lease.id
         lease.reserve(lease.id or new_lease_id(), self._undo)
         arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
         call = store.new_call(*encode_arguments(arguments))
-        call.is_void, self._has_key = lease.may_get_no_key, True
+        call.is_void = lease.may_get_no_key
+        self._has_key = True
         try:
             applied: Applied = await self._finish(call)
         except NotApplied as refusal:
@@ -236,14 +249,17 @@ class Ticket:
 
     def _replace_lease(self) -> None:
         self.lease.retire(self._has_key, self._undo)
-        self.lease, self._has_key, self._undo = KeptLease(self._renewer, self._ttl, self._on_loss), False, None
+        self.lease = KeptLease(self._renewer, self._ttl, self._on_loss)
+        self._has_key = False
+        self._undo = None
 
     # ---- waiting -----------------------------------------------------------------------------------------------------
 
     async def _wait_at_leader(self, request: WaitRequest) -> int:
         """Register as a waiter at the leader, and wait for its `Wakeup` (raft.proto). Returns the revision in that
         message, or 0 if the lease expires first."""
-        backoff, revision = Backoff(), 0
+        backoff = Backoff()
+        revision = 0
         while not (revision or self.lease.has_run_out()):
             request.token, wakeups = self._store.expect(self.wake)
             may_be_registered = True
@@ -353,7 +369,9 @@ class Ticket:
         """Mark the ticket as held by `owner`. Raises NotApplied if the client has been closed meanwhile."""
         if self._renewer.reserved.pop(self.lease, False) is False:
             self._renewer.check_open()
-        self.owner, self.report_loss, self.depth = owner, report_loss, 1
+        self.owner = owner
+        self.report_loss = report_loss
+        self.depth = 1
         self._renewer.later[self._watch_for_deletion] = self._renewer.ticks
         if self.lease not in self._renewer.kept and self.lease.has_run_out():  # lost before `report_loss` was set
             self._on_loss()
@@ -385,7 +403,8 @@ class Ticket:
 
     async def _watch_for_deletion(self) -> None:
         """Report the loss if any client deletes the key. Most tickets are released before this begins."""
-        revision, request = self.revision, rpc.RangeRequest(key=self.key, keys_only=True)
+        revision = self.revision
+        request = rpc.RangeRequest(key=self.key, keys_only=True)
         self._signal.clear()
         while self.depth and self.lease.is_alive:
             try:
@@ -418,14 +437,17 @@ class Ticket:
     async def _leave(self, operation: tuple[Any, ...]) -> bool:
         """Apply the operation that releases the key. Raises NotHeld. Returns False if the cluster has not confirmed it
         in time: then `close` repeats it in the background."""
-        lease, timeout = self.lease, self._store.timeout
-        self.depth, self._undo = 0, None
+        lease = self.lease
+        timeout = self._store.timeout
+        self.depth = 0
+        self._undo = None
         while True:
             try:
                 if not (seconds := lease.remaining if lease.trusts_clock else timeout * lease.is_alive):
                     self._lose()
                 leave = partial(self._store.apply, *encode_arguments(operation))
-                self.report_loss, self._undo = None, leave
+                self.report_loss = None
+                self._undo = leave
                 if not await leave(monotonic() + self._renewer.release_timeout(min(seconds, timeout))):
                     self._lose()
             except NotHeld:
@@ -434,7 +456,8 @@ class Ticket:
                 if not await self.pause_if_refused(error):
                     return False
             else:
-                self._has_key, self._undo = False, None
+                self._has_key = False
+                self._undo = None
                 return True
 
     async def pause_if_refused(self, error: Error) -> bool:

@@ -103,7 +103,8 @@ class Cluster:
         """Call a server-streaming gRPC method of a member, and yield its messages. Raises RpcError; its code is
         DEADLINE_EXCEEDED if nothing arrives for `silence_s` plus three times the wait for the last message."""
         events = Mailbox[bytes | RpcError | None]()
-        taken, is_over = Wakeup(), False
+        taken = Wakeup()
+        is_over = False
 
         def received(message: bytes) -> None:
             """Queue a message. Blocks the connection's thread while many wait, so that the member stops sending."""
@@ -113,7 +114,8 @@ class Cluster:
 
         with self._begin(member, method, request, lambda _, status: events.put(status), received):
             try:
-                began, waited = monotonic(), 0.0
+                began = monotonic()
+                waited = 0.0
                 while isinstance(event := self.worker.wait(events, began + silence_s + 3 * waited), bytes):
                     waited = monotonic() - began
                     taken.set()
@@ -128,7 +130,8 @@ class Cluster:
     def _begin(self, member: KnownMember, method: str, request: Any, *callbacks: Any) -> Iterator[None]:
         """Let the client's thread begin a call, and cancel it when the `with` block ends. `callbacks` are those of
         `MemberCall`."""
-        calls, data = list[MemberCall](), request.SerializeToString()
+        calls = list[MemberCall]()
+        data = request.SerializeToString()
 
         def keep() -> None:
             calls.append(self.access.call(member.address, method, data, *callbacks))

@@ -67,7 +67,8 @@ def range_request(
         if number is not None:
             setattr(request, name, checked_number(name, number))
     if descending:
-        request.sort_order, request.sort_target = RangeRequest.DESCEND, RangeRequest.KEY
+        request.sort_order = RangeRequest.DESCEND
+        request.sort_target = RangeRequest.KEY
     return request
 
 

@@ -119,7 +119,8 @@ class _LoopReader:
         self.stream: Stream | None = None
         self.has_scheduled_step = Flag()
         """Set while a step is scheduled for the next iteration of the loop."""
-        self._driver, self._loop = driver, loop
+        self._driver = driver
+        self._loop = loop
         self._socket: socket.socket | None = None
         """A duplicate of the stream's socket, for the loop to watch. Another thread may close the original, and the
         system could then reuse its descriptor for another file of the program."""
@@ -155,11 +156,13 @@ class _LoopReader:
                 self._loop.add_reader(self._socket.fileno(), self.run_step, True)
             self.stream = stream
         if stream is not None and (driver._is_busy or driver.waits):
-            now, seconds = self._loop.time(), self._busy_tick_s() if driver._is_busy else IDLE_TICK_S
+            now = self._loop.time()
+            seconds = self._busy_tick_s() if driver._is_busy else IDLE_TICK_S
             if not now < self._tick_at <= now + seconds:
                 if self._timer is not None:
                     self._timer.cancel()
-                self._timer, self._tick_at = self._loop.call_later(seconds, self._tick), now + seconds
+                self._timer = self._loop.call_later(seconds, self._tick)
+                self._tick_at = now + seconds
 
     def _busy_tick_s(self) -> float:
         if self._socket is not None and (quiet_s := self._driver._quiet_s()) > TICK_S:

@@ -148,7 +148,8 @@ class BlockingDriver(Driver):
                     self._responses_due = (call.kind,)
                     time.sleep(0)
                 self.run_step()
-            until, tick_s = monotonic() + seconds, TICK_S
+            until = monotonic() + seconds
+            tick_s = TICK_S
             while call.outcome is PENDING and seconds > 0:
                 stream = self._readable
                 if stream is not None and self._reader.claim(call) is call:
@@ -197,7 +198,8 @@ class BlockingDriver(Driver):
             self._reader_thread.try_wake()
 
     def _expects_data(self) -> bool:
-        waits, tentative = self.waits, self.tentative_waits
+        waits = self.waits
+        tentative = self.tentative_waits
         return self._is_busy or len(waits) > len(tentative) or not tentative.issuperset(waits.copy())
 
     def _wake_caller(self) -> bool:
@@ -306,7 +308,8 @@ class BlockingDriver(Driver):
     # ---- the spare driver --------------------------------------------------------------------------------------------
 
     def for_caller(self) -> BlockingDriver:
-        thread, spare = threading.get_ident(), self._spare
+        thread = threading.get_ident()
+        spare = self._spare
         if thread in self._diverted and not (spare and spare._futures.pending):
             self._diverted.discard(thread)
         if not (thread in self.io.owners or thread in self._diverted):
@@ -321,7 +324,8 @@ class BlockingDriver(Driver):
             addresses = [member.address for member in self._search.members if member.is_given]
             cluster = Cluster(addresses, self._timeout, self.cluster.access, self.cluster)
             spare = BlockingDriver(cluster, self._breaker.is_enabled)
-            spare.waits, self._spare = self.waits, spare
+            spare.waits = self.waits
+            self._spare = spare
         return spare
 
     def start_over(self) -> None:

@@ -166,7 +166,8 @@ class ManyKeysCall(PendingCall):
 
     def __init__(self, keys: list[bytes], deadline: float) -> None:
         super().__init__(GET_MANY, b"", b"", b"", deadline)
-        self.keys, self.size = keys, sum(map(len, keys))
+        self.keys = keys
+        self.size = sum(map(len, keys))
 
 
 @dataclass(slots=True, eq=False)

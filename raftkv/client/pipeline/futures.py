@@ -55,10 +55,14 @@ class CallFuture(Future[Any]):
         # The same as `Future.__init__`, except for the condition. `_LazyCondition` is a native lock, which does not
         # tell greenlets apart.
         self._condition: Any = threading.Condition() if has_green_threads() else _LazyCondition()
-        self._state, self._result, self._exception = "PENDING", None, None
+        self._state = "PENDING"
+        self._result = None
+        self._exception = None
         self._waiters = []
         self._done_callbacks: list[object] = []
-        self._call, self._futures, self._has_result = call, futures, False
+        self._call = call
+        self._futures = futures
+        self._has_result = False
 
     def cancel(self) -> bool:
         if not self._call.withdraw():
@@ -92,7 +96,8 @@ class Futures:
         self.pending: dict[PendingCall, CallFuture] = {}
         self.ended: deque[PendingCall] = deque()
         """The calls whose futures are to be completed."""
-        self._worker, self._timeout = worker, timeout
+        self._worker = worker
+        self._timeout = timeout
         self._current = 0
         """The `id` of the call whose future the thread is completing."""
         self._completing: CallFuture | None = None
@@ -105,11 +110,13 @@ class Futures:
     def complete_ended(self, thread: Worker) -> None:
         while self.ended and not thread.is_over:
             call = self.ended.popleft()
-            self._current, self._runs_callback = id(call), False
+            self._current = id(call)
+            self._runs_callback = False
             self._completing = self.pending.get(call)
             self.complete(call)
         if not thread.is_over:
-            self._current, self._completing = 0, None
+            self._current = 0
+            self._completing = None
 
     def complete(self, call: PendingCall) -> None:
         if (future := self.pending.pop(call, None)) is None:
@@ -151,7 +158,8 @@ class Futures:
     def fail_inherited(self) -> None:
         if loss := self._worker.loss():
             if (unfinished := self._completing) is not None:
-                self.pending[unfinished._call], self._completing = unfinished, None
+                self.pending[unfinished._call] = unfinished
+                self._completing = None
             for call, future in self.pending.copy().items():
                 Future.__init__(future)  # a thread of the parent may hold the lock, and the callbacks are the parent's
                 call.claim()

@@ -85,7 +85,8 @@ def lone_result(lone: LoneCall, data: bytes) -> Any:
         return PENDING if type(result) is OutcomeUnknown else result
     if code == CALL:
         return results[0].response if len(results := reply.results) == 1 and not results[0].status else PENDING
-    found, values = reply.found, reply.values
+    found = reply.found
+    values = reply.values
     if code == GET_MANY:
         if REFUSED in found or ASK_AGAIN in found or not matches(reply, lone.pending):
             return PENDING

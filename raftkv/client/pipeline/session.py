@@ -300,7 +300,8 @@ class ClientSession:
     def _retry(self, calls: Iterable[PendingCall]) -> None:
         """Put calls of one kind back into their queue, each at its place."""
         if calls := [call for call in calls if call.outcome is PENDING]:
-            queue, last = self._queues[calls[0].kind], calls[-1].order
+            queue = self._queues[calls[0].kind]
+            last = calls[-1].order
             self._waiting_bytes += sum(call.size for call in calls if call.size > SMALL_BYTES)
             self._moving = [*takewhile(lambda call: call.order < last, queue)]
             for _ in self._moving:
@@ -315,7 +316,8 @@ class ClientSession:
         from the old one, and `in_doubt` is never too low."""
         known = sorted(chain(self._moving, self.calls()), key=lambda call: call.order or inf)
         self._moving = calls = [call for call in dict.fromkeys([*known, *submitted]) if call.outcome is PENDING]
-        self._stream, self._queues = None, (deque(), deque(), deque())
+        self._stream = None
+        self._queues = (deque(), deque(), deque())
         for call in calls:
             self._submitted += 1
             call.order = call.order or self._submitted
@@ -323,7 +325,8 @@ class ClientSession:
             self._queues[call.kind].append(call)
         self._waiting_bytes = sum(call.size for call in calls if call.size > SMALL_BYTES)
         self.finished = [call for call in self.finished if call.outcome is not PENDING]
-        self._moving, self.next_deadline = [], 0.0
+        self._moving = []
+        self.next_deadline = 0.0
 
     def is_idle(self) -> bool:
         """Whether no call waits, and no response is due."""
@@ -353,7 +356,8 @@ class ClientSession:
         """Record a failed attempt, and set `retry_at`. The pause grows with each failure in a row."""
         if self.failure is None:
             self._backoff = Backoff()
-        self.failure, self.retry_at = (code, text), now + self._backoff.next_seconds()
+        self.failure = (code, text)
+        self.retry_at = now + self._backoff.next_seconds()
 
     def request_was_too_large(self, text: str) -> None:
         """Handle a stream that the server has ended because a request was too large. If the largest request has a
@@ -402,7 +406,8 @@ class ClientSession:
     def awaited(self, now: float) -> tuple[list[int], float]:
         """Return the kinds of calls that are held until the next response, to be batched, and how long the oldest
         request in flight has waited. The time is infinite if no request is in flight."""
-        kinds, since = [], inf
+        kinds = []
+        since = inf
         for request in self._stream.in_flight.values() if self._stream else ():
             if request.waiting_since < since:
                 since = request.waiting_since
@@ -533,7 +538,8 @@ class ClientSession:
 
     def next_request(self, now: float) -> bytes | None:
         """Return an encoded ClientRequest, or None if nothing may be sent now."""
-        stream, (writes, reads, methods) = self._stream, self._queues
+        stream = self._stream
+        writes, reads, methods = self._queues
         if stream is None or stream.is_draining:
             return None
         request = None
@@ -577,7 +583,8 @@ class ClientSession:
         return ClientRequest(get=keys_of(calls), read=READS[calls[0].code]) if calls else None
 
     def _next_writes(self, stream: _Stream, now: float) -> ClientRequest | None:
-        first, in_flight = self._first(WRITE), stream.requests(WRITE)
+        first = self._first(WRITE)
+        in_flight = stream.requests(WRITE)
         if first is None or any(not self.id or request.span > stream.max_accepted_span for request in in_flight):
             return None
         if now - stream.responded_at > HEALTH_CHECK_INTERVAL_S:
@@ -604,7 +611,9 @@ class ClientSession:
 
     def _take(self, stream: _Stream, request: _Request, end: int = 0) -> list[PendingCall]:
         """Move as many calls from the queue into the request as may share it. Writes get numbers below `end`."""
-        queue, calls, is_write = self._queues[request.kind], request.calls, request.kind == WRITE
+        queue = self._queues[request.kind]
+        calls = request.calls
+        is_write = request.kind == WRITE
         max_bytes = min(self._max_bytes, stream.link_bytes)
         stream.last_id += 1
         # Before any call moves: if memory runs out, `fail_all` must find them.
@@ -645,7 +654,8 @@ class ClientSession:
                     calls.append(call)
                     request.size += call.size
             self._pop(queue)
-        request.sent_at, request.bytes_in_flight = request.waiting_since, stream.bytes_in_flight()
+        request.sent_at = request.waiting_since
+        request.bytes_in_flight = stream.bytes_in_flight()
         if not calls:
             del stream.in_flight[stream.last_id]
         return calls
@@ -657,7 +667,8 @@ class ClientSession:
         stream = self._stream
         if stream is None or (request := stream.in_flight.get(reply.id)) is None:
             return True
-        stream.responded_at, still_leads = now, True
+        stream.responded_at = now
+        still_leads = True
         self._suspect_kind = None
         if reply.id == stream.ping_id:
             del stream.in_flight[reply.id]
@@ -709,7 +720,9 @@ class ClientSession:
         self.id = session
 
     def _on_writes(self, stream: _Stream, request: _Request, reply: ClientReply, now: float) -> None:
-        calls, reasons, again = request.calls, responses.refusals(stream.address, reply), list[PendingCall]()
+        calls = request.calls
+        reasons = responses.refusals(stream.address, reply)
+        again = list[PendingCall]()
         results = reply.results or [responses.NO_RESULT] * len(calls)
         for call, status, result in zip(calls, reply.statuses, results, strict=True):
             refusal = next(reasons) if status == REFUSED else None
@@ -719,7 +732,8 @@ class ClientSession:
                 self._finish(call, responses.write_result(call.code, status == _DONE, result))
             elif status == Status.FAILED and result.value in _RIGHTS_CHANGED:
                 is_overtaken = call.in_doubt > 1 and self._may_be_overtaken(call, calls, reply)
-                call.in_doubt, stream.is_draining = 0, True  # the leader accepts no more writes on this stream
+                call.in_doubt = 0
+                stream.is_draining = True  # the leader accepts no more writes on this stream
                 if is_overtaken:
                     self.fail(call, "ABORTED", _OVERTAKEN)
                 else:
@@ -755,7 +769,8 @@ class ClientSession:
     def _on_reads(self, stream: _Stream, request: _Request, reply: ClientReply) -> None:
         self.failure = None
         if stream.reads_paused_until:
-            stream.reads_backoff, stream.reads_paused_until = Backoff(), 0.0
+            stream.reads_backoff = Backoff()
+            stream.reads_paused_until = 0.0
         call = request.calls[0]
         if call.code == GET_MANY:
             self._on_many_values(stream, request.calls, reply)
@@ -774,7 +789,9 @@ class ClientSession:
                 self._finish(call, result.response)
 
     def _on_values(self, stream: _Stream, calls: list[PendingCall], reply: ClientReply) -> None:
-        values, reasons, again = iter(reply.values), responses.refusals(stream.address, reply), []
+        values = iter(reply.values)
+        reasons = responses.refusals(stream.address, reply)
+        again = []
         for call, found in zip(calls, reply.found, strict=True):
             value = next(values) if found == FOUND else None
             if found == REFUSED:
@@ -786,7 +803,10 @@ class ClientSession:
         self._retry(again)
 
     def _on_many_values(self, stream: _Stream, calls: list[PendingCall], reply: ClientReply) -> None:
-        values, reasons, again, end = iter(reply.values[:]), responses.refusals(stream.address, reply), [], 0
+        values = iter(reply.values[:])
+        reasons = responses.refusals(stream.address, reply)
+        again = []
+        end = 0
         for call in calls:
             found = reply.found[end : (end := end + len(keys_of([call])))]
             result = [next(values) if each == FOUND else None for each in found]
@@ -800,7 +820,8 @@ class ClientSession:
 
     def _on_error(self, stream: _Stream, request: _Request, reply: ClientReply, now: float) -> bool:
         """The leader has refused the whole request, or does not know whether it was applied."""
-        calls, still_leads = request.calls, True
+        calls = request.calls
+        still_leads = True
         code, text = CODE_NAMES.get(reply.code, "UNKNOWN"), f"{stream.address}: {reply.details}"
         if code in NO_EFFECT or code == "RESOURCE_EXHAUSTED":
             _had_no_effect(calls)
@@ -821,7 +842,8 @@ class ClientSession:
             stream.is_draining = True
         elif not stream.is_draining:  # only the first failure on a stream counts
             self.back_off(code, text, now)
-            stream.is_draining, still_leads = True, code == "RESOURCE_EXHAUSTED"
+            stream.is_draining = True
+            still_leads = code == "RESOURCE_EXHAUSTED"
         self._retry(calls)
         return still_leads
 

@@ -100,7 +100,8 @@ class Background:
 
     def _step(self) -> float:
         RUNNER.set(self)
-        now, timers = monotonic(), self._timers
+        now = monotonic()
+        timers = self._timers
         while timers and timers[0][0] <= now:
             if task := self._sleepers.pop(heapq.heappop(timers)[1], None):
                 self._ready.append((task, False))
@@ -151,7 +152,9 @@ class Background:
 async def poll(check: Callable[[Signal], None], interval_s: float, seconds: float = NEVER) -> None:
     """Call `check` at least at this interval until it sets the signal, but at most for `seconds`. On the background
     thread, that costs a fraction of resuming a coroutine."""
-    runner, signal, until = RUNNER.get(), Signal(), monotonic() + seconds
+    runner = RUNNER.get()
+    signal = Signal()
+    until = monotonic() + seconds
     if not isinstance(runner, Background):
         while not await signal.wait(min(seconds, interval_s)) and (seconds := until - monotonic()) > 0:
             check(signal)

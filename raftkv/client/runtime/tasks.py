@@ -58,7 +58,8 @@ class Signal:
     def set(self, value: object = None) -> None:
         """Wake all waiters. The first value stays."""
         if not self._is_set:
-            self.value, self._is_set = value, True
+            self.value = value  # first: another thread reads it as soon as it sees `_is_set`
+            self._is_set = True
         for wake in self.wakers.copy():
             wake()
 
@@ -99,7 +100,8 @@ class Task:
         self._is_awaited = is_awaited
 
     def end(self, result: object, error: BaseException | None) -> None:
-        self.error, self.cancel = error, lambda: None
+        self.error = error
+        self.cancel = lambda: None
         self.ended.set(result)
         if not (error is None or self._is_awaited or isinstance(error, asyncio.CancelledError)):
             _LOG.error("a background task of raftkv has failed", exc_info=error)

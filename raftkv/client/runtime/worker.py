@@ -170,7 +170,8 @@ class Worker:
         if seconds == NEVER and not self.checks:
             is_woken = self._wakeup.wait(IDLE_TIMEOUT_S if self.is_persistent else _SHORT_IDLE_TIMEOUT_S)
             return is_woken or (self.dependent is not None and self.dependent.is_running)
-        until, interval_s = monotonic() + seconds, min(self.checks.values(), default=_LONGEST_S)
+        until = monotonic() + seconds
+        interval_s = min(self.checks.values(), default=_LONGEST_S)
         while not self._wakeup.wait(min(seconds, interval_s)) and (seconds := until - monotonic()) > 0:
             try:
                 for check in self.checks:

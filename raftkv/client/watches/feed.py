@@ -88,7 +88,8 @@ class Feed(RemoteWatcher):
     async def wait(self, timeout: float | None = None) -> bool:
         """Wait until there are events. Returns False if there are none after `timeout` seconds. Raises the error with
         which the watch has ended, if it has."""
-        until, has_time = NEVER if timeout is None else monotonic() + timeout, True
+        until = NEVER if timeout is None else monotonic() + timeout
+        has_time = True
         while not self.events:
             if self._error is not None:
                 raise self._error
@@ -108,7 +109,8 @@ class Feed(RemoteWatcher):
 
     async def catch_up(self) -> None:
         """Wait until the reader has taken the events of all changes acknowledged before the call. Raises NotApplied."""
-        began, revision = now(), await self._hub.revision(self.key)
+        began = now()
+        revision = await self._hub.revision(self.key)
         while self.next_revision <= revision or self.events:
             if self._error is not None:
                 raise self._error
@@ -151,15 +153,18 @@ class Feed(RemoteWatcher):
             if reads_state:
                 found = await self._hub.read(RangeRequest(key=self.key, range_end=self.end), self.outlasts_outage)
                 self._add(_state(found.kvs, self.next_revision - 1))
-                self.next_revision, self.confirmed_at = found.header.revision + 1, began
+                self.next_revision = found.header.revision + 1
+                self.confirmed_at = began
             else:
                 revision = await self._hub.revision(self.key, self.outlasts_outage)
                 if not 0 < self.next_revision <= revision:
-                    self.next_revision, self.confirmed_at = revision + 1, began
+                    self.next_revision = revision + 1
+                    self.confirmed_at = began
         except Error as error:
             self._end(error)
         else:
-            self._is_paused, self.cluster_id = True, self._hub.cluster_id
+            self._is_paused = True
+            self.cluster_id = self._hub.cluster_id
             self._go_on()
 
     def _go_on(self) -> None:

@@ -131,7 +131,8 @@ class _Copy(Mapping[bytes, bytes]):
         self._apply([feed.pop() for _ in range(len(feed.events))])
         if not self._is_inherited():  # else `on_change` gets the changes since the fork
             self._pending.clear()
-        self._error, self._is_closed = None, False
+        self._error = None
+        self._is_closed = False
         self._feed = feed  # last, since other threads then read the mirror
         self._tasks = [spawn(self._follow(feed))]
         if self._on_change is not None:
@@ -191,7 +192,8 @@ class _Copy(Mapping[bytes, bytes]):
             self._has_pending.clear()
             while self._pending:
                 key = next(iter(self._pending))
-                previous, value = self._pending.pop(key), self._items.get(key)
+                previous = self._pending.pop(key)
+                value = self._items.get(key)
                 if value != previous:
                     try:
                         if inspect.isawaitable(result := on_change(key, value)):

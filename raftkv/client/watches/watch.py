@@ -78,7 +78,8 @@ class AsyncWatch:
     def _opened(self, outlasts_outage: bool = False) -> Feed:
         self._check_process()
         if self._feed is None:
-            self._feed, self._scheduler = self._begin(), current_scheduler()
+            self._feed = self._begin()
+            self._scheduler = current_scheduler()
             self._feed.outlasts_outage = outlasts_outage
         return self._feed
 

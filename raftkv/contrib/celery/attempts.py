@@ -30,7 +30,8 @@ def first_id(id: str) -> str:
 
 
 def earlier_attempts(job: AsyncJob[bytes]) -> int:
-    takes, moved = job.attempts - 1, _MOVED.search(job.id)
+    takes = job.attempts - 1
+    moved = _MOVED.search(job.id)
     return takes - takes // TAKES_PER_MOVE + (int(moved[1]) if moved else 0)
 
 
@@ -47,7 +48,8 @@ async def move_to_end(client: AsyncClient, job: AsyncJob[bytes]) -> None:
     chance = random.SystemRandom()
     await asyncio.sleep(chance.uniform(0, 0.1))
     priority = int(await client.get(_key(job, _PRIORITY)) or 0)
-    queue, id = client.queue(job.queue, (bytes, bytes)), f"{first_id(job.id)}+{earlier_attempts(job)}"
+    queue = client.queue(job.queue, (bytes, bytes))
+    id = f"{first_id(job.id)}+{earlier_attempts(job)}"
     await _replace(client, job, queue.putting(job.value, chance.randint(1, 2), id=id, priority=priority))
 
 

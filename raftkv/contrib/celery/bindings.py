@@ -39,7 +39,8 @@ class Bindings:
     """The bindings and queue arguments that one connection has declared."""
 
     def __init__(self, broker: Broker) -> None:
-        self._broker, self._prefix = broker, f"{broker.prefix}bindings/"
+        self._broker = broker
+        self._prefix = f"{broker.prefix}bindings/"
         self._arguments: dict[str, dict[str, Any]] = {}
         self._rows: dict[str, dict[bytes, tuple[Any, ...]]] = defaultdict(dict)
         """For each queue and key of a binding: routing key, pattern and queue."""
@@ -75,7 +76,8 @@ class Bindings:
         keys = {*self._rows.pop(queue, ()), self._key(queue, "", "")}
         # End the lease first, or a binding that is declared meanwhile could seem expired.
         if expires := self._expires(queue):
-            name, signs = self._broker.queue_key(queue), {key + _ALIVE for key in keys}
+            name = self._broker.queue_key(queue)
+            signs = {key + _ALIVE for key in keys}
             call(run_on_store, self._broker.client, end_lease, name, _lease_ttl(expires), signs)
         self._arguments.pop(queue, None)
         for key in keys:
@@ -92,10 +94,12 @@ class Bindings:
     def keep(self, queue: str) -> Callable[[], None]:
         """Keep a queue from expiring, and delete others that have expired. Returns a function that ends this. Every
         worker consumes such a queue, for its commands."""
-        stop, interval = threading.Event(), _renewal_interval(self._expires(queue))
+        stop = threading.Event()
+        interval = _renewal_interval(self._expires(queue))
 
         def repeat() -> None:
-            search_at, pause = 0.0, interval
+            search_at = 0.0
+            pause = interval
             while not stop.wait(pause):
                 pause = min(interval, PAUSE_S)  # after an outage, the lease has only the rest of its time
                 with suppress(Error, OperationalError):
@@ -131,7 +135,9 @@ class Bindings:
         expires = self._expires(queue)
 
         def attempt(reserve: int) -> None:
-            client, lease, unwritten = self._broker.client, 0, [*rows.items()]
+            client = self._broker.client
+            lease = 0
+            unwritten = [*rows.items()]
             while unwritten:
                 key, row = unwritten[-1]
                 puts = [Put(key, json.dumps([*row, expires or None]))] if row else []
@@ -181,12 +187,14 @@ class Bindings:
         """Whether the queue's lease is still alive. A queue may be in use although its keys `/alive` are missing: an
         operator who undoes a deletion with IMPORT restores the bindings and the jobs, but no key that has a lease."""
         ttls = {_lease_ttl(json.loads(entry.value)[3]) for entry in bindings}
-        client, name = self._broker.client, self._broker.queue_key(queue)
+        client = self._broker.client
+        name = self._broker.queue_key(queue)
         return any(call(run_on_store, client, has_lease, name, ttl) for ttl in ttls)
 
     def _delete_queue(self, queue: str, bindings: list[Entry]) -> None:
         """Deletes in several transactions, and stops if a client declares or renews the queue meanwhile."""
-        client, name = self._broker.client, self._broker.queue_key(queue).encode()
+        client = self._broker.client
+        name = self._broker.queue_key(queue).encode()
         keys = call(client.keys, name + b"/.") + call(client.keys, self._broker.pieces_of(queue))
         keys += [entry.key for entry in bindings]
         unused: list[Any] = [

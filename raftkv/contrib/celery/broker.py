@@ -70,7 +70,10 @@ class Broker:
         properties = dict(message["properties"])
         id = message["properties"]["raftkv_id"] = properties.pop("raftkv_id", None) or uuid4().hex
         value = json.dumps({**message, "properties": properties}).encode()
-        client, queue, prefix, sent = self.client, self.queue(name), self.pieces_of(name), self._sent_key(name, message)
+        client = self.client
+        queue = self.queue(name)
+        prefix = self.pieces_of(name)
+        sent = self._sent_key(name, message)
 
         def put(reserve: int, began: float, data: bytes) -> None:
             if piece_name := pieces.name_of(data):
@@ -100,7 +103,9 @@ class Broker:
         warn_of_eviction(self.client, self.prefix, "queues/", "bindings/", "pieces/", "sent/")
 
     def broadcast(self, exchange: str, message: dict[str, Any]) -> None:
-        client, key, value = self.client, self.broadcast_key(exchange), json.dumps(message).encode()
+        client = self.client
+        key = self.broadcast_key(exchange)
+        value = json.dumps(message).encode()
 
         def put(reserve: int, data: bytes) -> None:
             client.transaction(then=Put(key + LARGE if pieces.name_of(data) else key, data), reserve=reserve)
@@ -111,7 +116,9 @@ class Broker:
         write(_purpose(message), attempt)
 
     def purge(self, name: str) -> int:
-        queue, prefix, count = self.queue(name), self.pieces_of(name), 0
+        queue = self.queue(name)
+        prefix = self.pieces_of(name)
+        count = 0
         jobs = self.queue_key(name).encode() + JOBS
         for id in {key.removeprefix(prefix).partition(b"/")[0] for key in call(self.client.keys, prefix)}:
             if any(call(queue.cancel, key.removeprefix(jobs).decode()) for key in call(self.client.keys, jobs + id)):
@@ -130,7 +137,8 @@ class Broker:
         """
         if not (task := current_app.current_worker_task):
             return None
-        request, headers = task.request, message["headers"]
+        request = task.request
+        headers = message["headers"]
         with suppress(AttributeError, LookupError, TypeError):  # the task has no job, or the message is no task
             successors = filter(None, [*request.raftkv_next, *(request.callbacks or []), request.chord])
             is_retry = (headers["id"], headers["retries"]) == (request.id, request.retries + 1)

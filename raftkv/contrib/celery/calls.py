@@ -158,7 +158,8 @@ def _despite_time_limit(wait: Callable[[Callable[[], T]], T], attempt: Callable[
 
 
 def _wait_until_accepted(attempt: Callable[[], T]) -> T:
-    pause, was_full = 0.0, False
+    pause = 0.0
+    was_full = False
     while True:
         try:
             return attempt()

@@ -29,7 +29,8 @@ from raftkv.contrib.common import LOG
 class Chord:
     def __init__(self, backend: Any, group_id: str) -> None:
         """`backend` is that of results.py."""
-        self._backend, self._id = backend, group_id
+        self._backend = backend
+        self._id = group_id
         self._client: Client = backend.client
         self._name: bytes = backend.get_key_for_chord(group_id) + b"/"
         """The prefix of the chord's keys, as the backend's methods take it: without the backend's own prefix."""
@@ -48,7 +49,8 @@ class Chord:
         self._keep_through_outages(self._name + b"size")
 
     def add(self, task_id: str) -> None:
-        marker, added = self._prefix + f"added/{task_id}".encode(), self._prefix + b"added"
+        marker = self._prefix + f"added/{task_id}".encode()
+        added = self._prefix + b"added"
 
         def count(reserve: int) -> None:
             while not self._client.exists(marker):
@@ -66,7 +68,9 @@ class Chord:
     def end_part(self, request: Any, state: str, result: Any, values: dict[bytes, str | bytes]) -> None:
         """Count a part that has ended, and finish the chord if it was the last. `values` are further keys to write in
         the same transaction."""
-        backend, ttl, id = self._backend, self._ttl, str(request.id).encode()
+        backend = self._backend
+        ttl = self._ttl
+        id = str(request.id).encode()
         if not values and ttl != (backend.expires or None):
             backend.expire(backend.get_key_for_task(request.id), ttl)
         count = partial(self._count, id, values)
@@ -88,7 +92,9 @@ class Chord:
         A time to live costs a transaction a second commit, so the parts that end within a second share the lease of the
         first.
         """
-        backend, part, now = self._backend, self._prefix + b"part/" + id, time.monotonic()
+        backend = self._backend
+        part = self._prefix + b"part/" + id
+        now = time.monotonic()
 
         def transact(**expiry: Any) -> Outcome:
             always: list[Put | Get] = [Put(*item, **expiry) for item in values.items()]
@@ -151,7 +157,8 @@ class Chord:
 
         The key `size` is renewed last, since `end_part` decides by its time to live whether to call this again.
         """
-        backend, parts = self._backend, self._keys(b"part/")
+        backend = self._backend
+        parts = self._keys(b"part/")
         results = [backend.get_key_for_task(key.removeprefix(self._name + b"part/")) for key in parts]
         own = [*parts, *self._keys(b"added"), backend.get_key_for_group(self._id), self._name + b"size"]
         for key in (*results, *own):

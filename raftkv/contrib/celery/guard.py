@@ -22,7 +22,8 @@ from raftkv.contrib.common import LOG
 def guard(sender: Any, request: Any, **_: object) -> None:
     """The handler of the signal `task_received`."""
     if isinstance(request.message.channel, Channel):
-        request.__class__, request.raftkv_consumer = _guarded(request.__class__), sender
+        request.__class__ = _guarded(request.__class__)
+        request.raftkv_consumer = sender
         activity = request.raftkv_activity = TaskActivity(sender.task_buckets.get(request.name))
         request.message.channel.note_waiting(request.message.delivery_tag, partial(activity.report, request))
 
@@ -85,7 +86,8 @@ class _AcceptedIfLost:
     """
 
     def __init__(self, job: Any, request: Any) -> None:
-        self._job, self._request = job, request
+        self._job = job
+        self._request = request
 
     def __bool__(self) -> bool:
         if self._job._scheduled_for is not None or not _drop_if_lost(self._request):

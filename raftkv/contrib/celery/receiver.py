@@ -117,7 +117,9 @@ class Receiver:
     the coroutines to `run` or `start`."""
 
     def __init__(self, broker: Broker, ttl: float, max_attempts: int | None = None) -> None:
-        self._broker, self._ttl, self._max_attempts = broker, ttl, max_attempts
+        self._broker = broker
+        self._ttl = ttl
+        self._max_attempts = max_attempts
         self.test_url = fixture_url(broker.url)
         """The URL of the test's cluster, if the receiver uses that instead of the broker's."""
         self._queue_prefix = broker.queue_key("")
@@ -203,7 +205,8 @@ class Receiver:
 
     def may_begin(self, tag: str) -> bool:
         """Whether it is certain that no other worker has the job, and no settlement of its queue is being refused."""
-        delivery, refused = self._held.get(tag), self._refused.copy().values()
+        delivery = self._held.get(tag)
+        refused = self._refused.copy().values()
         return bool(delivery and delivery.job and delivery.job.remaining and delivery.queue not in refused)
 
     def wake_consumers(self) -> None:
@@ -382,7 +385,8 @@ class Receiver:
                     self._flush()
                 await asyncio.sleep(0)  # the settlements yield once too, and so share a commit with the takes
                 # A group that has found its queues empty asks the leader before it takes. A new one saves that request.
-                queues, batch_size = self._group(names, ordered), recent + 2
+                queues = self._group(names, ordered)
+                batch_size = recent + 2
 
     async def watch(self, exchange: str) -> AsyncWatch:
         return await self._client.watch(prefix=self._broker.broadcast_key(exchange))
@@ -420,7 +424,9 @@ class Receiver:
                 waiter.set_result(None)
 
     def _flush(self) -> None:
-        self._is_flush_scheduled, self._flushed_at, done = False, time.monotonic(), 0
+        self._flushed_at = time.monotonic()  # first: `settle` reads it once it sees that no flush is scheduled
+        self._is_flush_scheduled = False
+        done = 0
         while self._unsent_settlements:
             tag, is_done, count_attempt, delay = self._unsent_settlements.popleft()
             if delivery := self._held.pop(tag, None):

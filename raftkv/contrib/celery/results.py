@@ -96,7 +96,8 @@ class Backend(KeyValueStoreBackend):
     ) -> Any:
         """Write a value of any size by calling `put`, which gets the value or the pointer to its pieces, and the level
         of the reserve."""
-        data, prefix = ensure_bytes(value), self._pieces_of(key)
+        data = ensure_bytes(value)
+        prefix = self._pieces_of(key)
 
         def attempt(reserve: int) -> Any:
             return pieces.store(self.client, prefix, data, len(data), ttl, reserve, lambda data: put(data, reserve))
@@ -120,7 +121,8 @@ class Backend(KeyValueStoreBackend):
     def _set_with_state(self, key: bytes, value: str | bytes, state: str) -> None:
         """Store a task's state. Only SUCCESS replaces a final state: Celery sends a retry before it stores RETRY, so
         the next attempt may have ended by then."""
-        name, ttl = self.prefix + key, self.expires or None
+        name = self.prefix + key
+        ttl = self.expires or None
 
         def put_unless_final(data: bytes, reserve: int) -> bool:
             while True:
@@ -173,7 +175,8 @@ class Backend(KeyValueStoreBackend):
         `on_interval` reads each parent of the task, and a chord has many. So it gets at most a tenth of the time, and
         this time counts for the timeout.
         """
-        began, next_call = time.monotonic(), 0.0
+        began = time.monotonic()
+        next_call = 0.0
         while (meta := self.get_task_meta(task_id))["status"] not in states.READY_STATES:
             waited = time.monotonic() - began
             if on_interval and waited >= next_call:

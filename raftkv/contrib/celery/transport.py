@@ -42,7 +42,9 @@ class Channel(virtual.Channel):
 
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
-        self._transport, self._broker, self._bindings = connection, connection.broker, connection.bindings
+        self._transport = connection
+        self._broker = connection.broker
+        self._bindings = connection.bindings
         self._inbox: deque[Delivery] = deque()
         """Messages that the receiver has taken, and that no consumer has got yet."""
         self._unacked: set[str] = set()
@@ -133,7 +135,8 @@ class Channel(virtual.Channel):
         self._use(queue)
         receiver = self._transport.receiver
         super().basic_consume(queue, True, callback, consumer_tag, **options)  # this class tracks acknowledgements
-        self._no_ack[queue], stops = no_ack, self._stops.setdefault(consumer_tag, [])
+        self._no_ack[queue] = no_ack
+        stops = self._stops.setdefault(consumer_tag, [])
         exchanges = {binding.exchange for binding in self.state.queue_bindings(queue)}
         fanouts = {exchange for exchange in exchanges if self.typeof(exchange).type == "fanout"}
         for exchange in fanouts:
@@ -155,7 +158,8 @@ class Channel(virtual.Channel):
         self._transport.receiver.wake_connection()
 
     def _begin_taking(self) -> None:
-        receiver, strategy = self._transport.receiver, self.queue_order_strategy
+        receiver = self._transport.receiver
+        strategy = self.queue_order_strategy
         queues = dict.fromkeys(sorted(self._active_queues) if strategy == "sorted" else self._active_queues)
         for no_ack in (False, True):
             if names := [name for name in queues if bool(self._no_ack[name]) == no_ack]:
@@ -286,7 +290,8 @@ class Transport(virtual.Transport):
         login, _, rest = client.hostname.rpartition("@")
         if login.count(":") > 1:  # `celery inspect stats` shows the host name, but not the password
             scheme, user, password = login.split(":", 2)
-            client.hostname, client.password = f"{scheme}:{user}@{rest}", unquote(password)
+            client.hostname = f"{scheme}:{user}@{rest}"
+            client.password = unquote(password)
         self.broker = Broker(client.hostname, client.password, client.transport_options.get("key_prefix", "celery/"))
         warn_of_redis_settings(client.transport_options, client.ssl)
         self.bindings = Bindings(self.broker)

@@ -115,7 +115,8 @@ class Cache(BaseCache):
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return not self.has_key(key, version)
-        client, ttl = self._client, ttl and math.ceil(ttl)
+        client = self._client
+        ttl = ttl and math.ceil(ttl)
         try:
             return client.set_if_absent(self._key(key, version), _pickled(value), ttl)
         except NotApplied as error:
@@ -134,8 +135,9 @@ class Cache(BaseCache):
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             self.delete(key, version)
             return
-        # Outside the `try` block: their errors do not mean that the value was refused.
-        client, ttl = self._client, ttl and math.ceil(ttl)
+        # These two lines are outside the `try` block: their errors do not mean that the value was refused.
+        client = self._client
+        ttl = ttl and math.ceil(ttl)
         try:
             client.set(self._key(key, version), _pickled(value), ttl)
         except NotApplied as error:

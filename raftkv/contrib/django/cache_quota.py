@@ -57,7 +57,8 @@ def keep_quota(client: Client, prefix: str, max_bytes: int | str, key_prefix: st
     A process sets the quota once, and later only if there is none. Otherwise the old and the new processes of a
     deployment would keep changing it.
     """
-    times, now = _checked_at.setdefault(client, {}), time.monotonic()
+    times = _checked_at.setdefault(client, {})
+    now = time.monotonic()
     last = times.get((prefix, repr(max_bytes)))
     if last is not None and now - last < _CHECK_S:
         return

@@ -122,7 +122,8 @@ class TaskBackend(BaseTaskBackend):
             "worker_ids": [],
         }
         job = self._queue(task.queue_name).putting(task.module_path, _delay(record), id=id, priority=record["priority"])
-        put, result = Put(self._key(id), json.dumps(record) + _PADDING), self._result(record, task)
+        put = Put(self._key(id), json.dumps(record) + _PADDING)
+        result = self._result(record, task)
         # Get the client now. If the database's transaction outlives a test's cluster, a later client would use the real
         # cluster.
         client = self._client
@@ -170,7 +171,8 @@ class TaskBackend(BaseTaskBackend):
         self, queue_name: str, stop: Stop, after_task: Callable[[], None] = lambda: None, run: Run | None = None
     ) -> None:
         """Run the tasks of a queue, one after the other, until `stop` is set. `run` lets another process run them."""
-        queue, worker_id = self._queue(queue_name), uuid4().hex
+        queue = self._queue(queue_name)
+        worker_id = uuid4().hex
 
         def on_refusal(error: Error) -> bool:
             note_refusal(error)
@@ -233,7 +235,10 @@ class TaskBackend(BaseTaskBackend):
         self._run(record, has_attempts)
 
     def _run(self, record: Record, has_attempts: bool) -> None:
-        name, began, process, result = f"{record['task']}[{record['id']}]", time.monotonic(), os.getpid(), None
+        name = f"{record['task']}[{record['id']}]"
+        began = time.monotonic()
+        process = os.getpid()
+        result = None
         close_old_connections()
         try:
             result = self._result(record)

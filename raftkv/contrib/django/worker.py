@@ -54,7 +54,9 @@ class _SharedFlag:
 
 class Worker:
     def __init__(self, tasks: TaskBackend, threads: int, say: Callable[[str], None]) -> None:
-        self._tasks, self._threads, self._say = tasks, threads, say
+        self._tasks = tasks
+        self._threads = threads
+        self._say = say
         self._first_process = os.getpid()
         self._stop = _SharedFlag()
         self._failure = ""
