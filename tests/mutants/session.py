@@ -58,7 +58,7 @@ SESSION = [
     ),
     _mutant(
         "a client sends more writes on a stream on which one was refused",
-        *("ClientSession._on_error", "stream.is_draining, still_leads = True,", "still_leads ="),
+        *("ClientSession._on_error", "stream.is_draining = True\nstill_leads =", "still_leads ="),
     ),
     _mutant(
         "a client continues its stream after a member had no memory for a write",
