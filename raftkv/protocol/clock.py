@@ -67,7 +67,7 @@ class _SlewLimitedClock:
                 self._correction = renewed
             correction = self._correction
             boot_time = self._boot_time()
-            attempts = attempts + 1
+            attempts += 1
         return max(boot_time + correction.offset, correction.floor)
 
     def _renew(self, old: _Correction, boot_time: float) -> _Correction:
