@@ -25,7 +25,7 @@ from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply
 
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 """How often a waiting thread checks whether to give up, for example because the client was closed."""
 _GRACE_S: Final = 0.2
 """At the deadline, the client's thread reports that it has found no leader. A caller waits this long for the report."""
@@ -109,7 +109,7 @@ class Cluster:
         def received(message: bytes) -> None:
             """Queue a message. Blocks the connection's thread while many wait, so that the member stops sending."""
             while not (is_over or self.worker.is_closed or len(events.items) < _MAX_MESSAGES):
-                taken.wait(_LOOK_S)
+                taken.wait(_POLL_S)
             events.put(message)
 
         with self._begin(member, method, request, lambda _, status: events.put(status), received):
@@ -176,7 +176,7 @@ class Cluster:
                 replies.update(dict.fromkeys(unasked))
                 missing += len(unasked)
                 again.clear()
-            if missing and (received := self.worker.wait(responses, min(deadline, monotonic() + _LOOK_S))):
+            if missing and (received := self.worker.wait(responses, min(deadline, monotonic() + _POLL_S))):
                 member, reply = received
                 replies[member] = reply
                 missing -= 1
