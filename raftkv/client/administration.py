@@ -113,7 +113,7 @@ class ClusterMember:
     is_wiped: bool = False
     """Whether it has come back without its data. Then it has no vote until the leader has repaired it."""
     member_address: str = field(default="", compare=False)
-    """Where the other members reach it, as for `add_member`. Empty if the leader has raftkv 1.4.0 or older."""
+    """Where the other members reach it, as for `add_member`. Empty if the leader is too old to report it."""
 
 
 def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:

@@ -126,7 +126,9 @@ class Client(BaseClient):
     The callbacks `on_lost` and `on_change` run in a separate thread, where they may block and use the client.
 
     A forked process may go on using the client, and a client can be pickled for a spawned process. Each process has a
-    session and connections of its own. Held locks, leases, watches and unfinished calls stay with the parent.
+    session and connections of its own. Held locks, leases, watches and unfinished calls stay with the parent. The tasks
+    of a pool's process reuse one connection, so they need not close the client that they were passed. A task that does
+    closes only its own copy, which the tasks of one chunk (`chunksize`) share.
 
     Signal handlers and finalizers may use the same client as the rest of the program, and a client remains usable after
     Ctrl-C or another exception has interrupted a call. A signal handler should not wait for other threads that use the

@@ -3,6 +3,13 @@
 After a fork, the client's threads are gone, and its session, connections and leases are the parent's. After a patch,
 its locks would block all greenlets. In both cases the client replaces these parts when it is next used. It can't do so
 at the fork, since gunicorn patches its workers afterwards. The program's objects, such as locks and mirrors, stay.
+
+A fork is detected from the change of the process id, since uWSGI does not tell Python about its forks. Under uWSGI, a
+mirror calls `on_change` only after the worker has first used the client. If a worker is patched after the fork, as with
+`gunicorn --preload`, it does so only after the first use of the client or of a mirror.
+
+With gevent's `patch_all(thread=False)`, the client's threads remain native threads, and calls still let other greenlets
+run. Only a wait for a future blocks all greenlets.
 """
 
 from __future__ import annotations

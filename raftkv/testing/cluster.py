@@ -44,8 +44,9 @@ class RaftCluster:
         with RaftCluster() as cluster, cluster.client() as client:
             client.set("key", "value")
 
-    The nodes are killed at the end of the `with` block, or at the latest when this process ends, even if it crashes.
-    Only one thread at a time may call the methods.
+    The nodes are killed at the end of the `with` block, or at the latest when this process ends, even if it crashes. If
+    an exception leaves the block, the nodes' logs are printed to standard error. Only one thread at a time may call the
+    methods.
     """
 
     def __init__(

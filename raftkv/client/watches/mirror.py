@@ -246,6 +246,13 @@ class Mirror(_Copy):
             print(settings["settings/color"])
 
     It has all keys when `client.mirror` returns, and stays current until the mirror or the client is closed.
+
+    `dict(mirror.items())` makes an atomic copy. `dict(mirror)` reads one key after the other, and `copy.copy(mirror)`
+    shares its data with the mirror.
+
+    In a forked child, the first read waits until the mirror has caught up, or raises NotApplied after the client's
+    timeout. `on_change` is called in the child too, starting when the child first uses the client, or a second after
+    the fork. The reads of an `AsyncMirror` raise NotApplied until the child has awaited it.
     """
 
     def __init__(self, portal: Portal, unopened: AsyncMirror) -> None:

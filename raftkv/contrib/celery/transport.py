@@ -1,4 +1,21 @@
-"""Celery's broker as a transport of kombu. broker.py sends the messages, and receiver.py takes them."""
+"""Celery's broker as a transport of kombu. broker.py sends the messages, and receiver.py takes them.
+
+The transport has these limits and rare cases:
+
+* A worker holds about 256 tasks with a countdown, and `inspect scheduled` lists these. Further tasks wait in the
+  cluster until they are due. `raftkv QUEUES` counts them, and `revoke` works for them too.
+* A worker that finishes hundreds of tasks a second takes up to 64 more tasks than its prefetch count. After a second or
+  two, it returns the extra tasks that it has not started.
+* If a task can't be moved to the end of its queue or set aside, because the store and its reserve are full or the task
+  is too large for a transaction, the worker delays the task by 30 seconds instead.
+* If the cluster refuses an acknowledgement, the worker retries it, and starts no further task from that queue until the
+  acknowledgement succeeds. If the worker exits or its lease expires first, a task that it has started can run again.
+* A worker that is denied access may miss commands such as `revoke` until it has access again.
+* If a queue with `expires` (or `event_queue_expires`) has had no consumer and has not been declared for that long, any
+  running worker deletes the queue and its messages, and logs the number of messages.
+* RabbitMQ's arguments, such as `max_length` or `alternate-exchange`, have no effect and cause a warning. `auto_delete`
+  and `exclusive` cause this warning only if the queue has no `expires`.
+"""
 
 from __future__ import annotations
 

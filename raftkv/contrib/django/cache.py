@@ -1,4 +1,15 @@
-"""A backend for Django's cache. Its keys are `django/cache/<KEY_PREFIX>/<Django's key>`, and its values are pickles."""
+"""A backend for Django's cache. Its keys are `django/cache/<KEY_PREFIX>/<Django's key>`, and its values are pickles.
+
+With the option MAX_BYTES, each process sets the cache's quota at its first call. If the cluster refuses, for example
+because root has set another quota, the process logs a warning and continues. The cache raises ImproperlyConfigured if
+it has this option and the same KEY_PREFIX as the sessions.
+
+If the cluster refuses a value because it is too large or the store is full, `set` deletes the key's old value, which
+would be outdated, and logs a warning. `set_many` does the same, and returns the keys that it could not store. `add`
+returns False in a cache with MAX_BYTES, and otherwise raises `raftkv.Error`. If the cluster refuses a changed session,
+the old session stays, and saving raises the error. This does not apply to the engine `cached_db`, which also keeps the
+sessions in the database.
+"""
 
 from __future__ import annotations
 

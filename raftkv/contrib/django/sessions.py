@@ -2,6 +2,9 @@
 
 That engine takes an error of the cache for a missing session, so an outage would log out everybody who loads a page.
 It also saves a session with a read followed by a write, which undoes a logout that is committed between the two.
+
+Like Django's database engine, this one saves a session only if it still exists, and otherwise raises UpdateError. The
+check and the write are atomic, except on another cache backend, or on a subclass of raftkv's that overrides `set`.
 """
 
 from __future__ import annotations

@@ -7,6 +7,31 @@ the earlier bound of the first entry after it. So a minority of wrong clocks can
 They can shorten it while a member with a right clock is down. The gap then stays open until the clocks agree. By then
 there are newer keys, which must not end early, so the rest counts only for the keys from before the gap.
 A gap also stays open if a majority's clocks have gone back in it. wall_settings.py recognizes their return.
+
+Suppose that a cluster of three members is down for ten minutes. Wrong clocks then have these effects:
+
+* One clock is wrong, and all three members run: keys expire on time, since the other two agree.
+* One clock is behind after the outage, and another member is still down: keys expire late. The ten minutes count only
+  once two clocks confirm them. Keys that were written after the outage are not affected.
+* One clock was ahead before the outage, while another member was down: keys expire late. The outage seems to have begun
+  later, so it may not count at all.
+* Two clocks are far behind after the outage: keys expire late. The ten minutes count only once the clocks are
+  corrected, and only for the keys that were written before the outage.
+* Two clocks were once 15 minutes ahead, and have been set back: keys expire late if the outage lasts more than half as
+  long as that error. The outage is then mistaken for the clocks jumping ahead again. Up to twice the error, here 30
+  minutes, can go uncounted.
+* Two clocks jump a day ahead during the outage: keys expire early, since the outage seems to have lasted a day.
+
+If the clocks are set forward during an outage, that is recognized as a correction only if the cluster has seen them
+jump back. In these cases it cannot have seen that, so keys can expire early:
+
+* The clocks jumped back before the first TTL was set.
+* The clocks stopped during an outage, as they do on machines without a clock battery.
+* The clocks jumped back during an outage by less than the length of that outage, and are corrected during a second
+  outage. This affects the keys that were written between the two outages.
+
+A change of leader can delay an expiry by a round trip between the members, and by up to a second more while the new
+leader waits for the old leader's lease to expire.
 """
 
 from __future__ import annotations

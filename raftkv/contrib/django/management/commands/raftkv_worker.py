@@ -16,7 +16,10 @@ from raftkv.contrib.common import LOG
 class Command(BaseCommand):
     help = (
         "Runs tasks until SIGTERM or Ctrl-C, then finishes the running tasks. A second signal stops the worker "
-        "immediately."
+        "immediately. If a child process dies, the worker also finishes its running tasks, and then exits with status "
+        "1. If the parent process dies, its children exit immediately on Linux, and on other systems as soon as their "
+        "tasks release the GIL. The worker logs the start and the end of each task, and the traceback of a failure. "
+        "The lines go to standard error, unless LOGGING has a handler for the logger raftkv.contrib or an ancestor."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -26,8 +29,20 @@ class Command(BaseCommand):
         parser.add_argument(
             "--backend", default="default", help="the backend's name in the TASKS setting (default: default)"
         )
-        parser.add_argument("--processes", type=int, default=1, help="number of processes for each queue (default: 1)")
-        parser.add_argument("--threads", type=int, default=1, help="number of threads in each process (default: 1)")
+        parser.add_argument(
+            "--processes",
+            type=int,
+            default=1,
+            help="number of processes for each queue (default: 1). Each runs its tasks in its main thread, so they can "
+            "use signals and child processes",
+        )
+        parser.add_argument(
+            "--threads",
+            type=int,
+            default=1,
+            help="number of threads in each process (default: 1). Threads need less memory than processes, but their "
+            "tasks cannot set signal handlers",
+        )
 
     def execute(self, *arguments: Any, **options: Any) -> Any:
         # Check this before Django's system checks, which import the project's views, and with them its tasks.
