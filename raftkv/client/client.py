@@ -860,10 +860,12 @@ class Client(BaseClient):
 
         * `close` waits for about a second, and so does the client's `with` block if it ends with an exception.
         * If the client's block ends normally, it also waits up to the timeout for unfinished calls, and for the
-          acknowledgements of finished jobs.
+          acknowledgements of finished jobs that are not lost.
         * The block of a lock, a lease, an election or a job waits up to the timeout if it ends normally or with an
           `Exception`.
         * After its `stop` is set, `work` waits up to the timeout to acknowledge the job that it has finished.
+        * After its `stop` is set, `every` or `cron` waits for about the timeout, to finish a claim and hand the
+          schedule over.
         * After Ctrl-C, `sys.exit()` or a cancellation, those blocks, `work` and `every` wait for about a second.
         """
         try:
