@@ -23,7 +23,7 @@ usage: raftkv-machine [--member NAME] COMMAND
 
 --member chooses among several members on this machine. With --timeout SECONDS, start and restart give up
 after that time without progress, in place of 60 s. They fail if the node exits. They succeed if it only
-waits for `raftkv init`, MEMBER ADD or a quorum, unless the restart itself has caused that.
+waits for the founding of the cluster, MEMBER ADD or a quorum, unless the restart itself has caused that.
 END
 }
 
