@@ -195,7 +195,8 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
     is_named = arguments.name is not None
     if is_named and arguments.id is None:
         cluster = initial_cluster(arguments.name, arguments.initial_cluster, arguments.initial_advertise_peer_urls)
-        arguments.id, arguments.addresses = cluster.own_id, cluster.addresses
+        arguments.id = cluster.own_id
+        arguments.addresses = cluster.addresses
         arguments.data_dir = arguments.data_dir or Path(f"{arguments.name}.etcd")
     elif is_named or arguments.initial_cluster or arguments.initial_advertise_peer_urls:
         raise WrongUsage("give either an id and all addresses, or --name and --initial-cluster (--help tells more)")
@@ -254,7 +255,8 @@ def _make_member(
     arguments: argparse.Namespace, members: Mapping[int, str], directory: str
 ) -> tuple[Backup, FrozenState, bytes]:
     """Read the backup, and write the member's directory. Returns the backup, the written state and the cluster's id."""
-    member, bump = arguments.id, arguments.bump_revision
+    member = arguments.id
+    bump = arguments.bump_revision
     first, *others = sorted(members)
     with ExitStack() as opened:
         line = opened.enter_context(closing(TransientLine(sys.stderr)))
@@ -355,7 +357,8 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
 
 def _what_may_be_lost(directory: str, survivor: Survivor) -> str:
     """Return one line that warns of the writes that may be lost."""
-    last, committed = survivor.last, survivor.commit_index
+    last = survivor.last
+    committed = survivor.commit_index
     words = [f"{directory}: ends with entry {last.index} of term {last.term}", "No new cluster has been made yet"]
     if last.index > committed:
         words += [f"It would keep entries {committed + 1} to {last.index}, which may be unacknowledged"]
@@ -373,7 +376,8 @@ def _set_addresses(arguments: argparse.Namespace) -> list[str]:
     """Change the addresses in the file `identity`. Term, vote and log stay the same."""
     members = parse_members(arguments.addresses)
     check_reachable(members)
-    directory, cluster_id = str(arguments.directory), arguments.cluster_id
+    directory = str(arguments.directory)
+    cluster_id = arguments.cluster_id
     with opened_storage(directory) as storage:
         identity = storage.identity
         me = identity.member_id

@@ -34,7 +34,8 @@ def read_source(path: str, progress: Progress) -> Backup:
     if backups := sorted((name for name in _names(directory) if name.endswith(".raftkv")), reverse=True):
         newest = ", ".join(str(directory / name) for name in backups[:_LISTED])
         raise Failed(f"{path}: is a folder; name one of the backup files in it, of which the newest are {newest}")
-    backup, file = read_backup(path, progress), Path(path).resolve()
+    backup = read_backup(path, progress)
+    file = Path(path).resolve()
     if is_snapshot(file.name) and _is_data_directory(file.parent):
         warning = (
             f"{path} is only a node's snapshot, and lacks the writes after entry {backup.state.applied_index}, which "
@@ -51,12 +52,15 @@ def kept_folders(directory: Path) -> list[str]:
 
 def doubts(found: Survivor, directory: Path) -> Iterator[str]:
     """Yield the reasons why a member's data may be incomplete or wrong."""
-    identity, last, committed = found.identity, found.last.index, found.commit_index
+    identity = found.identity
+    last = found.last.index
+    committed = found.commit_index
     if found.damage:
         yield f"the rest of its log can't be read: {found.damage}"
     if committed > last:
         yield f"it has lost the committed entries {last + 1} to {committed}, and any later ones"
-    configuration, member = found.configuration, identity.member_id
+    configuration = found.configuration
+    member = identity.member_id
     if member not in configuration.voters or not configuration.allows_incarnation(member, identity.incarnation):
         yield "it has no vote, so it may lack much of the data, even the users; prefer a voter or a backup"
     if (directory / DIVERGED).exists():

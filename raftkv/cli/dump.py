@@ -100,7 +100,8 @@ def _metadata_line(state: HardState) -> str:
 
 
 def _snapshot_line(snapshot: Contents) -> str:
-    last, name = snapshot.meta.last, snapshot_name(snapshot.meta.last.index)
+    last = snapshot.meta.last
+    name = snapshot_name(snapshot.meta.last.index)
     content = f"keys: {snapshot.keys}, sessions: {snapshot.sessions}, bytes: {snapshot.size}"
     return f"snapshot  {name}, up to entry {last.index} of term {last.term}; {content}"
 
@@ -145,7 +146,9 @@ def _line(operation: Operation, full: bool) -> str:
     if operation.code is Code.REQUEST:
         text = describe_request(operation)
         return text if full or len(text) <= SHOWN_BYTES else f"{text[:SHOWN_BYTES]}… ({len(text)} characters)"
-    words, layout, arguments = [row.name], row.layout, arguments_of(operation)._asdict()
+    words = [row.name]
+    layout = row.layout
+    arguments = arguments_of(operation)._asdict()
     if operation.code is Code.PUT and (lease := lease_of_put(operation)):
         words.append(f"--lease={lease:x}")
         if operation.key.startswith(b"--") or operation.value.startswith(b"--"):

@@ -51,7 +51,8 @@ def read_directory(path: str) -> Reading:
 
 
 def _read_once(path: str) -> Reading:
-    directory, reading = existing_directory(path), Reading()
+    directory = existing_directory(path)
+    reading = Reading()
     try:
         reading.identity = identity = directory.read_identity()
         # The commit mark is read before the log, so that the log contains the marked entry.
@@ -79,7 +80,8 @@ def _read_once(path: str) -> Reading:
 def read_entries(path: str, log: SegmentedLog) -> Iterator[Entry | range]:
     """Yield the entries of a reading's log. The caller may be as slow as a pager: in place of entries that a snapshot
     has replaced meanwhile, it gets the range of their indexes. Raises StorageError."""
-    done, last = log.index.previous.index, log.index.last_index
+    done = log.index.previous.index
+    last = log.index.last_index
     while done < last:
         try:
             with closing(log):
@@ -94,4 +96,5 @@ def read_entries(path: str, log: SegmentedLog) -> Iterator[Entry | range]:
             log = later.log
         if replaced := range(done + 1, min(log.index.previous.index, last) + 1):
             yield replaced
-        done, last = done + len(replaced), min(last, log.index.last_index)
+        done = done + len(replaced)
+        last = min(last, log.index.last_index)

@@ -136,7 +136,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         tls = server_tls(config)
         given = parse_members(words)
         if not arguments.join and ((known and not known.members) or (is_auto and arguments.id not in given)):
-            arguments.join, arguments.addresses = words, []
+            arguments.join = words
+            arguments.addresses = []
         members = _members_given(arguments, known)
         if members is None or len(members) > 1:
             check_members_can_connect(config, tls)

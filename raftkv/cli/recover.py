@@ -188,7 +188,8 @@ def _node_in(arguments: argparse.Namespace) -> _Node:
         id = find_id(socket.gethostname(), words, listed)
         address = find_address(id, words, listed)
     else:
-        id, address = arguments.id, "" if arguments.join else listed.get(arguments.id, "")
+        id = arguments.id
+        address = "" if arguments.join else listed.get(arguments.id, "")
     return _Node(id, Path(files_of(str(arguments.data_dir or default_directory(id)))), listed, address)
 
 
@@ -212,7 +213,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
     tls, tls_problem = _usable_tls(config)
     refusals: list[str] = []
     peers = RemotePeers(tls, config.transport, refusals.append)
-    old, has_files = _read(node), bool(member_files(node.directory))
+    old = _read(node)
+    has_files = bool(member_files(node.directory))
     if arguments.set_aside and not has_files:
         return [*old.report, "there is nothing to set aside"]
     if arguments.backup:
@@ -277,7 +279,8 @@ def _warn_of_founding(arguments: argparse.Namespace, node: _Node) -> Iterator[st
 
 
 def _read(node: _Node) -> _Contents:
-    member, identity = f"member {node.id} in {node.directory}", read_identity(node.directory)
+    member = f"member {node.id} in {node.directory}"
+    identity = read_identity(node.directory)
     if identity is not None and identity.member_id != node.id:
         raise Failed(f"{node.directory}: belongs to node {identity.member_id}, not to node {node.id}; correct the id")
     if not member_files(node.directory):
@@ -288,7 +291,8 @@ def _read(node: _Node) -> _Contents:
         if not is_damage(error):
             raise
         return _Contents([f"{member} can't be read: {error.problem}"], identity)
-    last, state = found.last, found.state
+    last = found.last
+    state = found.state
     if not last.index:
         rest = f" before its damage: {found.damage}" if found.damage else _except_set_aside(node.directory)
         return _Contents([f"{member} has no data{rest}"], identity)
@@ -316,7 +320,8 @@ def _doubts(found: Survivor, directory: Path) -> Iterator[str]:
 
 
 def _plan_setting_aside(node: _Node, old: _Contents, peers: Peers) -> _Plan:
-    stored, directory = old.identity, node.directory
+    stored = old.identity
+    directory = node.directory
     if stored and old.last.index and not any((directory / mark).exists() for mark in (SUPERSEDED, DIVERGED)):
         voted_for = DataDirectory(str(directory)).read_metadata().hard_state.voted_for
         addresses = [*node.listed.values()]
@@ -360,7 +365,8 @@ def _plan_recovery(
         advice = "let this node join it (--set-aside empties its directory), or first stop all members of that cluster"
         raise Failed(f"{old.report[0]}, and is not recovered, since {reason}; {advice}") from None
     former_id = state.cluster_id or (old.identity.cluster_id if old.identity else b"")
-    cluster_id, term = new_cluster_id(b"", members, former_id, lineage.is_copy), max(old.term, state.applied_term)
+    cluster_id = new_cluster_id(b"", members, former_id, lineage.is_copy)
+    term = max(old.term, state.applied_term)
     new = bumped(state, _unused_revision(max(old.revision, state.revision)) - state.revision)
     source = f"the backup of cluster {state.cluster_id.hex()[:8] or '(not known)'}" if backup else "its log"
     made = f"member {node.id} alone at {members[node.id]}, with {shown_keys(len(state.records))} from {source}"
@@ -442,7 +448,8 @@ def _likely_address(config: NodeConfig) -> str:
 def _lineage(
     arguments: argparse.Namespace, node: _Node, old: _Contents, backup: Backup | None, members: Mapping[int, str]
 ) -> Lineage:
-    replaces, sources = arguments.replaces_original, []
+    replaces = arguments.replaces_original
+    sources = []
     originals = [*backup.configuration.addresses.values()] if backup else []
     if backup:
         sources.append(lineage_of(backup.configuration, members, None, replaces))

@@ -296,7 +296,8 @@ def _program_lines(program: ProgramRow) -> list[tuple[list[str], str | None]]:
     def place(row: ClientRow) -> list[str]:
         return [str(name or "-") for name in (row.address, row.host, row.pid)]
 
-    user, processes = printable(program.user.encode()) or "-", program.processes
+    user = printable(program.user.encode()) or "-"
+    processes = program.processes
     if program.process_count == 1:
         return [line(row, user, *place(row), row.program or "-", row.library or "-") for row in processes]
     total = line(program, user, f"{program.process_count} processes", "", "", program.program, "")
@@ -307,7 +308,8 @@ def _plain_table(rows: Sequence[Sequence[str]]) -> str:
     """Format a table without the package rich. The first row has the headings."""
     columns = []
     for column in zip_longest(*rows, fillvalue=""):
-        align, width = str.ljust if column[0] in _TEXT_COLUMNS else str.rjust, max(map(len, column))
+        align = str.ljust if column[0] in _TEXT_COLUMNS else str.rjust
+        width = max(map(len, column))
         columns.append([align(word, width) for word in column])
     return "".join("  ".join(row) + "\n" for row in zip(*columns, strict=True))
 

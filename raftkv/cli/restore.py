@@ -159,7 +159,8 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
 
 
 def _read_etcds_member(member: Path, progress: Progress) -> Backup:
-    path, logs = str(member / "snap/db"), sorted(member.glob("wal/*.wal"))
+    path = str(member / "snap/db")
+    logs = sorted(member.glob("wal/*.wal"))
     advice = f"let etcd run on it and stop it with SIGTERM, or restore {path} and lose those writes"
     with _advising(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
         backup = read_backup(path, progress)
@@ -197,7 +198,8 @@ def _locked(path: str) -> Iterator[None]:
 
 
 def _above_default_limits(state: FrozenState) -> Iterator[str]:
-    defaults, history = NodeConfig(), state.history
+    defaults = NodeConfig()
+    history = state.history
     if history.size > defaults.max_history_bytes:
         yield (
             "with the default settings, the nodes compact the oldest revisions when they start; to keep them, set "
@@ -228,8 +230,10 @@ def read_until_damage(node: DataDirectory) -> Survivor:
 
     Raises StorageError if a file other than the log is damaged.
     """
-    identity, metadata = node.read_identity(), node.read_metadata()
-    machine, base = StateMachine(), Configuration(frozenset(identity.members), addresses=identity.members)
+    identity = node.read_identity()
+    metadata = node.read_metadata()
+    machine = StateMachine()
+    base = Configuration(frozenset(identity.members), addresses=identity.members)
     if metadata.snapshot is not None:
         base = configuration_of(metadata.snapshot, base)
         with closing(node.open_snapshot(metadata.snapshot)) as file:
@@ -284,7 +288,8 @@ def _continues(log: SegmentedLog, metadata: Metadata) -> bool:
 
     A shorter part may have entries that were replaced later.
     """
-    last, index = metadata.snapshot.last if metadata.snapshot else ORIGIN, log.index
+    last = metadata.snapshot.last if metadata.snapshot else ORIGIN
+    index = log.index
     return index.previous.index <= last.index <= index.last_index and index.term(last.index) == last.term
 
 

@@ -37,7 +37,8 @@ def first_word(text: str) -> tuple[str | None, str]:
     if plain is None:
         return None, ""
     if text.startswith(QUOTES):
-        word, end = "", 0
+        word = ""
+        end = 0
         while quotation := _QUOTATION.match(text, end):
             in_single, in_double = quotation.groups()
             word += re.sub(r'\\(["\\])', r"\1", in_double) if in_single is None else in_single

@@ -109,14 +109,16 @@ def _size(text: str) -> int:
 
 
 def _run(arguments: argparse.Namespace) -> str:
-    admin, name = arguments.profile, arguments.name
+    admin = arguments.profile
+    name = arguments.name
     read_description(admin)  # fail before taking the lock, which would create the folder
     with locked(admin):
         return _add(arguments, admin, name)
 
 
 def _add(arguments: argparse.Namespace, admin: Path, name: str) -> str:
-    cluster, folder = with_inventory(admin, read_description(admin)), app_folder(admin, name)
+    cluster = with_inventory(admin, read_description(admin))
+    folder = app_folder(admin, name)
     if cluster.ca_step in ("drop", AT_ONCE):
         raise Failed(f"`raftkv setup DIR --replace-cas {cluster.ca_step}` was interrupted; repeat it first")
     issuer = Issuer(admin, cluster)
@@ -167,9 +169,12 @@ class _Application:
     """
 
     def __init__(self, client: Client, name: str, size: int | None, cache_size: int | None) -> None:
-        self._client, self._name, self._role = client, name, f"raftkv.app.{name}"
+        self._client = client
+        self._name = name
+        self._role = f"raftkv.app.{name}"
         self._data, self._cache = (prefix.encode() for prefix in prefixes_of(name))
-        self._users, self._roles = client.users.all(), client.users.roles()
+        self._users = client.users.all()
+        self._roles = client.users.roles()
         self._quotas = {quota.prefix: quota for quota in client.quotas()}
         before = {prefix: quota.max_bytes for prefix, quota in self._quotas.items()}
         if not (size := size or before.get(self._data)):
@@ -216,7 +221,8 @@ class _Application:
         for role, rights in self._roles.items():
             if role not in (self._role, ADMIN_USER) and any(applies_under(r, p) for r in rights for p in self.sizes):
                 yield f"the role {role!r} also has rights to keys of {self._name}"
-        total, limit = sum(self._all_sizes.values()), max(member.quota_bytes for member in self._client.status())
+        total = sum(self._all_sizes.values())
+        limit = max(member.quota_bytes for member in self._client.status())
         if 0 < limit < total:
             yield (
                 f"all quotas add up to {show_bytes(total)}, but the store holds {show_bytes(limit)}, so it can be full "

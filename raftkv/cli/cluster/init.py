@@ -111,7 +111,8 @@ def _run(argv: Sequence[str]) -> list[str]:
     read_description(admin)  # fail before taking the lock, which would create the folder
     try:
         target = choose_target(None, {"profile": admin, "ca": None, "cert": None, "key": None})
-        addresses, access = arguments.addresses or target.addresses, make_access(**target.options)
+        addresses = arguments.addresses or target.addresses
+        access = make_access(**target.options)
     except WrongValue as error:
         raise Failed(str(error)) from None
     with locked(admin), through_ssh(PROGRAM, arguments, addresses), closing(Surveyor(addresses, access)) as surveyor:
@@ -174,7 +175,8 @@ class _Founding:
         ]
 
     def _survey(self) -> Survey:
-        members, removed = self._description.members, self._description.removed
+        members = self._description.members
+        removed = self._description.removed
         return self._surveyor.survey((each.id for each in members), {each.id for each in removed})
 
     def _leader(self, found: Survey) -> wire.FoundReply | None:
@@ -230,7 +232,9 @@ class _Founding:
             raise Failed(f"{problem} has another list of members than {self._name(first.id)}; install both again")
 
     def _record(self, cluster_id: bytes) -> None:
-        id, before, file = cluster_id.hex(), self._recorded[:_SHORT_ID], self._admin / DESCRIPTION
+        id = cluster_id.hex()
+        before = self._recorded[:_SHORT_ID]
+        file = self._admin / DESCRIPTION
         if id == self._description.cluster_id:
             if not before:
                 raise Failed(f"cluster {id[:_SHORT_ID]} still serves, so it is not abandoned; leave out --abandon")
@@ -242,7 +246,8 @@ class _Founding:
             )
         self._description = replace(self._description, cluster_id=id)
         write_description(self._admin, self._description)
-        verb, origin = "founded" if self._has_permitted else "reached", f", the successor of {before}" if before else ""
+        verb = "founded" if self._has_permitted else "reached"
+        origin = f", the successor of {before}" if before else ""
         self._done.append(f"{verb} cluster {id}{origin}, and recorded it in {file}: keep a copy of that folder")
 
     def _address_in(self, found: Survey, leader: wire.StatusReply) -> str:

@@ -183,7 +183,8 @@ def _run(arguments: argparse.Namespace) -> int:
         plan(arguments, _described_in(directory))  # check the arguments before the lock creates the folder
         with locked(directory / ADMIN):
             before = _described_in(directory)
-            cluster, obstacles = plan(arguments, before), list[str]()
+            cluster = plan(arguments, before)
+            obstacles = list[str]()
             if before:
                 with through_ssh(_PROGRAM, arguments, _addresses_to_ask(arguments, before)):
                     cluster, obstacles = (_with_former_id if arguments.add else _narrowed)(arguments, cluster, before)

@@ -86,7 +86,8 @@ def _node_beside(cluster: Cluster, directory: str) -> str | None:
 
 
 def _shares_space(cluster: Cluster, member: KnownMember, directory: str) -> bool:
-    before, reported = shutil.disk_usage(directory).free, None
+    before = shutil.disk_usage(directory).free
+    reported = None
     with suppress(RpcError):
         response = cluster.call(member, "Status", StatusRequest(examine=True), monotonic() + _ASK_S)
         reported = StatusReply.FromString(response).examination.metrics.get("raftkv_disk_free_bytes")

@@ -93,7 +93,8 @@ def _write_unbuffered(data: bytes) -> None:
 
     Python flushes that buffer at exit, which would fail again after an error, or wait for a reader that hangs.
     """
-    out, rest = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer), memoryview(data)
+    out = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer)
+    rest = memoryview(data)
     while rest:
         if written := out.write(rest):
             rest = rest[written:]
@@ -135,7 +136,8 @@ def _leaving_space(
     """Make a backup if it leaves the nodes enough space. Old backups that must go for it are added to `displaced`."""
     from raftkv.cli.commands.backup_space import check_space
 
-    directory, is_checked = place if os.path.isdir(place) else os.path.dirname(os.path.abspath(place)), False
+    directory = place if os.path.isdir(place) else os.path.dirname(os.path.abspath(place))
+    is_checked = False
 
     def check_first(done: int, size: int) -> None:
         nonlocal is_checked

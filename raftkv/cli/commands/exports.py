@@ -137,7 +137,8 @@ def import_keys(client: Client, path: bytes = b"", missing: bool = False) -> str
 
 
 def _import_all(client: Client, puts: list[Put], progress: Callable[[int], None]) -> str:
-    done, batches = 0, deque(_batches(puts))
+    done = 0
+    batches = deque(_batches(puts))
     while batches:
         batch = batches.popleft()
         try:
@@ -232,7 +233,8 @@ def _parse(source: BinaryIO, progress: Callable[[int], None]) -> list[Put]:
 def _put_of(fields: Any) -> Put:
     if not isinstance(fields, dict) or not fields.keys() <= _FIELDS:
         raise ValueError(f"expected an object with no other fields than {', '.join(sorted(_FIELDS))}")
-    key, ttl = _bytes_in(fields, "key"), fields.get("ttl")
+    key = _bytes_in(fields, "key")
+    ttl = fields.get("ttl")
     if not key:
         raise ValueError("the key is empty")
     if ttl is not None and not (type(ttl) is int and 0 < ttl <= MAX_TTL_S):
@@ -256,7 +258,8 @@ def _batches(puts: Iterable[Put]) -> Iterator[list[Put]]:
         size += len(put.key) + len(put.value)
         if batch and (len(batch) == MAX_OPERATIONS or size > _BATCH_BYTES):
             yield batch
-            batch, size = [], len(put.key) + len(put.value)
+            batch = []
+            size = len(put.key) + len(put.value)
         batch.append(put)
     if batch:
         yield batch

@@ -58,7 +58,8 @@ def read_pages(client: Client, start: bytes, end: bytes, revision: int | None = 
         if not page:
             return
         yield page
-        start, revision = page[-1].key + b"\0", revision or page.revision
+        start = page[-1].key + b"\0"
+        revision = revision or page.revision
         largest = max(len(entry.key) + len(entry.value) for entry in page)
         limit = max(_FEW_KEYS, min(_PAGE_BYTES // largest, _PAGE_KEYS))
 

@@ -52,7 +52,8 @@ def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
 
 def _row(lock: LocksResponse.Lock) -> HeldLock:
     hold = lock.hold
-    holder, seconds = show_process(hold.process, hold.program), hold.held_ms / 1000 if lock.HasField("hold") else None
+    holder = show_process(hold.process, hold.program)
+    seconds = hold.held_ms / 1000 if lock.HasField("hold") else None
     return HeldLock(
         lock.name,
         f"{lock.lease:x}",

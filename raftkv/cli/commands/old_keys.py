@@ -87,7 +87,8 @@ def from_backup(path: Path, prefix: bytes, revision: int | None) -> Iterator[Old
         start, end = prefix_range(prefix)
         items = state.history.changes_in_range(from_etcd(revision), start, None if end == b"\0" else end).undo(items)
     # Count the time since the backup as the first leader after a restore would.
-    time_ms, ahead_ms = state.time_ms, int(1000 * time.time()) - state.time_ms
+    time_ms = state.time_ms
+    ahead_ms = int(1000 * time.time()) - state.time_ms
     clock = state.clock.at_new_term(time_ms, state.revision).at_entry(ahead_ms, ahead_ms, state.revision, 0)
     return (old_key(key, record, state.leases, clock, time_ms) for key, record in items)
 
@@ -111,7 +112,9 @@ def _read_state(path: Path) -> FrozenState:
 def restorable(keys: Iterable[OldKey], with_jobs: bool) -> Iterator[OldKey]:
     """Yield the keys in the order in which to write them, and say at the end what was left out. Jobs come last, since
     a worker takes them at once, and may need the other keys."""
-    count, left_out, of_jobs = 0, Counter[str](), []
+    count = 0
+    left_out = Counter[str]()
+    of_jobs = []
     for each in keys:
         is_of_job = bool(split_key(each.key)[1])
         if each.state != OldKey.LIVE or (is_of_job and not with_jobs):

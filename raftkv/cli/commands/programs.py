@@ -170,7 +170,8 @@ def _watch_over(
     held: Held, process: Popen[bytes], send: Callable[[int], None], received: list[int], not_passed_on: Sequence[int]
 ) -> None:
     """Wait until the program has ended. If the lease is not renewed in time, end the program, and raise NotHeld."""
-    passed_on, is_warned = 0, False
+    passed_on = 0
+    is_warned = False
     while process.poll() is None:
         for number in received[passed_on:]:
             passed_on += 1
@@ -221,6 +222,7 @@ def _helper() -> Iterator[IO[bytes]]:
 
 
 def _not_started(program: bytes, error: OSError | ValueError) -> NotStarted:
-    name, reason = os.fsdecode(program), getattr(error, "strerror", None) or str(error)
+    name = os.fsdecode(program)
+    reason = getattr(error, "strerror", None) or str(error)
     code = "NOT_FOUND" if isinstance(error, FileNotFoundError) else "PERMISSION_DENIED"
     return NotStarted(f"cannot start {name}: {reason}", code)

@@ -48,12 +48,14 @@ def preview_quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool
     text = to_text(b" ".join(size))
     if not (evict and prefix and size) or text.lower() == "none":
         return ""
-    limit, used = checked_size(text), _size_of(client, prefix)
+    limit = checked_size(text)
+    used = _size_of(client, prefix)
     if used is None:
         return f"the size of {quoted(prefix)} is not known, and this quota deletes all beyond {show_bytes(limit)}"
     if used <= limit:
         return ""
-    before, excess = _ask_before_deletion(client, prefix), used - limit
+    before = _ask_before_deletion(client, prefix)
+    excess = used - limit
     keys = -(-before.keys * excess // used)
     amount = f"{show_bytes(excess)} of the {show_bytes(used)} under {quoted(prefix)}"
     count = f"about {keys} of {shown_keys(before.keys)}"

@@ -33,7 +33,8 @@ def transact(client: Client, *words: bytes) -> Results:
         when = _list_of(_condition, CONDITIONS, rest)
         if not _takes(rest, b"THEN"):
             raise _expected("AND or THEN", rest)
-    then, otherwise = _list_of(_operation, OPERATIONS, rest), list[Operation]()
+    then = _list_of(_operation, OPERATIONS, rest)
+    otherwise = list[Operation]()
     if when and _takes(rest, b"ELSE"):
         otherwise = _list_of(_operation, OPERATIONS, rest)
     if rest:
@@ -75,7 +76,8 @@ def _expected(what: str, rest: Words) -> UsageError:
 
 
 def _condition(rest: Words) -> Condition | None:
-    key, kind = rest.popleft(), rest.popleft().upper()
+    key = rest.popleft()
+    kind = rest.popleft().upper()
     if kind == b"=":
         return Equals(key, rest.popleft())
     if kind == b"REVISION":
@@ -87,7 +89,8 @@ def _condition(rest: Words) -> Condition | None:
 
 
 def _operation(rest: Words) -> Operation | None:
-    name, key = rest.popleft().upper(), rest.popleft()
+    name = rest.popleft().upper()
+    key = rest.popleft()
     if name in (b"SET", b"PUT"):
         return Put(key, rest.popleft())
     return Delete(key) if name == b"DEL" else Get(key) if name == b"GET" else None

@@ -105,7 +105,8 @@ def _right(role: str, permission: Permission) -> bytes:
     """A right as it is typed after ROLE ALLOW."""
     key, end = map(to_text, (permission.key, permission.end))
     if (permission.key, permission.end) == (b"\0", b"\0"):
-        key, end = "", "--prefix"
+        key = ""
+        end = "--prefix"
     elif permission.end and range_of_prefix(permission.key) == (permission.key, permission.end):
         end = "--prefix"
     elif permission.end == NO_END:

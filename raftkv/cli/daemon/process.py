@@ -34,5 +34,6 @@ def restart() -> None:
 
 def _own_command_line() -> list[str]:
     """The interpreter's arguments. In a node that a launcher has forked, `sys.orig_argv` has those of the launcher."""
-    words, given = sys.argv[1:], sys.orig_argv[1:]
+    words = sys.argv[1:]
+    given = sys.orig_argv[1:]
     return given if given[len(given) - len(words) :] == words else sys.argv

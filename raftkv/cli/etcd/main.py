@@ -115,7 +115,8 @@ def _translate(flags: Flags) -> tuple[argparse.Namespace, NodeConfig]:
         _recover(directory, flags, peers, config)
         if known := read_identity(directory.files):
             _check_address(known, flags, peers, directory.path)
-            is_empty, listed = DataDirectory(str(directory.files)).is_empty(), [peer.address for peer in peers]
+            is_empty = DataDirectory(str(directory.files)).is_empty()
+            listed = [peer.address for peer in peers]
             member = identify_again(known, is_empty, listed, _state(flags), _token(flags), _remote_peers(config))
         else:
             member = _arguments_at_first_start(flags, config)

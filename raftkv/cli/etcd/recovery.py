@@ -111,7 +111,8 @@ def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str
     """Turn this member into a cluster of its own, with all entries of its log."""
     if not directory.has_own_data or directory.forced.exists():
         return []
-    flag, survivor = flags.spelling("force-new-cluster"), read_survivor(str(directory.files))
+    flag = flags.spelling("force-new-cluster")
+    survivor = read_survivor(str(directory.files))
     try:
         check_force(survivor.identity, survivor.configuration, peers)
     except Stop as reason:

@@ -49,14 +49,16 @@ class RotatingFile:
         """Open the file for appending. Without `rotation`, it only grows. Raises OSError."""
         self._path = path
         self._rotation = rotation
-        self._writing, self._pruning = threading.RLock(), threading.Lock()
+        self._writing = threading.RLock()
+        self._pruning = threading.Lock()
         if rotation is not None:
             path.parent.mkdir(parents=True, exist_ok=True)
         self._file = FileIO(path, "a")
         self._prune_later()
 
     def write(self, text: str) -> None:
-        data, rotation = text.encode(errors="backslashreplace"), self._rotation
+        data = text.encode(errors="backslashreplace")
+        rotation = self._rotation
         with self._writing:
             with suppress(OSError):
                 if rotation is not None and self._file.tell() + len(data) > (rotation.maxsize or 100) << 20:

@@ -191,7 +191,8 @@ def _scheme(url: str) -> str:
 
 
 def _for_history(flags: Flags) -> dict[str, str]:
-    mode, retention = flags.get("auto-compaction-mode", "periodic"), flags.get("auto-compaction-retention")
+    mode = flags.get("auto-compaction-mode", "periodic")
+    retention = flags.get("auto-compaction-retention")
     if mode not in ("periodic", "revision"):
         raise _invalid(flags, "auto-compaction-mode")
     if not retention:

@@ -72,7 +72,8 @@ class Flags:
                 value = str(parse_whole(value))
         self.values.pop(name, None)
         if value:
-            self.values[name], self.spellings[name] = value, spelling
+            self.values[name] = value
+            self.spellings[name] = spelling
 
 
 def read_flags(words: Sequence[str], environment: Mapping[str, str]) -> Flags:
@@ -84,7 +85,8 @@ def read_flags(words: Sequence[str], environment: Mapping[str, str]) -> Flags:
     given = list(_split(words))
     if asked := [name for name, _, _ in given if name in _ASKING]:
         return Flags({"version" if asked[0] == "version" else "help": "true"})
-    flags, unknown = Flags(), []
+    flags = Flags()
+    unknown = []
     for variable, value in sorted(environment.items()):
         if (name := flag_of(variable)) in ROWS:
             flags.put(name, value, variable)
@@ -108,7 +110,9 @@ def _split(words: Sequence[str]) -> Iterator[tuple[str, str, str]]:
             if word in ("gateway", "grpc-proxy"):
                 raise WrongUsage(f"there is no command {word}: let clients connect to the members")
             raise WrongUsage(f"{word!r} is no flag; a switch gets its value as in --flag=false (--help tells more)")
-        spelling, name, value = match[1], plain_name(match[2]), match[3]
+        spelling = match[1]
+        name = plain_name(match[2])
+        value = match[3]
         if name not in ROWS and name not in _ASKING:
             near = difflib.get_close_matches(name, ROWS, n=1, cutoff=0.8)
             suggestion = f": do you mean --{near[0]}?" if near else ""
@@ -146,7 +150,8 @@ def _read_file(path: str) -> Flags:
         raise WrongUsage(f"{path}: is not valid YAML: {' '.join(str(error).split())}") from None
     if not isinstance(document, dict):
         raise WrongUsage(f"{path}: must have lines such as `name: default`")
-    flags, unknown = Flags(), []
+    flags = Flags()
+    unknown = []
     if others:
         flags.warnings.append(f"only the first document in {path} counts, as in etcd: remove the line --- after it")
     for name, value, key in _entries(document):

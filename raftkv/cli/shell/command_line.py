@@ -83,7 +83,8 @@ def split_literally(argv: Sequence[str]) -> tuple[list[str], list[str]]:
     if command and command.options and "--" in argv[start + 1 :]:
         end = argv.index("--", start + 1)
         argv, rest = argv[:end], argv[end:]
-    options, words = [*argv[:start]], [*argv[start:needed]]
+    options = [*argv[:start]]
+    words = [*argv[start:needed]]
     takes_words = command is None or command.words[1] > 0
     place = words
     for word in argv[needed:]:
@@ -110,12 +111,14 @@ def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:
     start = _start_of_command(argv)
     if start is None or (command := find(argv[start])) is None:
         return [*argv], []
-    options, words = list[str](), list[str]()
+    options = list[str]()
+    words = list[str]()
     before, after = iter(argv[:start]), iter(argv[start + 1 :])
     for word in before:
         is_own = word.startswith("--") and not _is_clients(word) and is_option(word, command.options)
         (words if is_own else options).extend([word, *islice(before, _takes_value(word, command.name))])
-    moved, follows_option = len(words), False
+    moved = len(words)
+    follows_option = False
     for word in after:
         action = command.actions.get(words[0].upper(), command) if words else command
         is_value = command.last_is_raw and len(words) == 1

@@ -99,7 +99,8 @@ class LabCluster:
 
     def _find_leader(self, client: Client) -> tuple[NodeStatus | None, int]:
         """Return the leader of the latest term, if any, and how many nodes have responded."""
-        leader, responding = None, []
+        leader = None
+        responding = []
         for row in self._statuses(client):
             if not row.error:
                 responding.append(row)
@@ -117,7 +118,8 @@ class LabCluster:
         return NodeStatus(id, self._addresses[id], **{name: getattr(status, name) for name in _STATUS_FIELDS})
 
     def _ask_leader(self, client: Client, text: str, is_write: bool) -> Value:
-        cluster, backoff = cluster_of(client), Backoff()
+        cluster = cluster_of(client)
+        backoff = Backoff()
         deadline = monotonic() + cluster.timeout
         no_effect = NOT_DONE if is_write else NOT_READ
         while True:
@@ -129,7 +131,8 @@ class LabCluster:
                     if reply.success:
                         return "OK" if is_write else reply.data.encode()
                 except RpcError as error:
-                    code, problem = error.code.name, f"node {leader.id}: {error.details}"
+                    code = error.code.name
+                    problem = f"node {leader.id}: {error.details}"
                     if error.code is StatusCode.NOT_FOUND:
                         return None
                     if code in (*NO_EFFECT, "RESOURCE_EXHAUSTED"):

@@ -78,7 +78,8 @@ class Shell:
         try:
             request = parse(line)
             if request is not None and request.command.name != "EXIT":
-                name, words = request.command.name, request.command.complete(request.words)
+                name = request.command.name
+                words = request.command.complete(request.words)
                 signals = STOP_SIGNALS if request.command.runs_program else (signal.SIGINT,)
                 asked = None if name in _NOT_WAITING else self._client
                 told = partial(self._note, "")
@@ -148,7 +149,8 @@ class Shell:
 
         Any response would damage the backup.
         """
-        self._out, self._printer = sys.stderr, type(self._printer)(sys.stderr)
+        self._out = sys.stderr
+        self._printer = type(self._printer)(sys.stderr)
         if self._has_responded or self.status:
             raise UsageError("BACKUP --stdout must be the first command, since the output may hold nothing else")
 

@@ -112,7 +112,8 @@ class ObservedCluster:
     def _follow_members(self, reply: StatusReply) -> None:
         """Adopt the list of members in the response, unless it is older than the last one."""
         if (reply.term, reply.commit_index) >= self._newest and reply.members:
-            self._newest, self._leader = (reply.term, reply.commit_index), reply.leader_id
+            self._newest = (reply.term, reply.commit_index)
+            self._leader = reply.leader_id
             self._addresses = {m.id: m.address for m in reply.members}
 
     # ---- on a terminal -----------------------------------------------------------------------------------------------

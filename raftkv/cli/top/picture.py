@@ -51,7 +51,8 @@ def _lag(row: _MemberRow) -> str:
 
 
 def _time_left(row: _MemberRow) -> str:
-    member, has_blocks = row.member, row.has_blocks
+    member = row.member
+    has_blocks = row.has_blocks
     if not row.is_up:
         return _clean(member["error"])
     if member["lease_wait"]:

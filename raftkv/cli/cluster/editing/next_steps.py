@@ -48,7 +48,9 @@ class Report:
         """The printed commands follow `uses_ssh` and `ssh_user`, the values of --ssh and --ssh-user."""
         ssh = ssh_options(uses_ssh, ssh_user)
         self._ssh_user = ssh_user or "root"
-        self._directory, self._cluster, self._before = directory, cluster, before
+        self._directory = directory
+        self._cluster = cluster
+        self._before = before
         self._profile = " ".join(["--profile", _word(directory / ADMIN), *ssh])
         self._setup = " ".join(["raftkv setup", _word(directory), *ssh])
         self._apply = " ".join(["raftkv apply", _word(directory), *(word for word in ssh if word != "--ssh")])
@@ -90,7 +92,8 @@ class Report:
 
     def _summary(self) -> Iterator[str]:
         cluster = self._cluster
-        limits, count = limits_for(cluster.memory_bytes), len(cluster.members)
+        limits = limits_for(cluster.memory_bytes)
+        count = len(cluster.members)
         yield f"{self._directory} has the files of {', '.join(each.name for each in cluster.members)}."
         if count < 3:
             yield "Warning: with fewer than three members, the cluster stops when one fails."
@@ -248,7 +251,8 @@ class Report:
         return (f"  {command}" for command in dict.fromkeys(self._command(step, added) for step in steps))
 
     def _command(self, step: Step, added: Sequence[Machine]) -> str:
-        directory, machine = self._directory, step.machine
+        directory = self._directory
+        machine = step.machine
         match step.action:
             case Action.ADD:
                 return f"raftkv {self._profile} MEMBER ADD {quote(f'{machine.id}={machine.peer_address}')}"
@@ -263,7 +267,8 @@ class Report:
             return rollout_command(directory, self._cluster, added)
         if is_loopback(machine.peer_address):
             return f"sudo {_word(directory / machine.name / 'install.sh')}"
-        pack, install = f"tar -cC {_word(directory)} {machine.name}", f"{machine.name}/install.sh"
+        pack = f"tar -cC {_word(directory)} {machine.name}"
+        install = f"{machine.name}/install.sh"
         if self._ssh_user == "root":
             return f"{pack} | {self._as_root(machine.host, f'tar -xo && {install}')}"
         # sudo may need a terminal for its password, and the connection that carries the archive cannot have one.

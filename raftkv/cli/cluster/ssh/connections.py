@@ -76,7 +76,9 @@ class Connection:
         self.is_indirect = bool(jump or "proxycommand" in settings or settings.get("hostname", host) != host)
         """Whether ssh uses a jump host, a proxy or another host name. If so, a direct connection from this computer to
         the host's address may reach another machine."""
-        self._socket, self._log, self._jump = stem.with_suffix(".socket"), stem.with_suffix(".log"), jump
+        self._socket = stem.with_suffix(".socket")
+        self._log = stem.with_suffix(".log")
+        self._jump = jump
         self._configured_socket = settings.get("controlpath", "")
         overrides = [f"-o{key}={value}" for key, value in _OVERRIDES.items() if settings.get(key, value) != value]
         if jump:
@@ -84,7 +86,8 @@ class Connection:
             proxy = shlex.join(["-E", str(self._log), *jump.command()[1:]]).replace("%", "%%")
             overrides.append(f"-oProxyCommand=ssh -W '[%h]:%p' {proxy}")
         self._arguments = [*_OPTIONS, f"-oConnectTimeout={_connect_timeout(settings)}", *overrides, *destination]
-        self._lock, self._opened_at = threading.Lock(), time.monotonic()
+        self._lock = threading.Lock()
+        self._opened_at = time.monotonic()
 
     def open(self, trace: Callable[[str], None]) -> None:
         """Connect and log in. ssh may ask questions at the terminal. Raises SshFailed."""
@@ -166,7 +169,8 @@ class Connections:
 
     def __init__(self, user: str | None = None, is_verbose: bool = False) -> None:
         """`user` is the value of --ssh-user."""
-        self._user, self._is_verbose = user, is_verbose
+        self._user = user
+        self._is_verbose = is_verbose
         self._by_route: dict[tuple[str, ...], Connection | SshFailed] = {}
         self._watchdog: subprocess.Popen[bytes] | None = None
         self._directory: Path | None = None
