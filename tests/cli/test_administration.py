@@ -38,7 +38,7 @@ def test_members_command_lists_the_members(cluster: FakeCluster):
     }
 
 
-def test_table_says_whom_each_of_two_addresses_serves(capsys):
+def test_table_labels_the_client_address_and_the_peer_address(capsys):
     TextPrinter(sys.stdout).value([ClusterMember(1, "a:2379", False, True, member_address="a:2380")])
     headings, row = capsys.readouterr().out.splitlines()
     assert headings.index("client address") == row.index("a:2379")

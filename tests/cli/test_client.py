@@ -93,7 +93,7 @@ def test_command_may_follow_the_addresses(cluster):
     assert run(cluster.addresses[0], "SET", "k", "two", "words").out.startswith(b"ERROR INVALID_ARGUMENT: expected SET")
 
 
-def test_without_an_address_the_variable_goes_before_the_default(cluster, monkeypatch):
+def test_without_an_address_the_variable_overrides_the_default(cluster, monkeypatch):
     monkeypatch.setattr("raftkv.client.arguments.DEFAULT_ADDRESS", cluster.addresses[0])
     assert run("SET", "k", "v", "--timeout", "0.3").status == 1  # nothing listens at the address of tests/conftest.py
     monkeypatch.delenv("RAFTKV_ADDRESSES")

@@ -57,7 +57,7 @@ def meaning(line):
         ("--us dump MGET --json k", "--user=dump", "MGET --json k"),
     ],
 )
-def test_options_stand_anywhere_and_text_stays_text(line, options, command):
+def test_options_may_be_anywhere_and_values_are_not_taken_for_options(line, options, command):
     assert meaning(line) == meaning(f"{options} -c EXIT") | {"commands": [parse(command)]}
 
 

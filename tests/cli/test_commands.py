@@ -43,7 +43,7 @@ def test_same_text_means_the_same_value_in_every_command(word):
 
 
 @pytest.mark.parametrize("line", ["", "   ", "\t", "\r"])
-def test_blank_line_is_no_command(line):
+def test_blank_line_is_not_a_command(line):
     assert parse(line) is None
 
 
@@ -97,7 +97,7 @@ def test_blank_line_is_no_command(line):
         ("SET 'k' 'v' 'EX' '5'", "expected SET key value; SET has no options, but PUT has --ttl SECONDS"),
     ],
 )
-def test_line_that_is_no_command_says_what_is_wrong(line, reason):
+def test_invalid_line_gives_an_error_that_says_what_is_wrong(line, reason):
     with pytest.raises(UsageError, match=reason):
         parse(line)
 
@@ -158,7 +158,7 @@ def test_response_that_may_surprise_the_user_is_explained(line, value, said):
         ("SET k it's {\n}", ["SET k it's {", "}"]),
     ],
 )
-def test_pasted_value_goes_on_to_its_closing_bracket(text, commands):
+def test_pasted_value_extends_to_its_closing_bracket(text, commands):
     assert list(pasted(text)) == commands
 
 

@@ -190,7 +190,7 @@ def test_path_is_expanded_unless_it_exists_as_it_stands(tmp_path, monkeypatch):
     assert path("~/raft") == Path("~/raft"), "an earlier version has made it"
 
 
-def test_other_addresses_than_those_of_the_directory_name_the_way_to_move(tmp_path, monkeypatch, capsys):
+def test_addresses_that_differ_from_the_directory_are_refused_with_the_way_to_move(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Storage("data/node-1", member_id=1, members={1: "a:1", 2: "b:1"}).close()
     with pytest.raises(StorageError) as refusal:
@@ -363,7 +363,7 @@ def test_wrong_argument_in_the_environment_is_refused_by_its_name(variable, valu
 
 
 @pytest.mark.parametrize(("before", "after"), [("bc", "abc"), ("abc", "abcde"), ("abcde", "abc")])
-def test_other_number_of_members_names_the_ways_to_start_afresh_and_to_grow(tmp_path, before, after):
+def test_changed_number_of_members_is_refused_with_the_ways_to_start_afresh_and_to_grow(tmp_path, before, after):
     stored, given = ({id: f"{host}:1" for id, host in enumerate(hosts, 1)} for hosts in (before, after))
     Storage(tmp_path, member_id=1, members=stored).close()
     with pytest.raises(StorageError, match=r"another --data-dir.*MEMBER ADD") as refusal:

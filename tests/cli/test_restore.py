@@ -303,7 +303,7 @@ def test_member_whose_write_has_failed_gets_the_id_again(admin: Admin, backup: P
     assert (first.result(), statuses) == (0, [1, 0])
 
 
-def test_restore_that_waits_in_vain_says_how_to_go_on(admin: Admin, backup: Path, monkeypatch, capsys):
+def test_restore_that_times_out_says_how_to_continue(admin: Admin, backup: Path, monkeypatch, capsys):
     monkeypatch.setattr("raftkv.cli.id_exchange.EXCHANGE_TIMEOUT_S", 0)
     addresses = free_addresses(2)
     assert main(["restore", "backup", "2", *addresses, "--together"]) == 1

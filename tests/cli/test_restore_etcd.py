@@ -46,7 +46,7 @@ def read(path="file"):
     return read_backup(str(path), lambda *_: None).state
 
 
-def test_prints_what_it_has_read(restore):
+def test_restore_prints_what_it_has_read(restore):
     status, out, err = restore(SNAPSHOT)
     state = read()
     assert (status, err) == (0, "")
@@ -54,7 +54,7 @@ def test_prints_what_it_has_read(restore):
     assert "users: 3, roles: 2, authentication: on), into data/node-1" in out
 
 
-def test_shows_progress_on_a_terminal(restore, monkeypatch):
+def test_restore_shows_progress_on_a_terminal(restore, monkeypatch):
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     _, _, err = restore(SNAPSHOT)
     assert all(f"\r{step}: " in err for step in ("checking the hash", "reading", "writing"))
@@ -125,7 +125,7 @@ def test_database_of_a_running_etcd_is_refused(restore):
         )
 
 
-def test_entries_of_etcd_3_6_are_no_obstacle(restore):
+def test_entries_of_etcd_3_6_are_accepted(restore):
     meta = [(b"confState", b'{"voters":[1]}'), (b"storageVersion", b"3.6.0"), (b"term", bytes(8))]
     status, out, _ = restore(database(key=[put(2, b"a")], meta=meta, cluster=[(b"clusterVersion", b"3.6.0")]))
     assert (status, out.startswith("restored 1 key at revision 2")) == (0, True)

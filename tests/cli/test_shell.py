@@ -58,7 +58,7 @@ def test_ctrl_c_at_the_end_of_a_backup_does_not_claim_that_nothing_was_done(clus
     assert out.buffer.getvalue() == b"ERROR CANCELLED: given up by Ctrl-C; the backup may have been made\n"
 
 
-def test_command_fails_if_the_system_gives_no_thread_and_the_next_one_works(cluster, monkeypatch):
+def test_command_fails_if_no_thread_can_start_and_the_next_one_works(cluster, monkeypatch):
     def start(thread):
         raise RuntimeError("can't start new thread")
 
@@ -74,7 +74,7 @@ def test_command_fails_if_the_system_gives_no_thread_and_the_next_one_works(clus
     assert out.buffer.getvalue() == b"ERROR RESOURCE_EXHAUSTED: can't start new thread; nothing was done\nOK\n"
 
 
-def test_line_that_says_what_a_command_waits_for_is_erased_with_the_ctrl_c_behind_it(monkeypatch):
+def test_wait_notice_is_erased_together_with_the_echo_of_ctrl_c(monkeypatch):
     terminal = io.StringIO()
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     line = TransientLine(terminal)

@@ -192,7 +192,7 @@ def test_damaged_utf16_is_refused(config_file):
         ("LEASES\n", "line 2 is not of the form KEY = value"),
     ],
 )
-def test_what_is_not_a_known_key_is_refused(config_file, text, message):
+def test_unknown_key_is_refused(config_file, text, message):
     assert refusal(config_file, text) == message
 
 

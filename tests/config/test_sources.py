@@ -23,7 +23,7 @@ def config_file(tmp_path):
 # ---- The environment -------------------------------------------------------------------------------------------------
 
 
-def test_environment_goes_before_the_file_and_the_file_before_the_default(config_file):
+def test_environment_overrides_the_file_and_the_file_overrides_the_default(config_file):
     config_file.write_text("[DEFAULT]\nMAX_SESSIONS = 12\nLEASES = off\n")
     environment = {"RAFTKV_MAX_SESSIONS": "13", "RAFTKV_ELECTION_TIMEOUT": "700 ms", "PATH": "/bin"}
     expected = NodeConfig(max_sessions=13, leases=False, election_timeout=0.7)

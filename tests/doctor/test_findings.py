@@ -146,7 +146,7 @@ def test_silent_majority_may_serve_elsewhere():
     assert ("they may still be serving" in text, "force-new-cluster" in text) == (True, False)
 
 
-def test_leader_tells_members_out_of_reach_from_those_that_are_down():
+def test_leader_distinguishes_members_out_of_reach_from_those_that_are_down():
     one, two, three = cluster()
     one.reply.reachability.followers.append(2)
     seen = [one, silent(two), silent(three)]
@@ -327,14 +327,14 @@ def test_only_what_is_wrong_is_named(change, found):
         change_reply(last_log_index=4500),
     ],
 )
-def test_small_differences_are_no_findings(change):
+def test_small_differences_are_not_reported(change):
     seen = cluster()
     change(seen)
     assert findings(seen) == []
 
 
 @pytest.mark.parametrize("voters", [(1, 2, 3), (2, 3)])
-def test_operators_transfers_are_no_unstable_leadership(voters):
+def test_requested_transfers_do_not_count_as_unstable_leadership(voters):
     seen = cluster()
     change_metric("etcd_server_leader_changes_seen_total", 60, (1, 2, 3))(seen)
     change_metric("raftkv_operator_transfers_total", 58, voters)(seen)
@@ -416,7 +416,7 @@ def move_apart(seen, seconds):
         (0.3, 0.512, ["starved", "slow_disk"]),
     ],
 )
-def test_a_disk_is_slow_only_beyond_the_wait_for_the_processor(late_share, syncs, names):
+def test_a_disk_is_slow_only_beyond_the_scheduling_delay(late_share, syncs, names):
     seen = cluster()
     starve(seen[1], late_share)
     slow_syncs(seen[1], syncs)
@@ -500,7 +500,7 @@ def test_speed_of_clocks_does_not_matter_without_leases():
     assert findings(seen) == []
 
 
-def test_step_of_a_coarse_clock_is_no_difference_in_speed(monkeypatch):
+def test_step_of_a_coarse_clock_does_not_count_as_a_difference_in_speed(monkeypatch):
     seen = cluster()
     change_clock(speed=1.05)(seen)
     first, second = seen[2].clocks

@@ -40,7 +40,7 @@ def outcome(members):
     return [(each.name, *each.members) for each in report.findings if each.name != "check_yourself"], report.has_failed
 
 
-def test_good_cluster_passes_and_the_rest_is_named():
+def test_good_cluster_passes_and_manual_checks_are_listed():
     assert outcome(deployed()) == ([], False)
     assert outcome(deployed(4)) == ([("even_voters",)], False)
     text = production_report_on(ExaminedCluster(deployed())).text()

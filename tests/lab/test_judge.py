@@ -120,7 +120,7 @@ def test_plain_election_is_one_step_after_the_first_stage(stage, replies, steps)
     assert ("is elected with the votes of S2 and S3" in text) == (steps == 2)
 
 
-def test_each_rule_that_a_check_names_has_words():
+def test_each_rule_that_a_check_names_has_a_text():
     source = "".join(path.read_text("utf-8") for path in (ROOT / "raftkv/lab").glob("*.py"))
     named = re.findall(r'(?:Violation|hint)\(\s*"(.*?)"', source) + re.findall(r'"([A-Z][\w ]+ \d)"', source)
     assert set(named) - set(RULES) == {"Python"}

@@ -34,7 +34,7 @@ TIMEOUT = Run(1, 3, [Step("election_timeout", 1)])
         ("self.answer('x')", "self.answer takes what on_read has got"),
     ],
 )
-def test_slip_is_named(code, end):
+def test_python_error_is_named(code, end):
     verdict = check(START + code, replay=TIMEOUT)
     assert not verdict.has_passed
     assert verdict.text.splitlines()[-1].startswith(end)

@@ -66,7 +66,7 @@ def test_going_back_keeps_the_future_until_a_new_action(learner):
 
 
 @pytest.mark.parametrize("seed", range(20 if LONG else 3))
-def test_no_actions_break_a_guarantee_and_a_link_repeats_them(learner, seed):
+def test_random_actions_break_no_guarantee_and_a_link_replays_them(learner, seed):
     assert learner.play_at_random(seed, 100)["playground"]["violations"] == []
     student = Learner()
     student.do("open", link=learner.link())

@@ -186,7 +186,7 @@ def test_members_are_polled_only_while_a_page_is_open(members, monkeypatch):
     observed.close()
 
 
-def test_many_readers_cost_the_members_no_more(members):
+def test_more_readers_cause_no_more_requests_to_the_members(members):
     observed = Observer(members.addresses, members.ask)
     for _ in range(1000):
         observed.moment()

@@ -153,7 +153,7 @@ def test_edit_that_an_update_would_replace_is_named_before_the_question():
         assert "install.sh.old. Repeat any changes" in apply(folder, *options)[1]
 
 
-def test_old_copy_stops_with_the_difference_but_the_latest_may_go_back(installed):
+def test_old_copy_of_the_folder_is_refused_but_the_latest_may_revert_a_setting(installed):
     set_up(DIR, "a")
     shutil.copytree(DIR, "copy")
     (DIR / "common.env").write_text("RAFTKV_LEASES=off")
@@ -207,7 +207,7 @@ def test_only_member_is_found_until_its_replacement_has_taken_over(replacing, mo
     assert [name for name, sent in run.call_args.args[0].items() if sent != folder[name]] == ["backup.env"]
 
 
-def test_removed_machine_is_not_given_up_if_ssh_reaches_none(replacing, monkeypatch):
+def test_removed_machine_is_not_retired_if_ssh_reaches_no_machine(replacing, monkeypatch):
     replacing.take(Step(Action.REVOKE, *read_description(ADMIN).removed))
     monkeypatch.setattr(Remote, "run", Mock(side_effect=SshFailed("Permission denied")))
     monkeypatch.setattr(site, "with_members", lambda now, _: replace(now, leader=2).with_member(2))
@@ -261,7 +261,7 @@ def test_damaged_history_is_named(content):
     ("change", "names"),
     [("--renew", []), ("--revoke shop", ["shop"]), ("--replace-cas now", ["shop"]), ("--remove kv-1", ["backup"])],
 )
-def test_clients_that_would_be_locked_out_are_named_until_they_are(change, names):
+def test_clients_that_would_be_locked_out_are_named_only_beforehand(change, names):
     def named(side):
         found = lockouts(read_description(ADMIN), cas, [MemberCertificates(1, "", "", side, side, clients)])
         return [line.split("'")[1] for line in found]
@@ -301,7 +301,7 @@ def test_only_compose_allows_a_comment_after_a_value(form):
     assert ("on or off" in set_up(DIR)) == (form == "systemd")
 
 
-def test_removed_machine_is_told_its_way_back(tmp_path):
+def test_removed_machine_is_told_how_to_return(tmp_path):
     set_up_with_app()
     machine, folder = FakeMachine(tmp_path / "root"), tmp_path / DIR / "kv-1"
     assert machine.install(folder).returncode == 0

@@ -196,7 +196,7 @@ def test_run_takes_the_steps_that_it_has_shown_and_a_second_one_takes_none(task)
 
 
 @pytest.mark.parametrize("task", TASKS)
-def test_run_that_is_interrupted_after_any_step_goes_on_there(task):
+def test_run_that_is_interrupted_after_any_step_resumes_there(task):
     def interrupt():
         if len(model.taken) == limit:
             raise KeyboardInterrupt
@@ -300,7 +300,7 @@ def test_first_failure_ends_the_run_before_the_others_get_the_setting():
     assert (model.taken, model.stale) == (["restart 2"], {1, 2, 3})
 
 
-def test_node_that_cannot_start_keeps_no_renewal_from_the_others():
+def test_node_that_cannot_start_does_not_block_the_renewal_of_the_others():
     model = Model(running={2, 3}, stale={1, 2, 3}, broken={1})
     with pytest.raises(Failed):
         model.apply()
@@ -352,7 +352,7 @@ def test_plan_says_that_a_removed_member_is_down():
 
 
 @pytest.mark.parametrize("running", [{1, 2, 3}, {2, 3}])
-def test_broken_program_is_reported_and_keeps_no_renewal_from_the_others(running):
+def test_broken_program_is_reported_and_does_not_block_the_renewal_of_the_others(running):
     taken, problems = Model(running=running, stale={1, 2, 3}, overrides={1: {"why_broken": "no Python"}}).apply()
     assert taken == "install 2, install 3"
     assert "kv1: the installed raftkv no longer runs (no Python)" in problems

@@ -70,7 +70,7 @@ def limits(client):
     return {quota.prefix: (quota.max_bytes, quota.evict) for quota in client.quotas()}
 
 
-def test_data_is_refused_and_the_cache_evicts_at_their_quotas(cluster, add):
+def test_full_data_prefix_refuses_writes_and_full_cache_evicts(cluster, add):
     assert add("small", "--quota", "10KiB", "--cache-quota", "8KiB")[0] == 0
     client = cluster.client(user="small")
     for key in "small/a", "small.cache/a", "small.cache/b":
@@ -93,14 +93,14 @@ def test_certificate_has_the_folders_validity_and_is_recorded(cluster, add):
     assert recorded == [f"{certificate.serial_number:x}"]
 
 
-def test_repeating_it_prints_the_same_and_changes_nothing(cluster, root, add):
+def test_repeated_command_prints_the_same_and_changes_nothing(cluster, root, add):
     first, before = add("again", "--quota", "1MiB"), everything(cluster, root)
     assert add("again", "--quota", "1MiB") == add("again") == first
     assert everything(cluster, root) == before
 
 
 @long_test
-def test_it_completes_after_an_interruption_at_each_step(cluster, root, add, monkeypatch):
+def test_command_completes_after_an_interruption_at_each_step(cluster, root, add, monkeypatch):
     def interrupted(step, left):
         def call(*arguments, **options):
             step(*arguments, **options)
@@ -178,7 +178,7 @@ def test_user_that_was_replaced_by_hand_is_not_adopted(root, add):
     assert root.users.all()["gone"] == []
 
 
-def test_it_warns_of_earlier_keys_and_rights(root, add):
+def test_command_warns_of_existing_keys_and_rights(root, add):
     root.set("old/k", "v")
     root.users.add_role("reports")
     root.users.allow("reports", "read", prefix="ol")

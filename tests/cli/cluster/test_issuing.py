@@ -296,7 +296,7 @@ def test_move_waits_for_a_member_that_does_not_respond_at_first(monkeypatch):
     assert "The move is complete" in set_up(DIR, "--move", "kv-1", "new", "--timeout", 60)
 
 
-def test_move_that_cannot_be_recorded_leaves_the_machine_its_folder():
+def test_move_that_cannot_be_recorded_does_not_rename_the_folder():
     set_up_with_app()
     files = contents(DIR / "kv-1")
     (obstacle := ADMIN / ".cluster.json.new").mkdir()

@@ -91,12 +91,12 @@ def test_restart_that_would_cost_the_majority_needs_force_but_stop_only_warns(cl
 
 
 @pytest.mark.parametrize(("cluster", "status"), [("fL-", 1), ("fLw", 1), ("fLf", 0)])
-def test_majority_is_spared_even_if_the_leader_fails_to_list_the_members(cluster, status, run):
+def test_majority_is_protected_even_if_the_leader_fails_to_list_the_members(cluster, status, run):
     assert run("restart", cluster, lists_members=False)[0] == status
 
 
 @pytest.mark.parametrize("line", [" RAFTKV_ID = 1", "export RAFTKV_ID=1 # the first"])
-def test_majority_is_spared_however_the_id_is_spelled(line, run):
+def test_majority_is_protected_however_the_id_is_spelled(line, run):
     changes = f"echo '{line}' >node.env; id=$(setting ID .); ask_cluster() {{ [ $2 = 1 ] && cat before-survey; }}"
     assert "first bring back member 3" in run("restart", "fL-", changes=changes)[1]
 
@@ -120,7 +120,7 @@ def test_restart_fails_if_the_node_refuses_its_clients(run):
     assert (status, "refuses clients at kv:2379" in said, "serves" in said) == (1, True, False)
 
 
-def test_mistyped_port_for_clients_is_told_from_a_forwarded_one():
+def test_mistyped_client_port_is_distinguished_from_a_forwarded_one():
     with socket.socket() as advertised:
         advertised.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{(port := advertised.getsockname()[1])}"
@@ -175,7 +175,7 @@ def test_start_waits_as_long_as_the_node_replays_its_log(log, run, tmp_path, mon
         pytest.param(3, None, "majority", id="no leader"),
     ],
 )
-def test_nodes_own_words_tell_why_it_cannot_join_yet(member, state, missing, run, tmp_path, monkeypatch, capsys):
+def test_log_of_the_node_explains_why_it_cannot_join_yet(member, state, missing, run, tmp_path, monkeypatch, capsys):
     if missing == "majority":
         monkeypatch.setattr(joining, "FIRST_TIME_S", 1.0)
     with FakeCluster() as cluster:

@@ -154,7 +154,7 @@ def test_wrong_arguments_change_nothing(words, advice):
     assert advice in refusal(*words.split())
 
 
-def test_folder_of_something_else_is_left_alone():
+def test_unrelated_folder_is_left_alone():
     set_up(DIR, *HOSTS)
     assert "--add HOST" in refusal(DIR, "a", "b", "c")
     assert "--for systemd" in refusal(DIR, "--for", "compose")
@@ -168,7 +168,7 @@ def test_folder_of_something_else_is_left_alone():
 
 @slow_variants
 @pytest.mark.parametrize("pattern", ["*ca.*", "ca.key", "peer-ca.pem", "cluster.json"])
-def test_lost_ca_or_description_is_never_made_anew(pattern):
+def test_lost_ca_or_description_is_never_regenerated(pattern):
     set_up(DIR, "a")
     for path in ADMIN.glob(pattern):
         path.write_text("[]")
@@ -225,7 +225,7 @@ def test_replaced_machine_leaves_the_profiles_but_not_the_list_of_founders():
 
 
 @pytest.mark.parametrize("has_got_another_id", [False, True])
-def test_removal_of_a_member_is_taken_back(has_got_another_id, monkeypatch):
+def test_removal_of_a_member_can_be_undone(has_got_another_id, monkeypatch):
     set_up_with_app()
     members, files = read_description(ADMIN).members, contents(DIR / "kv-0")
     set_up(DIR, "--remove", "kv-0")

@@ -89,7 +89,7 @@ def test_value_that_only_etcds_api_takes_is_imported(run, client):
 
 
 @pytest.mark.parametrize("large", [2 << 20, 20 << 20])
-def test_import_that_fails_midway_says_how_far_it_came(run, large):
+def test_import_that_fails_midway_says_how_far_it_got(run, large):
     lines = [json.dumps({"key": key, "value": "v" * size}) for key, size in (("a", 1), ("b", large))]
     done = run("--json", "import", stdin="\n".join(lines).encode())
     reply = json.loads(done.out)

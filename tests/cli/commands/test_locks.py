@@ -64,7 +64,7 @@ def test_json_has_the_exit_status_and_leaves_the_output_to_standard_error(run, c
     assert capfd.readouterr() == ("", "hello\n")
 
 
-def test_grpcio_adds_nothing_to_the_program_s_output_or_environment(node):
+def test_grpcio_adds_nothing_to_the_output_or_environment_of_the_program(node):
     command = [*PROGRAM, *node.addresses, "LOCK", "nightly", *shell("echo hello$GRPC_ENABLE_FORK_SUPPORT")]
     environment = os.environ | {"RAFTKV_TRANSPORT": "grpcio"}
     environment.pop("GRPC_ENABLE_FORK_SUPPORT", None)  # the workers of pytest-xdist inherit it from tests/conftest.py
@@ -173,7 +173,7 @@ sys.exit(client.main())
 
 
 @slow_test
-def test_program_is_killed_when_the_client_is(node, tmp_path):
+def test_program_is_killed_when_the_client_is_killed(node, tmp_path):
     script = f"echo $$ > {tmp_path}/pid; mv {tmp_path}/pid {tmp_path}/up; sleep 1000; true"
     command = [*PROGRAM, *node.addresses, "LOCK", "killed", *shell(script)]
     with subprocess.Popen(command, start_new_session=True) as process:

@@ -93,7 +93,7 @@ def test_helper_that_watches_over_the_program_starts_first(run_script, monkeypat
         run_script("touch up")
 
 
-def test_program_runs_although_the_system_gives_no_thread(lease, monkeypatch):
+def test_program_runs_although_no_thread_can_start(lease, monkeypatch):
     def start(thread):
         raise RuntimeError("can't start new thread")
 

@@ -117,7 +117,7 @@ def test_jobs_return_on_request_with_their_order_priorities_and_delays(run, clie
     assert b"waiting 0 running 0 delayed 1" in run("QUEUES").out
 
 
-def test_deadlines_go_on_in_the_history(run, client):
+def test_times_to_live_keep_running_in_the_history(run, client):
     client.set("app/long", "", ttl=5000)
     revision = client.put("app/short", "", ttl=1)
     client.delete_prefix("app/")

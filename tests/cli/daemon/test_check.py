@@ -38,7 +38,7 @@ def check(tmp_path, monkeypatch):
     return run
 
 
-def test_it_passes_without_a_directory_and_while_directory_and_port_are_in_use(check):
+def test_check_passes_without_a_directory_and_while_directory_and_port_are_in_use(check):
     assert check() == (0, "node 1 can start with these settings\n")
     with closing(Storage("data", member_id=1, members=MEMBERS)), socket.create_server(("127.0.0.1", 0)) as taken:
         assert check(LISTEN=f"127.0.0.1:{taken.getsockname()[1]}")[0] == 0

@@ -188,7 +188,7 @@ def test_refused_flag_passes_only_if_it_asks_for_nothing(etcd, flag):
     assert etcd(f"--{name}={ROWS[name].allowed}").id == etcd(f"--{name}=").id == 1
 
 
-def test_no_flag_about_security_is_without_effect():
+def test_no_security_flag_is_ignored():
     names = [name for name, row in ROWS.items() if row in WITHOUT_EFFECT and not name.startswith("discovery-")]
     about = [name for name in names if re.search("cert|tls|auth|key|crl|cipher|sync|wal-", name)]
     assert about == ["unsafe-no-fsync", "wal-dir", "client-cert-file", "client-key-file"]
@@ -354,7 +354,7 @@ def test_founders_get_the_same_ids_in_any_order(etcd):
         assert (node.id, node.addresses) == (2, [a, b])
 
 
-def test_etcds_directory_is_untouched_and_the_message_leads_in(etcd):
+def test_etcds_directory_is_untouched_and_the_error_says_how_to_import_it(etcd):
     Path("data/member/snap").mkdir(parents=True)
     Path("etcd.db").write_bytes(unpacked(SAMPLES[-1])["snapshot"])
     words = ["--name=kv", "--data-dir=data", "--initial-advertise-peer-urls=http://127.0.0.1:1"]
@@ -432,7 +432,7 @@ def test_flags_that_the_manual_describes_exist():
     ],
     ids=["Helm", "JSON with tabs", "tabs", "closing line", "Windows", "merge"],
 )
-def test_file_as_tools_write_it(etcd, text):
+def test_config_file_is_read_as_tools_write_it(etcd, text):
     Path("etcd.yml").write_bytes(text.encode())
     node = etcd("--config-file=etcd.yml")
     assert (node.config.name, node.config.max_state_bytes, node.warnings) == ("a", 8 << 30, [])

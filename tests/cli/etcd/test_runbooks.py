@@ -215,7 +215,7 @@ def test_changes_that_endanger_the_quorum_are_refused(site):
     a.refuses("not enough started members", "member", "remove", a.id_of(b))
 
 
-def test_lose_a_majority(site):
+def test_recovery_after_the_loss_of_a_majority(site):
     a, b, c = cluster = site.cluster("abc")
     id = a.id_of(b)
     for each in cluster:

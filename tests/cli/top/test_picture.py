@@ -60,7 +60,7 @@ def test_picture_fits_the_screen(width, height):
     assert [word for word in lines[2].split() if word in ("id", "role")] == ["id", "role"]
 
 
-def test_latest_events_are_told_with_their_time(monkeypatch):
+def test_latest_events_are_shown_with_their_time(monkeypatch):
     monkeypatch.setattr(time, "localtime", time.gmtime)
     events = [event("timeout", 940.0), event("term", 950.0), event("vote", 960.0, peer=3, details={"times": 2})]
     lines = draw(moment(LEADER, events=events), WIDE, 3600.0)
@@ -90,7 +90,7 @@ def test_colours_come_from_the_palette_of_the_terminal():
     assert "█" in plain[4]
 
 
-def test_texts_of_others_can_not_control_the_terminal():
+def test_remote_texts_cannot_control_the_terminal():
     strange = member(1, state="unreachable", error="\x1b]0;title\x07")
     events = [event("step down", 1.0, details={"reason": "\x1b[2J"})]
     assert not any("\x1b" in line for line in draw(moment(strange, events=events), WIDE, 0.0))

@@ -40,7 +40,7 @@ def test_script_gets_one_picture(real):
     assert "has the votes of a majority" in done.stdout
 
 
-def test_program_gets_a_moment(real):
+def test_json_output_has_the_observed_state_of_the_cluster(real):
     reply = json.loads(run("--json", "top", real.addresses[0]).stdout)
     assert [member["id"] for member in reply["value"]["members"]] == [1, 2, 3]
 

@@ -154,7 +154,7 @@ def test_step_that_the_learner_has_made_impossible_says_so(learner):
 
 @pytest.mark.parametrize("title", IDS)
 @slow_variants
-def test_lesson_ends_or_says_why_not_whichever_messages_are_dropped(learner, title):
+def test_lesson_ends_or_says_why_it_cannot_after_any_dropped_messages(learner, title):
     rng, view = Random(IDS[title]), take(learner, title, 0)
     while view["lesson"]["state"] in ("ready", "running"):
         for flight in learner.do("step")["flights"]:
