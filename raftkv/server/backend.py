@@ -300,7 +300,8 @@ def in_batches(writes: list[PendingWrite], max_bytes: int, max_operations: int) 
         grown = len(operation.key) + len(operation.value)
         if not batches or size + grown > max_bytes or len(batches[-1]) >= max_operations or auth_revision != revision:
             batches.append([])
-            size, revision = 0, auth_revision
+            size = 0
+            revision = auth_revision
         batches[-1].append(write)
         size += grown
     return batches

@@ -71,9 +71,11 @@ class DeletionLog:
             if self._count <= _LINES:
                 log.warning("%s", deletion)
             elif self._largest is None:
-                self._largest, self._earliest = deletion, deletion.revision
+                self._largest = deletion
+                self._earliest = deletion.revision
             else:
-                self._largest, self._earliest = max(self._largest, deletion), min(self._earliest, deletion.revision)
+                self._largest = max(self._largest, deletion)
+                self._earliest = min(self._earliest, deletion.revision)
 
     def tick(self) -> None:
         if self._count and self._clock() >= self._period_end:
@@ -84,7 +86,8 @@ class DeletionLog:
             if self._largest is not None:
                 text = "further large deletions after revision %d: %d; the largest: %s"
                 log.warning(text, self._earliest, self._count - _LINES, self._largest)
-            self._count, self._largest = 0, None
+            self._count = 0
+            self._largest = None
 
 
 def _count_deleted(response: object) -> int:

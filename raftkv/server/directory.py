@@ -62,7 +62,8 @@ class Directory:
     def endpoints_of(self, member: int, at: str = "") -> list[Endpoint]:
         """Return where the member serves clients; empty if that is at its address for members, or is not known. With
         `at`, compute the result for this address of the member, such as a former one, in place of the present one."""
-        profile, membership = self.profile_of(member), self._host.membership
+        profile = self.profile_of(member)
+        membership = self._host.membership
         if profile is None or not profile.client_urls or member not in membership.addresses:
             return []
         if member != membership.me and profile.address not in membership.all_addresses_of(member):
@@ -104,7 +105,8 @@ class Directory:
     # ---- announcing --------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        membership, recorded = self._host.membership, self._host.state.profiles
+        membership = self._host.membership
+        recorded = self._host.state.profiles
         for member in [*self._received]:
             if member in recorded or member not in membership.addresses:
                 del self._received[member]
@@ -154,7 +156,8 @@ class Directory:
                 self._learn(wire.Introduction.FromString(message))
 
     def _learn(self, introduction: wire.Introduction) -> None:
-        membership, identity = self._host.membership, introduction.identity
+        membership = self._host.membership
+        identity = introduction.identity
         if identity.cluster_id and membership.cluster_id:
             is_of_cluster = identity.cluster_id == membership.cluster_id
         else:

@@ -73,7 +73,8 @@ class KV:
         self, request: rpc.RangeRequest, caller: Caller, respond: Respond, is_sent_whole: bool = False
     ) -> Pending | None:
         """Like `range`, for a client: the response may also be encoded already, or be a `LargeResponse`."""
-        key, is_serializable = request.key, request.serializable
+        key = request.key
+        is_serializable = request.serializable
         # The fast path is for a request with only a short key, and perhaps `serializable`, which its size reveals: two
         # bytes precede a key of less than 128 bytes, and `serializable` takes two. Any other request is longer.
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
@@ -90,7 +91,8 @@ class KV:
                 return None
 
         def read(machine: StateMachine) -> object:
-            header, record = backend.encoded_header(machine.revision), machine.find(key)
+            header = backend.encoded_header(machine.revision)
+            record = machine.find(key)
             if record is None or len(record) <= SMALL_BYTES:
                 return range_of_one_key(header, key, record)
             response = range_response(machine, request)

@@ -199,8 +199,10 @@ class LeaderLink:
         The log has writes in the order in which they were sent. So from `first` on, the writes that were never repeated
         were not applied, and only they move. Returns the `done` functions of the others, whose outcome is unknown: this
         member may have received their effects in a snapshot."""
-        writes, first = self._writes, max(first, self._repeated_below)
-        self._writes, self._batches = {}, {}
+        writes = self._writes
+        first = max(first, self._repeated_below)
+        self._writes = {}
+        self._batches = {}
         self.session = self._bytes_in_flight = 0
         self._next_sequence = self._next_to_send = self._repeated_below = 1
         for number, ((operation, call, auth_revision), done) in writes.items():
@@ -242,7 +244,9 @@ class LeaderLink:
         for writes in in_batches(unsent, self._max_batch_bytes, self._max_batch_operations):
             if self._bytes_in_flight >= _MAX_BYTES_IN_FLIGHT:
                 return
-            id, operations, revision = next(self._ids), [write[0] for write in writes], writes[0][2]
+            id = next(self._ids)
+            operations = [write[0] for write in writes]
+            revision = writes[0][2]
             batch = encode_operations(operations, self.session, lowest)
             self._batches[id] = [operation.sequence for operation in operations], len(batch)
             self._bytes_in_flight += len(batch)
@@ -258,7 +262,8 @@ class LeaderLink:
         following = addresses.index(self._address) + (not self._has_responded) if self._address in addresses else 0
         self._address = address = addresses[following % len(addresses)]
         self._has_responded = False
-        self._batches, self._bytes_in_flight = {}, 0
+        self._batches = {}
+        self._bytes_in_flight = 0
         self.missed()
         generation = self._generation
         stream = self._connect(address, partial(self._received, generation), lambda _: self._drop_stream(generation))

@@ -201,7 +201,8 @@ class ElectionObserver(_Cancellable):
     the caller does not read, it gets only the last one."""
 
     def steps(self, send: Send) -> Steps[None]:
-        request, reported_revision = first_in_queue(self._name), 0
+        request = first_in_queue(self._name)
+        reported_revision = 0
         while not self._is_given_up:
             found = yield self._request(self._service.kv.range, request)
             if found.kvs and found.kvs[0].mod_revision != reported_revision:
@@ -289,7 +290,8 @@ class Locks:
 def _last_before(name: bytes, revision: int) -> rpc.RangeRequest:
     """Build the request for the key of the queue that was created last before this revision."""
     request = first_in_queue(name)
-    request.sort_order, request.max_create_revision = rpc.RangeRequest.DESCEND, revision - 1
+    request.sort_order = rpc.RangeRequest.DESCEND
+    request.max_create_revision = revision - 1
     request.serializable = True  # this member has applied the caller's key, and thus all earlier ones
     return request
 

@@ -66,7 +66,8 @@ class MemberChanges:
 
     def propose(self, change: MemberChange, seconds: float) -> Outcome | None:
         """Make the change if this member leads. Returns None if there is no outcome within `seconds`."""
-        host, caller = self._host, BlockingCaller()
+        host = self._host
+        caller = BlockingCaller()
         if _needs_version(change) and host.is_leader and not host.supports(LEARNERS_VERSION):
             return Refused("this needs raftkv 1.0.0 on all members: upgrade them first", try_again=False)
         if reason := self._wrong_address(change):
@@ -107,7 +108,8 @@ class MemberChanges:
         """Return this member, and the other members that respond to it now. It has to ask them, since only a leader
         would know. While `check` would refuse the change without the silent members, they get twice the time: they may
         only be distant."""
-        membership, responses = self._host.membership, SimpleQueue[int]()
+        membership = self._host.membership
+        responses = SimpleQueue[int]()
 
         def done(member: int, reply: bytes, status: RpcError) -> None:
             response = wire.StatusReply()
@@ -121,7 +123,8 @@ class MemberChanges:
             for member in asked
             for address in membership.all_addresses_of(member)
         ]
-        found, began = {membership.me}, time.monotonic()
+        found = {membership.me}
+        began = time.monotonic()
         with suppress(Empty):
             for _ in calls:
                 if not asked <= found:
@@ -138,8 +141,11 @@ class MemberChanges:
         # Check this here: the leader's refusal would be turned into one of etcd's errors, and lose its reason.
         if reason := self._wrong_address(change):
             return RpcError(StatusCode.FAILED_PRECONDITION, reason)
-        deadline, grace_until = time.monotonic() + self._timeout, time.monotonic() + _GRACE_S
-        failure, may_be_done, attempts = failures.NO_LEADER, False, 0
+        deadline = time.monotonic() + self._timeout
+        grace_until = time.monotonic() + _GRACE_S
+        failure = failures.NO_LEADER
+        may_be_done = False
+        attempts = 0
         while (seconds := deadline - time.monotonic()) > 0:
             if is_update and isinstance(change, Add):
                 # If another client has removed the member meanwhile, the leader would add it again.
@@ -158,7 +164,8 @@ class MemberChanges:
                 case Refused():
                     failure = failures.UNHEALTHY
                 case Unknown():
-                    failure, may_be_done = failures.TIMED_OUT, True
+                    failure = failures.TIMED_OUT
+                    may_be_done = True
             attempts += 1
             time.sleep(_PAUSE_S)
         return failures.TIMED_OUT if may_be_done else failure
@@ -192,7 +199,8 @@ class MemberChanges:
         """Try once to make the change, here or at the leader. `earlier` is the number of earlier attempts. After a
         change of its address, the leader may still listen at the old one, so each attempt tries the next of its
         addresses."""
-        leader, me = self._host.status().leader_id, self._host.membership.me
+        leader = self._host.status().leader_id
+        me = self._host.membership.me
         if leader == me:
             return self.propose(change, seconds) or Unknown("no response in time")
         addresses = self._host.membership.all_addresses_of(leader)

@@ -72,7 +72,8 @@ def _of_branch(store: Store, operations: Iterable[rpc.RequestOp]) -> Counter[Pre
 
 
 def _evictable_bytes(store: Store, put: rpc.PutRequest) -> int:
-    key, old = put.key, store.find(put.key)
+    key = put.key
+    old = store.find(put.key)
     value = value_of(old) if old and put.ignore_value else put.value
     id = lease_of(old) if old and put.ignore_lease else put.lease
     # The id may be a deadline's. The lease is looked up only once, since another thread may end it.

@@ -130,7 +130,8 @@ def count_jobs(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> 
     health = health_of(machine, name, time_ms, holds) if holds else None
     if name not in machine.jobs.queues:
         return wire.QueuesResponse.Queue(name=name, health=health)
-    queue, oldest = machine.jobs.queues[name], machine.jobs.oldest(name)
+    queue = machine.jobs.queues[name]
+    oldest = machine.jobs.oldest(name)
     return wire.QueuesResponse.Queue(
         name=name,
         waiting=queue.free,

@@ -74,7 +74,8 @@ class Retention:
     def tick(self, now: float, is_leader: bool) -> None:
         """Propose a compaction if one is due, index a chunk of the history, and free dropped chunks. Called several
         times a second, by a thread that may wait for the replica's lock."""
-        history, revision = self._machine.history, self._machine.revision
+        history = self._machine.history
+        revision = self._machine.revision
         self._now = now
         if self._seconds:
             self._sample(revision, now)
@@ -117,7 +118,8 @@ class Retention:
     def _limit_long_keys(self) -> None:
         """Compact if the history, together with its keys, takes too much memory. Its counted size leaves out the keys,
         and long ones could take several times as much."""
-        history, (_, limit) = self._machine.history, self._machine.history_limits
+        history = self._machine.history
+        (_, limit) = self._machine.history_limits
         is_lowered = 0 < limit < self._default_limit
         if (self._min_bytes < limit or is_lowered) and (
             revision := history.revision_within_memory(limit)
@@ -133,7 +135,8 @@ class Retention:
 
     def measure(self) -> HistoryExtent:
         """Return the history's size, and how far back it reaches. Safe from any thread."""
-        history, samples = self._machine.history, self._samples
+        history = self._machine.history
+        samples = self._samples
         readable = samples[bisect_left(samples, history.compacted, key=lambda sample: sample.revision) :]
         seconds = min(self._now - readable[0].time, self._seconds) if readable else 0.0
         is_cut_short = bool(samples) and max(history.trimmed, self._cut_at) > samples[0].revision

@@ -223,7 +223,8 @@ class Server:
     def _announce_auth(self) -> None:
         """On the leader, tell the followers at once that users or roles have changed. They check rights against their
         own state, so the change must not wait for the next heartbeat."""
-        self._announced_auth, host = self._machine.auth, self.host
+        self._announced_auth = self._machine.auth
+        host = self.host
         if host.is_leader:
             for peer in host.membership.addresses.keys() - {host.member_id}:
                 host.delegate(FollowerWaits(peer))

@@ -157,7 +157,8 @@ class Space:
             let_others_run()
 
     def _with_quotas(self, prefix: bytes, caller: Caller) -> wire.UsageResponse:
-        response, rights = wire.UsageResponse(), caller.renewed().rights
+        response = wire.UsageResponse()
+        rights = caller.renewed().rights
         for each in self._machine.quotas.overlapping(prefix):
             if rights.may_read(*prefix_range(each.prefix)):
                 quota = response.quotas.add(
@@ -178,14 +179,16 @@ class Space:
         if caller.renewed().auth.restricted_at != user.auth.restricted_at:
             # A right was revoked during the scan, which may have seen keys that were written after that. So scan again.
             return self._add_parts(response, prefix, caller, items_of)
-        response.keys, response.size = total.keys, total.size
+        response.keys = total.keys
+        response.size = total.size
         for part in parts:
             response.parts.add(name=part.name, keys=part.keys, size=part.size)
         return response
 
     def why_full(self) -> str:
         """The error for a write that does not fit into the store. It advises a higher limit only if that would fit."""
-        shortage, limit = self._shortage(), show_bytes(self._machine.max_state_bytes)
+        shortage = self._shortage()
+        limit = show_bytes(self._machine.max_state_bytes)
         if shortage:
             limit += f", all that fits {describe_shortage(shortage)}"
         elif not self._is_lowered:
@@ -220,7 +223,8 @@ class Space:
 
     def tick(self) -> None:
         """Log each limit that has begun to refuse writes."""
-        limits, logged = self._limits(), {}
+        limits = self._limits()
+        logged = {}
         for prefix, size, limit, refused in limits:
             if (then := self._logged.get(prefix)) and size >= _RELIEVED * then[0] and limit == then[1]:
                 logged[prefix] = then
@@ -233,7 +237,8 @@ class Space:
                     show_bytes(limit),
                     f"find the largest keys with USAGE, or {'raise its QUOTA' if prefix else self._store_fix()}",
                 )
-        self._logged, self._refusals = logged, {prefix: refused for prefix, _, _, refused in limits}
+        self._logged = logged
+        self._refusals = {prefix: refused for prefix, _, _, refused in limits}
 
     def _limits(self) -> list[tuple[bytes, int, int, int]]:
         """The prefix, unevictable size, limit and count of refused writes of the store and of each quota."""

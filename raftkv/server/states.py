@@ -159,7 +159,8 @@ class Admission:
 
     def end_in(self, state: State) -> None:
         """Stay in this state for good: DIVERGED or STOPPING."""
-        self._last_state, self.is_serving = self._last_state or state, False
+        self._last_state = self._last_state or state
+        self.is_serving = False
 
     def verdict(self, kind: Kind, requires_leader: bool = False, is_open: bool = False) -> Verdict:
         """Decide about a call: return SERVE, WAIT or an error. `is_open`: the call is a stream that has been served so
@@ -215,11 +216,13 @@ class Admission:
 
     def tick(self) -> None:
         """Update `is_serving`, and the time without a leader. Called several times a second."""
-        now, status = time.monotonic(), self._status()
+        now = time.monotonic()
+        status = self._status()
         passed, self._ticked_at = min(now - self._ticked_at, _LONGEST_TICK_S), now
         self._running_s += passed
         if status.leader_id:
-            self._leaderless_s, self._led_term = 0.0, status.term
+            self._leaderless_s = 0.0
+            self._led_term = status.term
         else:
             self._leaderless_s += passed
         self.is_serving = self._state_of(status) is State.SERVING and not self.delays_calls

@@ -27,7 +27,8 @@ def transfer_when_ready(
 
     Once the wait has begun, no refusal ends it. A target that installs a snapshot may be silent for a while, and the
     leader may already be handing over to the target because of its priority."""
-    began, has_waited = time.monotonic(), False
+    began = time.monotonic()
+    has_waited = False
     while True:
         slot = Slot[TransferOutcome]()
         host.submit(TransferRequest(target, slot.respond, by_operator=True, can_wait=True))

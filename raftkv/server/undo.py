@@ -92,8 +92,10 @@ class Undo:
             if problem := why_unreadable(store, request.revision):
                 return RpcError(StatusCode.OUT_OF_RANGE, problem)
             found, items = select_range(store, keys)
-            clock, time_ms = machine.clock, max(self._host.status().log_time_ms, machine.time_ms)
-            response, size = wire.OldKeysResponse(), 0
+            clock = machine.clock
+            time_ms = max(self._host.status().log_time_ms, machine.time_ms)
+            response = wire.OldKeysResponse()
+            size = 0
             for key, record in items:
                 size += len(key) + len(record)
                 if size > _PAGE_BYTES and response.keys:
@@ -126,7 +128,8 @@ def old_key(key: bytes, record: bytes, leases: Mapping[int, LeaseRecord], clock:
         left_ms = clock.left_ms(id, ttl, time_ms)
     elif lease is not None and lease.ends_with_keys and not key.endswith(key_of(b"", id)):
         # The lease stands for the key's TTL, as was usual before there were deadlines.
-        ttl, left_ms = lease.ttl, lease.renewed_ms + 1000 * lease.ttl - time_ms
+        ttl = lease.ttl
+        left_ms = lease.renewed_ms + 1000 * lease.ttl - time_ms
     else:
         return wire.OldKey(key=key, state=wire.OldKey.LEASED)
     if left_ms <= 0:

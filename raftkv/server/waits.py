@@ -149,7 +149,8 @@ class Waits:
         """Offer the free jobs of a queue to its waiters. `taken` is the number of jobs taken since the last call."""
         if (workers := self._of_queues.get(name)) is None:
             return
-        free, offers = machine.jobs.free(name), workers.offers
+        free = machine.jobs.free(name)
+        offers = workers.offers
         if taken or not free:
             workers.missed = 0
             for _ in range(min(taken, len(offers)) if free else len(offers)):
@@ -165,7 +166,8 @@ class Waits:
     def _expire(self, machine: StateMachine) -> None:
         if not self._leads:
             self._wake_all()
-        now, names, self._with_offers = time.monotonic(), self._with_offers, {}
+        now = time.monotonic()
+        names, self._with_offers = self._with_offers, {}
         for name in names:
             if workers := self._of_queues.get(name):
                 while workers.offers and workers.offers[0] <= now:
@@ -178,7 +180,8 @@ class Waits:
     def _wake_all(self) -> None:
         """Wake all waiters without a result, so that the clients ask again, and find the new leader."""
         groups = [*self._of_tickets.values(), *(workers.waiters for workers in self._of_queues.values())]
-        self._of_tickets, self._of_queues = {}, {}
+        self._of_tickets = {}
+        self._of_queues = {}
         for waiter in dict.fromkeys(waiter for waiters in groups for waiter in waiters):
             waiter.wake(0)
 

@@ -38,7 +38,8 @@ def authorize_batch(caller: Caller, batch: bytes) -> tuple[bytes, dict[int, str]
     session, lowest_pending, codes, fields = decode_fields(batch)
     if not codes.strip(_PLAIN_WRITES) and _may_write_all(caller, fields):
         return batch, {}  # the usual case; the general check creates an object for each key, and is much slower
-    operations, is_changed = [], False
+    operations = []
+    is_changed = False
     denied: dict[int, str] = {}
     for position, (code, key, value, expected, sequence) in enumerate(fields):
         operation = Operation(_CODES[code], key, value, expected, sequence)
@@ -50,7 +51,9 @@ def authorize_batch(caller: Caller, batch: bytes) -> tuple[bytes, dict[int, str]
 
 
 def _may_write_all(caller: Caller, fields: list[Fields]) -> bool:
-    rights, quotas, checked = caller.rights, caller.state.quotas, None
+    rights = caller.rights
+    quotas = caller.state.quotas
+    checked = None
     for _, key, _, _, _ in fields:
         if not rights.may_write(key):
             return False

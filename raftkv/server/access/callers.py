@@ -162,7 +162,8 @@ class Callers:
 
     def is_member(self, call: CallCredentials) -> bool:
         """Whether the caller has proved to be a member."""
-        auth, proof = self.state.auth, call.metadata(MEMBER_HEADER)
+        auth = self.state.auth
+        proof = call.metadata(MEMBER_HEADER)
         may_prove = bool(proof and auth.token_key) and not self.needs_proof()
         return call.is_member or (may_prove and hmac.compare_digest(proof.encode(), _prove(auth).encode()))
 

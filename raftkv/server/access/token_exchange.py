@@ -34,7 +34,8 @@ class TokenExchange:
 
     def tick(self) -> None:
         """Poll the other members if the interval has passed. Only one thread calls this."""
-        auth, now = self._host.state.auth, time.monotonic()
+        auth = self._host.state.auth
+        now = time.monotonic()
         if not auth.enabled or now - self._asked_at < min(INTERVAL_S, self._tokens.ttl / 4):
             return
         self._asked_at = now
@@ -44,7 +45,8 @@ class TokenExchange:
             # The request may take up to _SILENCE_S to arrive, and the member counts back from then.
             seconds = min(self._tokens.ttl, now - self._known_until.get(member, float("-inf")) + _SILENCE_S)
             request = wire.StatusRequest(tokens_used_within_ms=int(1000 * seconds))
-            address, done = membership.addresses[member], partial(self._take, member, now)
+            address = membership.addresses[member]
+            done = partial(self._take, member, now)
             self._calls[member] = call_member(self._host, address, "Status", request, done, _SILENCE_S)
 
     def cancel(self) -> None:

@@ -70,7 +70,8 @@ class Tokens:
 
     def user_of(self, token: str) -> str | RpcError:
         """Return the user, and count this as a use of the token."""
-        auth, now = self._auth(), self._now()
+        auth = self._auth()
+        now = self._now()
         known = self._known.get(token)
         if known is None or known.auth is not auth:
             checked = _check(token, auth)
@@ -89,7 +90,8 @@ class Tokens:
 
     def uses(self, seconds: float) -> dict[bytes, float]:
         """Return the tokens that were used at any member within this time: digest -> seconds since the last use."""
-        now, last = self._now(), self._used_elsewhere.copy()
+        now = self._now()
+        last = self._used_elsewhere.copy()
         for known in list(self._known.values()):
             last[known.digest] = max(known.last_use, last.get(known.digest, 0.0))
         return {digest: now - used for digest, used in last.items() if 0 <= now - used <= seconds}

@@ -118,7 +118,8 @@ class Lessor:
 
     def _enter(self, term: int) -> None:
         if term > self._term:
-            self._term, self._deadlines = term, {}
+            self._term = term
+            self._deadlines = {}
 
     def _find_overdue(self, table: LeaseTable) -> dict[int, LeaseRecord]:
         self._enter(table.term)
@@ -129,13 +130,16 @@ class Lessor:
         is_wasteful = len(self._deadlines) > 2 * len(table.leases) + _SLACK
         if is_new_term or is_wasteful or table.granted is None or not self._due:
             new = table.leases.copy()
-            known, self._deadlines, self._due = self._deadlines, {}, []
+            known, self._deadlines = self._deadlines, {}
+            self._due = []
         else:
             new = {id: lease for id in table.granted if (lease := table.leases.get(id))}
             known = self._deadlines
         now = clock.now()  # read after the table, so that no lease is timed from before its grant
         if is_new_term:
-            self._checked_term, self._checked_at, self._grace_until = table.term, now, now
+            self._checked_term = table.term
+            self._checked_at = now
+            self._grace_until = now
             self._leads_since = self._crowded_until = now
             for lease in new.values():
                 known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
@@ -160,7 +164,8 @@ class Lessor:
         if now - self._checked_at > _STALL_S:
             # After a stall, expire only the leases that were due at the previous check. Expiring none would keep all
             # leases alive while one stall follows another.
-            self._expired_until, self._grace_until = self._checked_at, now + self._grace
+            self._expired_until = self._checked_at
+            self._grace_until = now + self._grace
         elif now >= self._grace_until:
             self._expired_until = now
 

@@ -47,7 +47,8 @@ class LeaseListing:
         return response
 
     def _read_if_short(self, machine: StateMachine) -> rpc.LeaseLeasesResponse | None:
-        leases, omitted = machine.leases, self._omitted(machine)
+        leases = machine.leases
+        omitted = self._omitted(machine)
         if len(leases) + leases.deadlines.count - omitted > _IDS_AT_ONCE:
             return None
         head, chunks = self._copy(machine)

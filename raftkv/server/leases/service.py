@@ -230,7 +230,8 @@ class LeaseService:
         """Return a function from the id of a lease to its remaining seconds, or to -1 if there is no such lease. Only
         for a leader under the replica's lock."""
         host = self._backend.host
-        term, time_ms = host.term, self._log_time(host.status())
+        term = host.term
+        time_ms = self._log_time(host.status())
 
         def left(id: int) -> int:
             if id in machine.leases:
@@ -317,7 +318,8 @@ class LeaseService:
         response yet. If a client waits for that response before it grants the id again, its grant enters the log after
         these revocations, and the new lease stays."""
         revocations = [request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=id)) for id in leases]
-        batch, revision = encode_operations(revocations, 0, 0), self._callers.this_member().revision
+        batch = encode_operations(revocations, 0, 0)
+        revision = self._callers.this_member().revision
         yield lambda done: self._backend.propose_in_term(proposal_of(batch, revision), term, [done])
         self.expired += len(leases)
 

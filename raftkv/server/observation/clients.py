@@ -154,7 +154,8 @@ class ClientTable:
             client.reads = client.writes = client.errors = 0
             client.request_bytes = client.response_bytes = 0
             if now > client.denied_at + _DENIED_S:
-                client.denied, client.last_denied = 0, ""
+                client.denied = 0
+                client.last_denied = ""
 
     def add_programs(self, holds: Sequence[wire.Hold]) -> None:
         """Fill in the program of each hold whose process is a recent client."""
@@ -167,10 +168,12 @@ class ClientTable:
     def describe(self, caller: Caller, limit: int) -> wire.Load:
         """Report the `limit` busiest clients, the denied ones and the busiest keys, as far as the caller may see
         them."""
-        now, limit = self._clock(), min(limit, _MAX_LISTED)
+        now = self._clock()
+        limit = min(limit, _MAX_LISTED)
         with self._lock:
             seconds = max(now - self._earlier_at, 1.0)
-            keys, everyone = [*self._frequent_keys(caller, seconds)], [*self._records.values()]
+            keys = [*self._frequent_keys(caller, seconds)]
+            everyone = [*self._records.values()]
         clients = sorted((each for each in everyone if _may_see(caller, each)), key=lambda each: -each.load)
         listed = clients[:limit] + [each for each in clients[limit:] if each.denied][:_MAX_LISTED]
         return wire.Load(

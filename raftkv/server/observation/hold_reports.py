@@ -44,7 +44,8 @@ def note_renewals(caller: Caller, client: ClientRecord, ids: Iterable[int], elec
         lease = caller.state.leases.get(id)
         is_known = lease is None or (lease.process and lease.is_for_election == (id in elections))
         if lease is not None and not is_known and not caller.denial([WriteLease(id)]):
-            lease.process, lease.is_for_election = lease.process or client.process, id in elections
+            lease.process = lease.process or client.process
+            lease.is_for_election = id in elections
 
 
 def note_reports(caller: Caller, reports: Iterable[wire.HoldReport]) -> None:

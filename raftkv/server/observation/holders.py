@@ -34,7 +34,8 @@ class Holders:
         """Respond with a page of the locks that the caller may read, or with their longest holds. Leader only."""
 
         def read(machine: StateMachine) -> wire.LocksResponse:
-            time_ms, may_read = self._backend.host.status().log_time_ms, caller.renewed().rights.may_read
+            time_ms = self._backend.host.status().log_time_ms
+            may_read = caller.renewed().rights.may_read
             response = wire.LocksResponse()
             if request.longest:
                 keys = islice(filter(may_read, held_locks(machine)), MAX_HOLDS)
@@ -63,7 +64,8 @@ def held_locks(machine: StateMachine) -> Iterator[bytes]:
 
 def count_waiting(machine: StateMachine, key: bytes) -> int:
     """Return how many clients wait for the lock that the ticket with this key holds."""
-    name, of = name_of(key), machine.tickets.of
+    name = name_of(key)
+    of = machine.tickets.of
     return len(of(name.removesuffix(HOLDERS) + QUEUE)) if name.endswith(HOLDERS) else len(of(name)) - 1
 
 
@@ -91,7 +93,9 @@ def _first_names(
     machine: StateMachine, request: wire.LocksRequest, may_read: Callable[[bytes], bool], count: int
 ) -> list[bytes]:
     found: list[bytes] = []
-    prefix, start, of = request.prefix, request.start, machine.tickets.of
+    prefix = request.prefix
+    start = request.start
+    of = machine.tickets.of
     for names in in_pieces(machine.tickets.names(), machine.pause):
         end = found[-1] if len(found) == count else None
         near = [name for name in names if name >= start and (end is None or name < end)]
@@ -124,7 +128,8 @@ def _is_holder(machine: StateMachine, key: bytes) -> bool:
 def _is_election_or_schedule(machine: StateMachine, key: bytes) -> bool:
     """Whether this ticket belongs to an election or a schedule, and not to a lock. A schedule is recognized by its
     marker key. If a run outlasts the interval, the marker expires, and the ticket counts as a lock's."""
-    name, record = name_of(key), machine.find(key) or b""
+    name = name_of(key)
+    record = machine.find(key) or b""
     if name.endswith(HOLDERS):
         return False
     lease = machine.leases.get(lease_of(record))

@@ -46,8 +46,10 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
     health.overdue_ms = max(since_put, time_ms - next(iter(times.freed.values()), time_ms))
     if times.retried:
         id = max(islice(reversed(times.retried), _MAX_EXAMINED), key=times.retried.__getitem__)
-        health.retried, health.retried_by = len(times.retried), times.retried_by.get(id, b"")
-        health.most_attempted, health.most_attempts = id, times.retried[id]
+        health.retried = len(times.retried)
+        health.retried_by = times.retried_by.get(id, b"")
+        health.most_attempted = id
+        health.most_attempts = times.retried[id]
     return health
 
 
@@ -75,7 +77,8 @@ def _django_task_of(
 def _find_due_jobs(machine: StateMachine, name: bytes) -> tuple[dict[bytes, int], int]:
     """Return the held jobs that may run now, each with the milliseconds since its ETA, and the number of those that
     still wait for their ETA. A Celery worker takes a task long before its countdown ends."""
-    etas, now = machine.jobs.queues[name].times.running, time.time()
+    etas = machine.jobs.queues[name].times.running
+    now = time.time()
     due: dict[bytes, int] = {}
     in_countdown = examined = 0
     for id, eta in etas.items():

@@ -66,7 +66,8 @@ class RequestLog:
     def end_period(self) -> None:
         """Log how many lines were omitted, and reset the limits."""
         with self._lock:
-            omitted, self._omitted, self._logged = self._omitted, Counter(), {}
+            omitted, self._omitted = self._omitted, Counter()
+            self._logged = {}
         for (topic, user), count in omitted.items():
             log.log(topic.level, "%ss without a line in the last minute: %d; %s", topic.name, count, _user(user))
 

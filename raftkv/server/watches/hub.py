@@ -38,10 +38,13 @@ may get this much before the hub checks whether its client reads."""
 _MAX_TAKEN: Final = 16
 """The most copies that may wait for the hub's thread. Beyond that, `follow` discards them, and the thread reads the
 history."""
-_MANY_WATCHERS, _REST_S, _LONGEST_REST_S = 20, 0.0003, 0.05
+_MANY_WATCHERS: Final = 20
 """After a round in which many watchers have got the same changes, the hub rests for a time that grows with their
 number. The changes that arrive meanwhile share one response, which costs the node and the client little more than a
 response with a single change."""
+_REST_S: Final = 0.0003
+"""The seconds for which the hub rests for each of these watchers."""
+_LONGEST_REST_S: Final = 0.05
 _PAUSE_S: Final = 0.05
 """The pause after a failed read, and before the next check whether all members run a version that keeps a history."""
 
@@ -226,7 +229,8 @@ class EventHub:
         count = len(self._tasks)
         has_to_read = count > 0
         if self._has_to_read:  # if it is False, do not write it: another thread may just have set it
-            self._has_to_read, has_to_read = False, True
+            self._has_to_read = False
+            has_to_read = True
         if not self._send_changes(has_to_read) or not self._is_recorded:
             time.sleep(_PAUSE_S)
             self._read_soon()
@@ -276,7 +280,8 @@ class EventHub:
     def _take(self) -> Changes | None:
         """Return what `follow` has copied; None if that is not everything since `revision`."""
         pieces: list[Columns] = []
-        revision, found = self.revision, None
+        revision = self.revision
+        found = None
         while self._taken:
             with suppress(IndexError):  # `follow` may clear it meanwhile
                 since, found = self._taken.popleft()

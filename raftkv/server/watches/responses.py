@@ -52,7 +52,8 @@ class Encoder:
         responses, except into fragments if the watcher has asked for them."""
         responses: list[bytes] = []
         some: list[bytes] = []
-        size, last = 0, 0
+        size = 0
+        last = 0
         for revision, group in groupby(changes, lambda change: mod_revision_of(change.record)):
             same = list(group)
             if watcher.with_previous and len(same) > 1:
@@ -61,9 +62,11 @@ class Encoder:
             grown = sum(map(len, events))
             if some and size + grown > _MAX_RESPONSE_BYTES:
                 responses += self._responses(some, last, watcher.in_fragments)
-                some, size = [], 0
+                some = []
+                size = 0
             some += events
-            size, last = size + grown, revision
+            size = size + grown
+            last = revision
         return responses + self._responses(some, last, watcher.in_fragments) if some else responses
 
     def encode_progress(self, revision: int) -> bytes:
@@ -119,7 +122,8 @@ def _fragments(events: Iterable[bytes]) -> Iterator[list[bytes]]:
     for event in events:
         if some and size + len(event) > _FRAGMENT_BYTES:
             yield some
-            some, size = [], 0
+            some = []
+            size = 0
         some.append(event)
         size += len(event)
     yield some
