@@ -201,7 +201,8 @@ class _UndecidedCall:
         self._method.gate.run(partial(self._call.attempt, self._decide))
 
     def _decide(self) -> None:
-        method, call = self._method, self._call
+        method = self._method
+        call = self._call
         with self._lock:
             kind = self._kind()
             if self._receiver is not None or kind is None or not call.is_active():

@@ -28,7 +28,8 @@ _NEVER_SLOW: Final = ADMINISTRATIVE | {"lock", "campaign", "authenticate"}
 
 def origin_of(call: AnyCall, user: str) -> Origin:
     fields = call.request.fields
-    header, user_agent = fields.get(_HEADER, b""), fields.get(b"user-agent", b"")
+    header = fields.get(_HEADER, b"")
+    user_agent = fields.get(b"user-agent", b"")
     return user, call.account.host, header[:MAX_HEADER_BYTES], user_agent[:MAX_HEADER_BYTES]
 
 
@@ -70,7 +71,10 @@ class CallMeter:
 
     def end(self, outcome: str = OK) -> None:
         """Report the request, which has ended with `outcome`. If `error` is set, its outcome counts instead."""
-        traffic, caller, kind, key = self._traffic, self.caller, self.kind, self.key
+        traffic = self._traffic
+        caller = self.caller
+        kind = self.kind
+        key = self.key
         if not self._call.account.is_limited:
             return
         client = traffic.clients.find(origin_of(self._call, caller.name if caller else self.user))

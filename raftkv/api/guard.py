@@ -59,7 +59,9 @@ class Guard:
             self.keep_checking(call, partial(check_authorization, path, authorization))
         except RpcError as refusal:
             meter = CallMeter(self._traffic, call, kind_of_method(path))
-            meter.caller, meter.permissions, meter.error = caller, authorization.permissions, refusal.new()
+            meter.caller = caller
+            meter.permissions = authorization.permissions
+            meter.error = refusal.new()
             meter.end()
             raise
 

@@ -160,14 +160,18 @@ class Listener:
             run_queued,
             speak_http2,
         )
-        self.listen, self.listen_unix, self.responds = self._rpc.listen, self._rpc.listen_unix, self._rpc.responds
+        self.listen = self._rpc.listen
+        self.listen_unix = self._rpc.listen_unix
+        self.responds = self._rpc.responds
         self.account_of = self._rpc.account_of
         self._speak_http1 = speak_http1
         assert self._rpc.default_loop is not None
         self.client_loop = self._rpc.default_loop
         self.entries_loop = self._rpc.add_loop("entries", run_queued)
-        calls, streams = limits.max_waiting_calls, limits.max_streams
-        more, submit = _WAITING_FOR_EACH * calls, self.client_loop.submit
+        calls = limits.max_waiting_calls
+        streams = limits.max_streams
+        more = _WAITING_FOR_EACH * calls
+        submit = self.client_loop.submit
         too_many = f"{calls} calls are in progress and {more} wait already (MAX_WAITING_CALLS)"
         share = limits.share_per_address
         self.calls = Calls(calls, too_many, more, submit, share, limits.call_timeout)

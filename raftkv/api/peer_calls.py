@@ -238,7 +238,8 @@ class PeerCalls:
     def _admit(self, request: Any, call: PeerCall, decode: Callable[[Any, int, int], Decoded]) -> tuple[int, Decoded]:
         """Check the sender and the recipient of a request, and decode it with a new number."""
         self._require_member(call)
-        number, membership = next(self._numbers), self._host.membership
+        number = next(self._numbers)
+        membership = self._host.membership
         try:
             membership.admit(request)
             self._old_peers.check(membership, request.identity)
@@ -284,7 +285,8 @@ class PeerApi:
         self.settle = listener.methods.settle
         self.streams: dict[tuple[int, Purpose], PeerCall] = {}
         """(leader, purpose) -> the latest stream for it."""
-        methods, loop = listener.methods, listener.entries_loop
+        methods = listener.methods
+        loop = listener.entries_loop
         # The small urgent calls have no loop, so the thread that accepts connections reads them.
         methods.unary("/RaftNode/AppendEntries", wire.AppendEntriesRequest, peers.respond, run)
         methods.unary("/RaftNode/RequestVote", wire.RequestVoteRequest, peers.respond, run)
@@ -294,7 +296,8 @@ class PeerApi:
         methods.unary("/RaftNode/Introduce", wire.Introduction, partial(peers.introduce, directory), run)
         methods.bidirectional("/RaftNode/AppendEntriesStream", partial(AppendStream, self, peers, loop))
         methods.bidirectional(control_stream.METHOD, partial(ControlReceiver, self, peers))
-        install, transfers = listener.pool("install"), listener.count_transfers()
+        install = listener.pool("install")
+        transfers = listener.count_transfers()
 
         def begin(call: PeerCall) -> None:
             transfers.admit(call)
@@ -383,7 +386,8 @@ class AppendStream:
         try:
             is_new = self._leader is None
             request, self._leader = self._peers.admit_append(data, self._call, self._leader)
-            has_entries, size = bool(request.entries), len(data)
+            has_entries = bool(request.entries)
+            size = len(data)
             self._peers.received_bytes[request.sender] += size
             # Only the thread that reads entries may process requests, and so wait for the disk. The thread that
             # reads heartbeats also reads the first request of every stream. If it waited, unread heartbeats could make

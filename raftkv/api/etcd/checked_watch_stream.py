@@ -52,7 +52,8 @@ class CheckedWatchStream(WatchStream):
             if not self._callers.is_open:  # authentication may have been disabled since the call began
                 caller = meter.caller = self._callers.identify(self._client)
                 caller.require(permissions_of(request))
-                self._caller, self._user = caller, caller.name
+                self._caller = caller
+                self._user = caller.name
         except RpcError as denied:
             meter.error = denied.new()
             meter.end()

@@ -122,7 +122,8 @@ class ClusterService:
     def _record_scheme(self, change: Add, url: str) -> RpcError | None:
         """Record the schemes (http or https) of all members in the log, unless all already have the scheme of this
         URL."""
-        scheme, addresses = url.partition(":")[0], {**self._host.membership.addresses, change.member: change.address}
+        scheme = url.partition(":")[0]
+        addresses = {**self._host.membership.addresses, change.member: change.address}
         if not self._rules.scheme:
             return None
         schemes = {id: self._scheme_of(id, address) for id, address in addresses.items()}
@@ -142,7 +143,8 @@ class ClusterService:
     def _members(self) -> list[rpc.Member]:
         # The configuration may be newer than `membership`: after a change, the replica serves the waiting reads, such
         # as that of `member_list`, before `membership` is updated.
-        configuration, membership = self._host.status().configuration, self._host.membership
+        configuration = self._host.status().configuration
+        membership = self._host.membership
         addresses = {**membership.addresses, **configuration.addresses, **membership.new_addresses}
         return [
             self._member(id, addresses.get(id, ""), configuration)
@@ -153,7 +155,8 @@ class ClusterService:
         """Describe a member. A learner that has not introduced itself gets no name and no client URLs, like a member of
         etcd that has not started: clients that take their endpoints from this list must not call it."""
         peer_url = f"{self._scheme_of(id, address)}://{address}"
-        profile, is_learner = self._directory.profile_of(id), self._rules.is_learner(id, configuration)
+        profile = self._directory.profile_of(id)
+        is_learner = self._rules.is_learner(id, configuration)
         if id in configuration.learners and profile in (None, DEFAULT_PROFILE):
             return rpc.Member(ID=id, peerURLs=[peer_url], isLearner=is_learner)
         urls = [str(endpoint) for endpoint in self._directory.endpoints_of(id)]

@@ -50,8 +50,11 @@ class Maintenance:
         self._in_background = in_background(server.run_in_background)
 
     def status(self, _: rpc.StatusRequest, caller: Caller, respond: Respond) -> None:
-        status, machine, me = self._host.status(), self._host.state, self._host.member_id
-        configuration, size = status.configuration, max(self._host.database_bytes(), 1)
+        status = self._host.status()
+        machine = self._host.state
+        me = self._host.member_id
+        configuration = status.configuration
+        size = max(self._host.database_bytes(), 1)
         errors = [] if status.leader_id else [failures.NO_LEADER.details]
         alarms = sorted(self._host.state.alarms.copy())  # this copy is atomic
         errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in alarms]
@@ -180,7 +183,8 @@ def _blobs_of(pages: Iterator[bytes]) -> Iterator[bytes]:
 
 def _buckets_of(contents: DatabaseContents) -> Buckets:
     compacted = encode_revision(max(to_etcd(contents.history.compacted), 0))
-    deadlines, ttls = contents.deadlines(), {id: lease.ttl for id, lease in contents.leases.items()}
+    deadlines = contents.deadlines()
+    ttls = {id: lease.ttl for id, lease in contents.leases.items()}
     for id, ttl in deadlines.ttls.items():
         ttls[id] = max(math.ceil(contents.clock.left_ms(id, ttl, contents.time_ms) / 1000), 1)
     # Sort the ids as unsigned numbers, like their encodings: a bucket is sorted by its keys.

@@ -85,7 +85,8 @@ class UnaryMethod:
         if self._is_long:
             self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
         authorization = Authorization(caller, permissions_of(request))
-        meter.caller, meter.permissions = caller, authorization.permissions
+        meter.caller = caller
+        meter.permissions = authorization.permissions
         meter.end_with_call()
         serve_authorized(partial(self._begin, call), request, authorization, respond)
 

@@ -48,11 +48,13 @@ class EtcdApi:
         self._server = server
         self._guard = guard
         self._listener = listener
-        self._cluster, self._maintenance = ClusterService(server, listener.has_tls), Maintenance(server)
+        self._cluster = ClusterService(server, listener.has_tls)
+        self._maintenance = Maintenance(server)
         self.large_responses = large = LargeResponseSender(server.response_budget, listener.pool("responses"))
         self._status_login = UnaryMethod(LOGIN, server.users.authenticate_for_status, server, guard, large)
 
-        methods, loop = listener.methods, listener.client_loop
+        methods = listener.methods
+        loop = listener.client_loop
         for name, (request_type, method) in self._unary_methods().items():
             path = f"/{name}"
             unary = UnaryMethod(path, method, server, guard, large)
@@ -68,8 +70,12 @@ class EtcdApi:
 
     def _unary_methods(self) -> dict[str, tuple[type[Message], Method]]:
         """Path -> (type of the request, method), for methods with one request and one response."""
-        server, cluster, maintenance = self._server, self._cluster, self._maintenance
-        kv, leases, users = server.kv, server.leases, server.users
+        server = self._server
+        cluster = self._cluster
+        maintenance = self._maintenance
+        kv = server.kv
+        leases = server.leases
+        users = server.users
         return {
             "etcdserverpb.KV/Range": (rpc.RangeRequest, kv.encoded_range),
             "etcdserverpb.KV/RangeStream": (rpc.RangeRequest, kv.encoded_range),
@@ -117,7 +123,8 @@ class EtcdApi:
 
         def renew(request: rpc.LeaseKeepAliveRequest, respond: Respond) -> None:
             def end(outcome: object) -> None:
-                meter.caller, meter.error = caller, outcome.new() if isinstance(outcome, RpcError) else None
+                meter.caller = caller
+                meter.error = outcome.new() if isinstance(outcome, RpcError) else None
                 meter.end()
                 respond(outcome)
                 has_responded()
@@ -146,7 +153,9 @@ class EtcdApi:
         return OrderedStreamHandler(call, elections.LeaderRequest, observe)
 
     def _begin_watch(self, call: Call) -> Receiver:
-        hub, header, callers = self._server.watches, self._server.backend.header, self._server.callers
+        hub = self._server.watches
+        header = self._server.backend.header
+        callers = self._server.callers
         record = self._record_while_open(call) if call.account.is_limited else None
         stream: WatchStream
         if callers.state.auth.enabled:

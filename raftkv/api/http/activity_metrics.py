@@ -18,7 +18,9 @@ def of_activity(server: Server, tallies: Mapping[str, Tally]) -> Iterator[Metric
     def succeeded(*methods: str) -> int:
         return sum(tally(method).ended.get(StatusCode.OK, 0) for method in methods)
 
-    applied, watches, leases = server.host.state.activity, server.watches, server.leases
+    applied = server.host.state.activity
+    watches = server.watches
+    leases = server.leases
     yield metric("etcd_mvcc_put_total", applied.puts)
     yield metric("etcd_mvcc_delete_total", applied.deletes)
     for name in "etcd_mvcc_range_total", "etcd_debugging_mvcc_range_total":

@@ -31,7 +31,8 @@ class DiskReading:
                 is_done = threading.Event()
                 with suppress(RuntimeError):  # the system can't start another thread
                     threading.Thread(target=self._update, args=(is_done,), name="metrics", daemon=True).start()
-                    self._is_done, self._wait_until = is_done, time.monotonic() + _WAIT_S
+                    self._is_done = is_done
+                    self._wait_until = time.monotonic() + _WAIT_S
             self._is_done.wait(max(self._wait_until - time.monotonic(), 0.0))
             return self._latest
 

@@ -59,7 +59,9 @@ class Http2Exchange:
         at_end(self._call, function)
 
     def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None:
-        head, data, is_last = b"", b"", False
+        head = b""
+        data = b""
+        is_last = False
         for event in events:
             if isinstance(event, h11.Response):
                 fields = [(name.decode(), value.decode("latin-1")) for name, value in event.headers]

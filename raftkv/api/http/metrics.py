@@ -92,7 +92,8 @@ class Metrics:
         yield metric("etcd_server_proposals_failed_total", self._server.kv.failed_writes)
 
     def _of_state(self) -> Iterator[Metric]:
-        database_bytes, machine = self._host.database_bytes(), self._host.state
+        database_bytes = self._host.database_bytes()
+        machine = self._host.state
         yield metric("raftkv_state_bytes", machine.state_bytes)
         for name in "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes":
             yield metric(name, database_bytes)

@@ -31,7 +31,8 @@ class Origins:
         """Return whether the request may be carried out. If not, it has been refused."""
         if "*" in self._allowed:
             return True
-        origin, host = _header(request, b"origin"), _header(request, b"host")
+        origin = _header(request, b"origin")
+        host = _header(request, b"host")
         if not origin or origin.lower() in self._allowed or self._is_own(origin.lower(), host.lower()):
             return True
         text = f"the setting CORS does not allow pages of {origin} to use this API"

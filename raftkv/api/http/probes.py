@@ -66,7 +66,8 @@ class Probes:
 
     def _run_probe(self, names: Sequence[str], request: HttpRequest, response: Response) -> Steps[None]:
         options = parse_qs(request.query, keep_blank_values=True)
-        lines, has_failed = "", False
+        lines = ""
+        has_failed = False
         probe = request.path.split("/")[1]
         for name in [name for name in names if name not in options.get("exclude", [])]:
             try:

@@ -40,7 +40,8 @@ def read_queues(server: Server) -> Iterator[QueueReading]:
         return [_read_queue(machine, name, time_ms) for name in some]
 
     def list_names(machine: StateMachine) -> list[bytes]:
-        jobs, time_ms = machine.jobs, server.host.status().log_time_ms
+        jobs = machine.jobs
+        time_ms = server.host.status().log_time_ms
         return jobs.queues.names() + [name for name in jobs.recent.emptied_lately(time_ms) if name not in jobs.queues]
 
     if not server.host.status().serving or (names := server.read_locally(list_names)) is None:

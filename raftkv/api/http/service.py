@@ -65,7 +65,8 @@ class HttpApi:
         return self._origins.cors_headers(request) if self._is_call(request) else ANY_SITE
 
     def _own_addresses(self) -> list[str]:
-        addresses, directory = self._server.host.membership.addresses, self._server.directory
+        addresses = self._server.host.membership.addresses
+        directory = self._server.directory
         endpoints = [each for member in addresses for each in directory.endpoints_of(member) if not each.is_unix]
         return [*addresses.values(), *(each.address for each in endpoints)]
 
@@ -92,7 +93,8 @@ class HttpApi:
             self._show_page(self.pages, request, response)
 
     def _show_page(self, pages: Mapping[str, Handle], request: HttpRequest, response: Response) -> None:
-        page, kind = pages.get(request.path), KINDS.get(request.path)
+        page = pages.get(request.path)
+        kind = KINDS.get(request.path)
         if page is None or kind is None:
             response.respond(404, b"404 page not found\n", "text/plain")
         elif request.method not in ("GET", "HEAD"):

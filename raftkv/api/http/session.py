@@ -154,7 +154,8 @@ class Http1Connection:
         """The client has disconnected."""
         with self._lock:
             self._http.send_failed()  # h11 then begins no further request
-            functions, self._response, self._at_end = self._at_end, None, []
+            self._response = None
+            functions, self._at_end = self._at_end, []
         for function in functions:
             function()
 
@@ -182,7 +183,8 @@ class Http1Connection:
             except h11.LocalProtocolError:
                 return  # the client has disconnected
             if is_over:  # this comes before `write`, after which the client may begin its next request
-                self._response, self._at_end = None, []
+                self._response = None
+                self._at_end = []
                 self.connection.set_responding(False)
             self.connection.write(data, sent)
         if is_over:
@@ -247,7 +249,8 @@ class Http1Connection:
     def _refuse(self, status: int, text: str) -> None:
         """Respond with an error, and close the connection. The caller holds the lock."""
         body = f"{text}\n".encode()
-        state, request = self._http.our_state, self._request
+        state = self._http.our_state
+        request = self._request
         if state in (h11.IDLE, h11.SEND_RESPONSE):
             head = h11.Response(
                 status_code=status,

@@ -70,7 +70,8 @@ class Backups:
         try:
             while not wait([snapshot], _KEEPALIVE).done:
                 yield _progress(saves[-1]) if saves else wire.BackupReply()
-            reader, is_new = snapshot.result(), bool(saves)
+            reader = snapshot.result()
+            is_new = bool(saves)
             saves.clear()  # each holds a frozen state, which would stay in memory while a slow client reads
             if isinstance(reader, str):
                 raise RpcError(StatusCode.UNAVAILABLE, reader)

@@ -114,7 +114,8 @@ class UnaryCall(NativeRequests):
         match word.upper():
             case "GET" if rest == text_form.RESERVED_WORD:
                 reply = self._redirect(self.context.host.status().leader_id)
-                reply.success, reply.data = bool(reply.leader_id), reply.leader_address
+                reply.success = bool(reply.leader_id)
+                reply.data = reply.leader_address
                 self._respond(reply)
             case "GET":
                 if not is_word(rest):
@@ -124,7 +125,8 @@ class UnaryCall(NativeRequests):
                 self._list(rest.encode(), lambda keys: self._success(text_form.show_keys(keys)))
             case _:
                 operation = text_form.parse_write(text)
-                self._meter.kind, self._meter.key = KINDS[operation.code], operation.key
+                self._meter.kind = KINDS[operation.code]
+                self._meter.key = operation.key
                 self.caller.require(permissions_of_operation(operation))
                 self.context.limits.check_operation(operation)
                 # A text write that would fail for lack of space need not be proposed. A batch must be: it may belong to
@@ -164,7 +166,8 @@ class UnaryCall(NativeRequests):
                 self._reserve(found.size)
                 self._respond(encode(found.values()[0]))
 
-        self._meter.kind, self._meter.key = "get", key
+        self._meter.kind = "get"
+        self._meter.key = key
         self.read_keys(0, [key], 0, respond)
 
     def _list(self, prefix: bytes, encode: Encode) -> None:
@@ -172,7 +175,8 @@ class UnaryCall(NativeRequests):
             self._reserve(size_of_list(keys))
             self._respond(encode(keys))
 
-        self._meter.kind, self._meter.key = "keys", prefix
+        self._meter.kind = "keys"
+        self._meter.key = prefix
         self.list_keys(0, prefix, respond)
 
     def _repeat(self) -> None:

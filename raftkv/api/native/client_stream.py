@@ -203,7 +203,8 @@ class ClientStream:
         """The call has ended: release its memory in the budget."""
         with self._lock:
             self.is_over = True
-            sizes, self._sizes, self._unsent_bytes = self._sizes, [], 0
+            sizes, self._sizes = self._sizes, []
+            self._unsent_bytes = 0
             self._waiting.clear()
         for size in sizes:
             self._context.response_budget.release(size, self.account)

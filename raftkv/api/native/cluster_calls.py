@@ -45,7 +45,9 @@ class ClusterCalls:
 
     def status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
         """Return the status of this member, and the cluster's members."""
-        status, membership, machine = self._host.status(), self._host.membership, self._host.state
+        status = self._host.status()
+        membership = self._host.membership
+        machine = self._host.state
         reply = status_for_peers(membership, status)
         if not claims_membership(call.request):
             self._server.directory.for_clients([*reply.members])
@@ -107,7 +109,8 @@ class ClusterCalls:
         change = _requested_change(request, self._host.membership.addresses)
         match self._server.member_changes.propose(change, time_to_wait(call, self._timeout)):
             case Applied():
-                success, leader_id = True, self._host.membership.me
+                success = True
+                leader_id = self._host.membership.me
             case NotLeader(leader_id):
                 success = False
             case Refused() as refused:

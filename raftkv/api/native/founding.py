@@ -36,7 +36,8 @@ class FoundingCalls:
         # the caller.
         if not self._is_enabled:
             raise RpcError(StatusCode.FAILED_PRECONDITION, "the node lacks the setting FOUNDING = init")
-        host, membership = self._host, self._host.membership
+        host = self._host
+        membership = self._host.membership
         if request.member not in (0, membership.me):
             self._pass_on(request, call)
             return

@@ -91,7 +91,8 @@ def reply_with_results(
 
 def reply_with_values(id: int, count: int, values: Sequence[bytes | None], refused: Refusals) -> wire.ClientReply:
     """Return the response to a `get` of `count` keys. `values` may have only the values of the first ones."""
-    found, present = [], []
+    found = []
+    present = []
     for value in values:
         if value is None:
             found.append(MISSING)

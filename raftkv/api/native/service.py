@@ -54,7 +54,9 @@ class NativeApi:
         self._backups = Backups(server.host, server.limits.call_timeout)
         self._backup_count = listener.count_transfers()
 
-        methods, loop, calls = listener.methods, listener.client_loop, listener.calls
+        methods = listener.methods
+        loop = listener.client_loop
+        calls = listener.calls
         methods.unary(client_calls.PATH, wire.ServeClientRequest, self._serve_client, None, calls, loop)
         methods.bidirectional(stream_requests.PATH, self._begin_stream, loop)
         methods.unary(_STATUS, wire.StatusRequest, self._status, listener.pool("status-pool"), listener.statuses, loop)
@@ -77,7 +79,9 @@ class NativeApi:
             stream.close()
 
     def _register_for_root(self, name: str, request_type: type[Message], handler: Callable[[Any, Call], Any]) -> None:
-        path, guard, listener = f"/RaftNode/{name}", self._guard, self._listener
+        path = f"/RaftNode/{name}"
+        guard = self._guard
+        listener = self._listener
 
         def respond_to_root(request: Message, call: Call) -> Any:
             meter = CallMeter(self.context.server.traffic, call, kind_of_method(path), request)

@@ -40,7 +40,8 @@ class SessionIds:
 
     def decrypt_in(self, batch: bytes) -> tuple[bytes, bool]:
         """Return the batch with the real id of its session, and whether it opens a session. Raises RpcError."""
-        codes, session = codes_of(batch), session_of(batch)
+        codes = codes_of(batch)
+        session = session_of(batch)
         opens_session = Code.OPEN_SESSION in codes
         if opens_session and len(codes) > 1:
             raise invalid("while authentication is on, a session is opened by a request of its own")

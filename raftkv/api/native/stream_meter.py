@@ -72,7 +72,8 @@ class StreamMeter:
         """A shortcut for `end`, after a read of one key that has waited for nothing."""
         if (pending := self.pending.pop(id, None)) is None:
             return
-        traffic, seconds = self._traffic, time.monotonic() - pending[0]
+        traffic = self._traffic
+        seconds = time.monotonic() - pending[0]
         traffic.operations[GET, OK] += 1
         self.client.reads += 1
         if GET not in traffic.timed:
@@ -87,7 +88,8 @@ class StreamMeter:
         if (pending := self.pending.pop(reply.id, None)) is None:
             return
         began, kind, subject = pending
-        seconds, traffic = time.monotonic() - began, self._traffic
+        seconds = time.monotonic() - began
+        traffic = self._traffic
         statuses = reply.statuses or reply.found
         is_usual = statuses and not statuses.strip(_SUCCESSES) and seconds < traffic.slow_s
         codes = codes_of(subject) if kind == BATCH else b""
@@ -106,7 +108,9 @@ class StreamMeter:
             self._sample(self._decode(kind, subject)[1], share)
 
     def _end_each(self, reply: wire.ClientReply, caller: Caller, kind: str, subject: Any, seconds: float) -> None:
-        traffic, client, share = self._traffic, self.client, SAMPLED
+        traffic = self._traffic
+        client = self.client
+        share = SAMPLED
         kinds, items = self._decode(kind, subject)
         ends = [*zip(kinds, _outcomes(reply, len(kinds)), strict=False)]
         for (name, outcome), count in Counter(ends).items() if len(ends) > 1 else [(ends[0], 1)]:
@@ -164,7 +168,9 @@ def _key_of(item: Any, denied: Caller | None = None) -> bytes:
 
 def _outcomes(reply: wire.ClientReply, count: int) -> list[str]:
     """Return the outcome of each operation or key of a reply; "" for a key for which the client has to ask again."""
-    statuses, refusals, results = reply.statuses or reply.found, iter(reply.refusal_codes), reply.results
+    statuses = reply.statuses or reply.found
+    refusals = iter(reply.refusal_codes)
+    results = reply.results
     if not statuses:
         return [OUTCOMES.get(results[0].status, FAILED) if results else _OF_REPLIES.get(reply.code, FAILED)] * count
     usual = dict.fromkeys(_SUCCESSES, OK) | ({ASK_AGAIN: ""} if reply.found else {})

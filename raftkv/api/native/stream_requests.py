@@ -117,7 +117,9 @@ class StreamRequests(NativeRequests):
         except DecodeError:
             self.fail(0, invalid("not a ClientRequest"), is_write=True)  # it may have been a write
             return
-        batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
+        batch = request.batch
+        keys = request.get
+        has_prefix = request.HasField("keys")
         if self._meter is not None:
             kind = BATCH if batch else GET if keys else "keys" if has_prefix else _KINDS.get(request.call, UNKNOWN)
             self._meter.pending[request.id] = time.monotonic(), kind, batch or keys or [request.keys]
@@ -182,7 +184,8 @@ class StreamRequests(NativeRequests):
         return bytes_to_take(self._server.host.state.jobs, batch) > 0
 
     def _write(self, request: wire.ClientRequest, batch: bytes) -> None:
-        id, caller = request.id, self.caller
+        id = request.id
+        caller = self.caller
         is_forwarded = request.statuses_only  # another member has checked the batch, and needs only the statuses
         if is_forwarded:
             self._require_member()
@@ -190,7 +193,8 @@ class StreamRequests(NativeRequests):
         batch, opens_session = self._order.admit(batch, caller)
         batch, refused = self.check_batch(batch, is_forwarded)
         codes = codes_of(batch)
-        has_numbers, has_requests = has_any(codes, _RETURN_NUMBERS), _REQUEST in codes and not is_forwarded
+        has_numbers = has_any(codes, _RETURN_NUMBERS)
+        has_requests = _REQUEST in codes and not is_forwarded
         waits = self._stream_waits() if has_any(codes, LOCKS) else None
         may_wait = is_forwarded and not refused and len(batch) <= _SMALL_BATCH_BYTES
 
@@ -296,7 +300,8 @@ class StreamRequests(NativeRequests):
 
     def _call_method(self, request: wire.ClientRequest) -> None:
         """Call one of the server's methods for ranges and leases."""
-        server, respond = self._server, partial(self._respond_to_call, request)
+        server = self._server
+        respond = partial(self._respond_to_call, request)
         if not server.host.is_leader:
             raise _NOT_LEADER.new()
         request_type, method_of = CALLS.get(request.call, _UNKNOWN_CALL)

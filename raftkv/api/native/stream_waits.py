@@ -31,7 +31,9 @@ class StreamWaits:
     requests of the stream."""
 
     def __init__(self, context: ClientContext, call: Call, stream: ClientStream) -> None:
-        self._server, self._budget, self._account = context.server, context.requests, call.account
+        self._server = context.server
+        self._budget = context.requests
+        self._account = call.account
         self._stream = stream
         self._waiters: dict[int, tuple[Waiter, int]] = {}
         """Token -> the waiter and its part of the budget. Guarded by the replica's lock."""
@@ -63,7 +65,8 @@ class StreamWaits:
     def _begin(self, token: int, name: bytes, lease: int, is_shared: bool) -> int:
         """Begin a wait, and return 0. If there is no need to wait, return the revision of a `Wakeup` instead."""
         self._end([token])
-        machine, waiter = self._server.host.state, Waiter(name, lease, is_shared, partial(self._wake, token))
+        machine = self._server.host.state
+        waiter = Waiter(name, lease, is_shared, partial(self._wake, token))
         revision = self._server.waits.ask(machine, waiter, takes_turns=bool(token))
         if token and not revision and not self._stream.is_over:
             size = len(name) + _BYTES_PER_QUEUE * len(waiter.queues)

@@ -50,7 +50,8 @@ class WriteOrder:
     def admit(self, batch: bytes, caller: Caller) -> tuple[bytes, bool]:
         """Return the batch with the real id of its session, and whether it opens the session of a user. Raises RpcError
         if it might overtake an earlier one."""
-        session_ids, opens_session = self._session_ids, False
+        session_ids = self._session_ids
+        opens_session = False
         if session_ids is not None:
             if caller.auth.restricted_at != self._restricted_at and self._open_writes:
                 raise RpcError(StatusCode.FAILED_PRECONDITION, "rights have changed: send the writes again")

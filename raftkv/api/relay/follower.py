@@ -63,7 +63,8 @@ class Relays:
     def tick(self) -> None:
         """End the relays to a former leader, which would not end them if it is paused or partitioned, and those that
         exceed the file descriptors. Called several times a second."""
-        leader, capacity = self._server.host.status().leader_id, self._listener.spare_connections
+        leader = self._server.host.status().leader_id
+        capacity = self._listener.spare_connections
         now = time.monotonic()
         for position, relay in enumerate([*self._open]):
             if relay.leader == leader:
@@ -78,7 +79,8 @@ class Relays:
             relay.abort("the node is stopping")
 
     def _begin(self, serve_here: Begin, call: Call) -> Receiver:
-        request, host = call.request, self._server.host
+        request = call.request
+        host = self._server.host
         is_asked = _HEADER in request.fields and isinstance(request, RequestHeaders) and request.is_grpc
         if not is_asked or call.is_member or claims_membership(request):
             return serve_here(call)
@@ -139,7 +141,8 @@ class _OutgoingRelay:
         at_end(call, self._sent.set)
 
     def _connect(self) -> OpenedStream:
-        call, server = self._call, self._server
+        call = self._call
+        server = self._server
         _, _, client, user_agent = origin_of(call, "")
         begin = wire.RelayRequest.Begin(
             path=call.path,
@@ -268,7 +271,9 @@ class _OutgoingRelay:
             self._in_loop(self._acknowledge, reply.acknowledged)
 
     def _deliver(self, message: bytes) -> None:
-        call, budget, size = self._call, self._server.response_budget, len(message)
+        call = self._call
+        budget = self._server.response_budget
+        size = len(message)
         if call.takes(size):
             call.send(message)
             return

@@ -70,7 +70,8 @@ class IncomingRelay:
         fail_call(self._call, error)
 
     def _begin(self, begin: wire.RelayRequest.Begin) -> None:
-        call, method = self._call, self._listener.methods.find(begin.path)
+        call = self._call
+        method = self._listener.methods.find(begin.path)
         if method is None or begin.path not in PATHS:
             self._refuse(no_effect(StatusCode.UNIMPLEMENTED, "this method is not relayed"))
             return

@@ -39,7 +39,8 @@ def read_auth(database: Database, token_key: bytes) -> Auth:
     """Decode the users and roles. `token_key` is used if authentication is enabled, since etcd stores no such key.
     Raises ValueError or DecodeError."""
     state = dict(database.items(b"auth"))
-    enabled, revision = state.get(b"authEnabled", b"\0"), state.get(b"authRevision", bytes(8))
+    enabled = state.get(b"authEnabled", b"\0")
+    revision = state.get(b"authRevision", bytes(8))
     # A member's own database has no hash, so one flipped bit in a name could switch authentication off.
     is_whole = database.buckets.keys() >= {b"auth", b"authUsers", b"authRoles"} and state.keys() <= _STATE
     if not is_whole or enabled not in (b"\0", b"\1") or len(revision) != 8 or revision[0]:

@@ -49,7 +49,8 @@ def encode_database(buckets: Callable[[], Buckets]) -> tuple[int, Iterator[bytes
     counted = _DataPages()
     for _ in counted.encode(buckets()):
         pass
-    free_list, root = _META_PAGES, counted.count - 1
+    free_list = _META_PAGES
+    root = counted.count - 1
     metas = []
     for number in range(_META_PAGES):
         transaction = number  # readers use the meta page with the higher transaction id
@@ -97,7 +98,9 @@ class Database:
     def _walk(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
         if len(bucket) < _BUCKET.size:
             raise ValueError("the list of buckets is damaged")
-        stack, unread, last = [_BUCKET.unpack_from(bucket)[0]], self.size, b""
+        stack = [_BUCKET.unpack_from(bucket)[0]]
+        unread = self.size
+        last = b""
         while stack:
             id = stack.pop()
             page = self._read_page(id) if id else bucket[_BUCKET.size :]  # a small bucket contains its only page
@@ -114,14 +117,17 @@ class Database:
                     raise _damaged_page(id)
                 stack += reversed(children)
                 continue
-            element, end = _PAGE.size, _PAGE.size + len(heads)
+            element = _PAGE.size
+            end = _PAGE.size + len(heads)
             for _, offset, key_bytes, value_bytes in _LEAF_ELEMENT.iter_unpack(heads):
                 begin = element + offset
                 middle = begin + key_bytes
                 key = page[begin:middle]
                 if begin < end or middle + value_bytes > len(page) or key <= last:
                     raise _damaged_page(id)
-                element, end, last = element + _ELEMENT_BYTES, middle + value_bytes, key
+                element = element + _ELEMENT_BYTES
+                end = middle + value_bytes
+                last = key
                 yield key, page[middle:end]
 
     def _read_page(self, id: int) -> bytes:
@@ -197,7 +203,8 @@ def _split(items: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, b
         size += _ELEMENT_BYTES + len(key) + len(value)
         if size > PAGE_BYTES and len(some) >= 2:
             yield some
-            some, size = [], _PAGE.size + _ELEMENT_BYTES + len(key) + len(value)
+            some = []
+            size = _PAGE.size + _ELEMENT_BYTES + len(key) + len(value)
         some.append((key, value))
     yield some
 
@@ -214,7 +221,8 @@ def _leaf(items: list[tuple[bytes, bytes]], flags: int) -> bytes:
 
 
 def _branch(items: list[tuple[bytes, bytes]]) -> bytes:
-    heads, data = bytearray(), bytearray()
+    heads = bytearray()
+    data = bytearray()
     for number, (key, page) in enumerate(items):
         begin = (len(items) - number) * _ELEMENT_BYTES + len(data)
         heads += _BRANCH_ELEMENT.pack(begin, len(key), int.from_bytes(page, "little"))

@@ -82,7 +82,8 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
             warnings.append(f"keys whose lease does not exist never expire, as in etcd: {orphans}")
         if any(database.items(b"alarm")):
             warnings.append("etcd had an alarm (`etcdctl alarm list`), which is not restored")
-        auth, quotas = read_auth(database, token_key), read_quotas(database)
+        auth = read_auth(database, token_key)
+        quotas = read_quotas(database)
     except (DecodeError, UnicodeDecodeError):
         raise StorageError(f"{file.name}: not a usable database of etcd: a record can't be decoded") from None
     except ValueError as error:
@@ -137,7 +138,9 @@ def _read_compacted(database: Database) -> int:
 def _read_keys(database: Database, ttls: Mapping[int, int], progress: Progress) -> tuple[ShardedDict, History, int]:
     """Return the current records, the history and the revision."""
     compacted = _read_compacted(database)
-    records, history, revision = ShardedDict(), History(compacted), 0
+    records = ShardedDict()
+    history = History(compacted)
+    revision = 0
     for count, (name, value) in enumerate(database.items(b"key")):
         if not count % 1024:
             progress("reading", database.read_bytes, database.size)
@@ -148,10 +151,12 @@ def _read_keys(database: Database, ttls: Mapping[int, int], progress: Progress) 
         key = change.key
         part = records.slots[hash(key) >> SLOT_SHIFT]
         if len(name) > _REVISION_BYTES:
-            record, previous = deletion_at(max(revision, 0)), part.pop(key, None)
+            record = deletion_at(max(revision, 0))
+            previous = part.pop(key, None)
             is_valid = previous is not None or revision <= compacted
         else:
-            created, version = from_etcd(change.create_revision), change.version
+            created = from_etcd(change.create_revision)
+            version = change.version
             is_valid = 0 <= created <= revision == from_etcd(change.mod_revision) and 0 < version <= VERSION_MASK
             ttl = ttls.get(change.lease, 0)
             record = encode_record(change.value, created, revision, version, change.lease, ttl) if is_valid else b""

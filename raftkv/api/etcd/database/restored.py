@@ -56,7 +56,8 @@ def read_restored(wal: BinaryIO, database: Database) -> Restored | None:
                     return None
                 member = json.loads(_fields(entry[4])[4])
                 members[member["id"]] = member
-        name, cluster_id = members[metadata[1]]["name"], struct.pack(">Q", metadata[2])
+        name = members[metadata[1]]["name"]
+        cluster_id = struct.pack(">Q", metadata[2])
         peer_urls = {text(each["name"]): [*map(text, each["peerURLs"])] for each in members.values()}
     except (DecodeError, *MALFORMED):
         return None
