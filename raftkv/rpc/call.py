@@ -278,7 +278,8 @@ class Call(Http2Stream):
         """Whether the client reads its responses so fast that `send` would call `sent` at once for a message of this
         size. Another thread may change this at any time."""
         connection = self._connection
-        out, whole = connection.out, size + messages.HEAD_BYTES
+        out = connection.out
+        whole = size + messages.HEAD_BYTES
         return (
             out.written + whole - out.taken <= frames.EARLY_BYTES
             and whole <= self.send_window
@@ -336,7 +337,8 @@ class Call(Http2Stream):
         """Reset the stream of the call. If the socket's buffer is full, end the whole connection instead."""
         connection = self._connection
         with connection.lock:
-            is_there, is_blocked = not self.is_over, connection.out.is_blocked
+            is_there = not self.is_over
+            is_blocked = connection.out.is_blocked
             if is_there and not is_blocked:
                 connection.http2.reset(self, code)
         if is_there and is_blocked:
@@ -388,7 +390,8 @@ class Call(Http2Stream):
             connection.limits.deadlines.remove(self, self.step)
         # The receiver and the callbacks refer to the call. Dropping them breaks this cycle of references, so the call's
         # memory is freed at once, not by the garbage collector, and the next call finds it in the processor's caches.
-        callbacks, self._callbacks, self.receiver = self._callbacks, None, DISCARD
+        callbacks, self._callbacks = self._callbacks, None
+        self.receiver = DISCARD
         for callback in callbacks or ():
             connection.call(callback)
 

@@ -131,9 +131,14 @@ class _Refusing:
     handshake_loop: Loop | None = None
 
     def __init__(self, host: ConnectionHost, reason: str, attachment: bytes = b"") -> None:
-        self.default_loop, self.speak_http1, self.pinged = host.default_loop, host.speak_http1, host.pinged
-        self.note_bug, self.admit, self.forget = host.note_bug, host.admit, host.forget
-        self._reason, self._attachment = reason, attachment
+        self.default_loop = host.default_loop
+        self.speak_http1 = host.speak_http1
+        self.pinged = host.pinged
+        self.note_bug = host.note_bug
+        self.admit = host.admit
+        self.forget = host.forget
+        self._reason = reason
+        self._attachment = attachment
 
     def find(self, path: str) -> RpcMethod:
         return RpcMethod(self._refuse, self.default_loop)
@@ -538,7 +543,8 @@ class ServerConnection(Http2Connection):
     def move(self, loop: Loop) -> None:
         """Let another loop take over the connection after the current event. A second `move` has no effect."""
         if not self._is_settled:
-            self._is_settled, self._next_loop = True, loop
+            self._is_settled = True
+            self._next_loop = loop
 
     def _go_on(self, work: Callable[[], None]) -> None:
         """Call `work` in the next loop if the connection moves, and otherwise at once."""
@@ -553,7 +559,8 @@ class ServerConnection(Http2Connection):
     def _arrive(self, work: Callable[[], None]) -> None:
         if self._is_closed:
             return
-        refusal, loop = self._host.admit(self, self._opening), self.loop
+        refusal = self._host.admit(self, self._opening)
+        loop = self.loop
         loop.watch(self)
         self._is_moving = False
         if not refusal:

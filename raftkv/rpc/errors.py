@@ -58,7 +58,8 @@ class RpcError(Exception):
     def new(self, code: StatusCode | None = None, details: str = "", denial: str = "") -> RpcError:
         """Return an error of the same kind, with another code or other details if they are given."""
         error = RpcError(code or self.code, details or self.details, self.number, had_no_effect=self.had_no_effect)
-        error._kind, error.denial = self.kind, denial
+        error._kind = self.kind
+        error.denial = denial
         return error
 
 

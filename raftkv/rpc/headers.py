@@ -159,7 +159,8 @@ def _is_malformed(pairs: tuple[Field, ...], fields: Mapping[bytes, bytes]) -> bo
 
 def _seconds(timeout: bytes) -> float | None:
     """Parse a timeout, which has up to eight digits and a unit. Returns None if it is invalid."""
-    digits, number = len(timeout) - 1, 0
+    digits = len(timeout) - 1
+    number = 0
     if not 1 <= digits <= 8:
         return None
     for position in range(digits):
@@ -281,7 +282,8 @@ def status_in(pairs: Iterable[Field]) -> RpcError | None:
         if _ATTACHMENT in fields:
             error.attachment = attachment_in(fields)
         return error
-    status, kind = fields.get(":status", "200"), fields.get("content-type", _GRPC)
+    status = fields.get(":status", "200")
+    kind = fields.get("content-type", _GRPC)
     if status.startswith("1") or (status == "200" and kind.startswith(_GRPC)):
         return None
     if status == "200":

@@ -44,7 +44,8 @@ class Decoder:
     def _decode(self, block: bytes) -> list[Field]:
         fields: list[Field] = []
         dynamic = self._dynamic
-        position, end = 0, len(block)
+        position = 0
+        end = len(block)
         while position < end:
             first = block[position]
             if 0x80 < first < 0x80 + _STATICS:
@@ -203,7 +204,9 @@ def _follow(state: _State, byte: int) -> tuple[_State, bytes]:
         length, code = length + 1, code << 1 | byte >> bit & 1
         symbol = _CODES.get((length, code))
         if symbol is not None:
-            length, code, text = 0, 0, text + symbol
+            length = 0
+            code = 0
+            text = text + symbol
         elif length == _LONGEST_CODE:
             raise _malformed("a string contains the end-of-string code (EOS)")
     following = _STATES.setdefault((length, code), _new_state(length, code))
@@ -213,7 +216,8 @@ def _follow(state: _State, byte: int) -> tuple[_State, bytes]:
 
 @lru_cache(maxsize=256)  # many clients send the same long token with each call
 def _decompress(data: bytes) -> bytes:
-    state, parts = _BEGIN, []
+    state = _BEGIN
+    parts = []
     for byte in data:
         state, text = state[byte] or _follow(state, byte)
         parts.append(text)

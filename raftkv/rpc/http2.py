@@ -210,7 +210,8 @@ class Http2(Generic[S]):
 
     def begin(self, stream: S) -> None:
         """Open a stream to the server by sending its `head`."""
-        stream.send_window, stream.window = self._initial_send_window, self._stream_window
+        stream.send_window = self._initial_send_window
+        stream.window = self._stream_window
         self.streams[stream.id] = stream
         self.out.write(self._header_frame(stream.id, 0, stream.head))
         stream.head = b""
@@ -361,7 +362,8 @@ class Http2(Generic[S]):
         self._waiting.pop(stream.id, None)
 
     def _acknowledge(self, data: bytes) -> None:
-        out, acks = self.out, self._acks
+        out = self.out
+        acks = self._acks
         while acks and acks[0] <= out.taken:
             acks.popleft()
         if out.is_blocked:
@@ -407,7 +409,8 @@ class Http2(Generic[S]):
     def receive_message(self, stream: S, data: bytes) -> bytes | None:
         """Like `receive`, if `data` is exactly one frame with one message of this open stream: return the message.
         Otherwise, or if a window needs attention, return None and leave the data to `receive`."""
-        size, length = len(data) - frames.HEAD_BYTES, len(data) - _BOTH_HEADS
+        size = len(data) - frames.HEAD_BYTES
+        length = len(data) - _BOTH_HEADS
         if length < 0 or self._parts or self._headers is not None or size > stream.window:
             return None
         if not data.startswith(frames.pack_message_head(size << 8, 0, stream.id, 0, length)):
@@ -503,7 +506,8 @@ class Http2(Generic[S]):
         elif kind == frames.GOAWAY:
             if len(payload) < 8:
                 raise ProtocolError("the GOAWAY frame is too short", frames.FRAME_SIZE_ERROR)
-            last, code = frames.number_in(payload[:4]) & frames.LARGEST_WINDOW, frames.number_in(payload[4:8])
+            last = frames.number_in(payload[:4]) & frames.LARGEST_WINDOW
+            code = frames.number_in(payload[4:8])
             events.append((frames.GOAWAY, None, (last, code, payload[8:].decode(errors="replace")), False))
         elif not flags & frames.ACK:
             settings = frames.settings_in(payload)
@@ -579,7 +583,8 @@ class Http2(Generic[S]):
         # Subtract the latest change of the window, because `_adjust_send_windows` will add it to all streams. If that
         # function ran here instead, the peer could cause many passes over the streams with a few bytes.
         stream.send_window = self._initial_send_window - self._send_window_delta
-        stream.window, stream.has_ended = self._stream_window, is_end
+        stream.window = self._stream_window
+        stream.has_ended = is_end
         events.append((frames.HEADERS, stream, fields, is_end))
 
     def _take_reset(self, events: list[Event], id: int, code: int) -> None:
@@ -652,7 +657,8 @@ class Http2(Generic[S]):
         ):
             # Headers are sent without the dynamic table, but the peer expects an update to the smallest size that it
             # has set (RFC 7541, section 4.2). The size 0 stays valid whatever it sets later.
-            self._has_shrunk, self._table_update = True, _NO_TABLE
+            self._has_shrunk = True
+            self._table_update = _NO_TABLE
         # If a setting occurs several times, only its last value counts.
         for name, value in dict(settings).items():
             if name == frames.INITIAL_WINDOW_SIZE:

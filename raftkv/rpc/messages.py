@@ -69,7 +69,8 @@ class Assembly:
 
     def add(self, data: bytes) -> list[bytes]:
         """Add data. Returns the messages that are complete now. Raises TooLarge and Damaged."""
-        messages, rest = [], memoryview(data)
+        messages = []
+        rest = memoryview(data)
         while rest:
             if wanted := HEAD_BYTES - len(self._head):
                 self._add_to_head(rest[:wanted])
@@ -81,7 +82,9 @@ class Assembly:
                 break
             message, rest = b"".join([*self._pieces, rest[: self._missing]]), rest[self._missing :]
             messages.append(decompress(message, self._encoding, self._max_bytes) if self._head[0] else message)
-            self._head, self._pieces, self.size = b"", [], 0
+            self._head = b""
+            self._pieces = []
+            self.size = 0
         return messages
 
     def _add_to_head(self, piece: memoryview) -> None:

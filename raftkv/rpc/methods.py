@@ -212,7 +212,8 @@ class _Once:
         if self._has_request:
             return
         self._has_request = True
-        method, call = self._method, self._call
+        method = self._method
+        call = self._call
         if method.calls is None or not method.calls.has_to_wait(data, call, method.take):
             method.take(data, call)
 

@@ -287,7 +287,8 @@ class RpcServer:
             tune(connected, socket.IPPROTO_TCP, "TCP_NODELAY", 1)
             # So the system will detect that the client's machine has failed, even if there are no calls.
             tune(connected, socket.SOL_SOCKET, "SO_KEEPALIVE", 1)
-            peer, loop = f"{host}:{number}", self._acceptor_loop
+            peer = f"{host}:{number}"
+            loop = self._acceptor_loop
             connection = ServerConnection(connected, peer, origin, listening.port, self.limits, self, loop, now)
             self._connections[connection] = origin.connections[connection] = None
             self._acceptor_loop.watch(connection)

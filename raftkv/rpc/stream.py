@@ -95,7 +95,8 @@ def set_dialer(
     `connecting.connect`. grpcio connects by itself: `route_to` gets the address, the timeout and the `GrpcioStream`,
     and returns the address to connect to, or raises OSError."""
     global connect, route
-    connect, route = connect_to, route_to
+    connect = connect_to
+    route = route_to
 
 
 class Stream(Channel):
@@ -174,7 +175,8 @@ class Stream(Channel):
         self._successor: Callable[[], object] | None = None
         self._has_heard = self._has_response = self._is_finished = self._probes = self._is_pinged = False
         self._silences = self._arrivals = 0
-        self._peer, self._connected_at = "", math.inf
+        self._peer = ""
+        self._connected_at = math.inf
         self._silent_since = 0.0
         self.out.is_blocked = True  # all data waits until there is a connection
         self._http2 = Http2[http2.Http2Stream](self.out, Decoder().decode, None, _WINDOW, _WINDOW)
@@ -208,7 +210,8 @@ class Stream(Channel):
     def ping(self) -> bool:
         """Send a ping, unless it is too early for another. Returns whether nothing has arrived since the last one."""
         if not (self._is_pinged or self.is_broken) and (now := monotonic()) >= self._pings_from:
-            self._pings_from, self._is_pinged = now + _PING_INTERVAL_S, True
+            self._pings_from = now + _PING_INTERVAL_S
+            self._is_pinged = True
             with self.lock:
                 self.out.write(frame(frames.PING, 0, 0, b"alive ? "))
             self.push()
@@ -281,7 +284,9 @@ class Stream(Channel):
 
         After `tick_s`, and whenever the time has doubled, the thread returns to the interpreter. Only there does it get
         an interrupt that ends no system call: Ctrl-C on Windows, or the exception that another thread sends it."""
-        poll, polls, began = object(), self._polls, monotonic()
+        poll = object()
+        polls = self._polls
+        began = monotonic()
         try:
             polls.add(poll)
             # gevent and eventlet may have replaced or removed `poll` since the stream began.
@@ -333,7 +338,8 @@ class Stream(Channel):
         try:
             data = self.socket.recv(_READ_BYTES)
         except Incomplete:
-            self._is_pinged, self._silent_since = False, 0.0
+            self._is_pinged = False
+            self._silent_since = 0.0
             self._arrivals += 1
             return None
         except BlockingIOError:
@@ -351,7 +357,8 @@ class Stream(Channel):
         self._unclaimed += len(data) - frames.HEAD_BYTES
         if self._response_count < self._sent:
             self._response_count += 1
-        self._silences, self._is_pinged = 0, False
+        self._silences = 0
+        self._is_pinged = False
         self._silent_since = self._pings_from = 0.0
         return message
 
@@ -445,7 +452,8 @@ class Stream(Channel):
         self._status = self._status or status
 
     def _connect(self) -> None:
-        connected, tls = self._open(), self._tls
+        connected = self._open()
+        tls = self._tls
         if tls is not None:
             try:
                 self._secure(tls, connected)
@@ -522,7 +530,8 @@ class Stream(Channel):
 
     def _receive(self) -> int:
         """Read from the socket once, and process the data. Returns 0 if nothing has arrived, else about its size."""
-        self._has_response, responses = False, self._response_count
+        self._has_response = False
+        responses = self._response_count
         try:
             data = self.socket.recv(_READ_BYTES) if self._unread is None else self._unread
             self._unread = None
@@ -541,7 +550,9 @@ class Stream(Channel):
         if not self._has_heard and data.startswith(b"HTTP/"):
             line = data.partition(b"\r\n")[0].decode("latin-1")
             raise ConnectionLost(f"not a gRPC server: it responds with {line!r}")
-        self._has_heard, self._silences, self._is_pinged = True, 0, False
+        self._has_heard = True
+        self._silences = 0
+        self._is_pinged = False
         # Switch the keep-alive probes off now: after `hand_over`, no thread would do it while the stream is idle.
         if self._probes and self._successor is not None:
             self._set_probes(False)

@@ -43,7 +43,8 @@ class Tally:
             self.ended[code] = self.ended.get(code, 0) + 1
 
     def _measure(self, call: AnyCall, report: Callable[[float], None]) -> None:
-        self.time_next, began = None, time.monotonic()
+        self.time_next = None
+        began = time.monotonic()
 
         def end() -> None:
             with self._lock:

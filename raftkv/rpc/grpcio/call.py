@@ -62,7 +62,8 @@ class GrpcioCall:
         self._responses = asyncio.Queue[_Response | None]()
         """The responses to send. None marks the end of the call."""
         self._may_read = asyncio.Event()
-        self._details, self._had_no_effect = "", False
+        self._details = ""
+        self._had_no_effect = False
         self._lock = threading.Lock()  # guards `is_ending`, `is_over` and the rest
         self._callbacks: list[Callable[[], None]] = []
         self._unsent = 0
@@ -122,7 +123,8 @@ class GrpcioCall:
         self.release(1)
 
     def _end(self) -> None:
-        callbacks, self._callbacks, self.receiver = self._callbacks, [], DISCARD
+        callbacks, self._callbacks = self._callbacks, []
+        self.receiver = DISCARD
         for callback in callbacks:
             self.attempt(callback)
 
@@ -217,7 +219,10 @@ class GrpcioCall:
     def _finish(self, code: StatusCode, details: str, last: bytes | None, had_no_effect: bool = False) -> None:
         with self._lock:
             if not self.is_ending:
-                self.is_ending, self.code, self._details, self._had_no_effect = True, code, details, had_no_effect
+                self.is_ending = True
+                self.code = code
+                self._details = details
+                self._had_no_effect = had_no_effect
                 if last is not None:
                     self._events.call_soon_threadsafe(self._responses.put_nowait, (last, None))
                 self._events.call_soon_threadsafe(self._responses.put_nowait, None)

@@ -187,7 +187,9 @@ class GrpcioStream:
 
     def _messages(self) -> Iterator[tuple[bytes, bool]]:
         """Yield the messages to send. Between them, this thread has the time to notice that a response is late."""
-        sent, asked_at, sizes = 0, 0.0, deque[int]()
+        sent = 0
+        asked_at = 0.0
+        sizes = deque[int]()
         while self._status is None:
             seconds = None
             while len(sizes) > max(sent - self._response_count, 0):
@@ -204,7 +206,8 @@ class GrpcioStream:
                 continue
             if message is not None:
                 if self._response_count >= sent:
-                    sent, asked_at = self._response_count, monotonic()
+                    sent = self._response_count
+                    asked_at = monotonic()
                 sent += 1
                 sizes.append(len(message[0]))
                 yield message

@@ -108,7 +108,8 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
                 try:
                     attempt = _begin(places.pop(0))
                 except OSError as error:  # for example, this machine has no IPv6
-                    failure, next_at = error, 0.0
+                    failure = error
+                    next_at = 0.0
                     continue
                 attempts[attempt.fileno()] = attempt
             until = min(next_at, deadline) if places else deadline
@@ -118,7 +119,8 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
                 if not code:
                     return attempt
                 attempt.close()
-                failure, next_at = socket_error(code), 0.0
+                failure = socket_error(code)
+                next_at = 0.0
         raise failure
     finally:
         for attempt in attempts.values():
@@ -216,7 +218,8 @@ class _Name:
             if response is not self._next:  # another lookup has ended first, perhaps with a failure
                 self._known = self._known or places
                 return
-            self._next, self.is_slow = None, monotonic() - began > _SLOW_LOOKUP_S
+            self._next = None
+            self.is_slow = monotonic() - began > _SLOW_LOOKUP_S
             if getattr(failure, "errno", 0) != socket.EAI_AGAIN:
                 self._known = places
         if failure is None:

@@ -132,7 +132,9 @@ class PolledSocket:
         self._timeout_s = receive_timeout_s
         self._blocks = True
         self._process = os.getpid()
-        self.fileno, self.setsockopt, self.close = connected.fileno, connected.setsockopt, connected.close
+        self.fileno = connected.fileno
+        self.setsockopt = connected.setsockopt
+        self.close = connected.close
 
     def setblocking(self, blocks: bool) -> None:
         self._blocks = blocks

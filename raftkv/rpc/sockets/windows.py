@@ -37,5 +37,7 @@ def disable_syn_retransmissions(attempt: socket.socket) -> None:
     """Turn off the retransmission of SYN on this socket. A failure is ignored, since it only makes a refusal take
     longer."""
     if sys.getwindowsversion().build >= _WINDOWS_10_1709:
-        handle, value, returned = c_size_t(attempt.fileno()), _NO_SYN_RETRANSMISSIONS, ctypes.pointer(c_uint32())
+        handle = c_size_t(attempt.fileno())
+        value = _NO_SYN_RETRANSMISSIONS
+        returned = ctypes.pointer(c_uint32())
         _winsock.WSAIoctl(handle, _SIO_TCP_INITIAL_RTO, value, len(value), None, 0, returned, None, None)

@@ -75,7 +75,8 @@ def server_context(pair: Pair, policy: Policy = DEFAULT_POLICY) -> ssl.SSLContex
 def own_certificate(pair: Pair, checks_time: bool = True) -> dict[str, Any]:
     """Return what `ssl.SSLSocket.getpeercert` would return about this certificate. Raises TlsError if every client
     would refuse it, for example because it has expired."""
-    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     add_pair(server, pair)
     add_ca_certs(client, pair.certificate)
     client.check_hostname = False

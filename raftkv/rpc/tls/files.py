@@ -181,11 +181,14 @@ class Reloading(Generic[T]):
         except NotYetValid as error:
             if create_early is None:
                 raise
-            self.current, self.warning = create_early(), str(error)
+            self.current = create_early()
+            self.warning = str(error)
         except HalfCopied:
             if inherited is None:
                 raise
-            self.current, self._certificates, self._used = inherited.current, inherited._certificates, []
+            self.current = inherited.current
+            self._certificates = inherited._certificates
+            self._used = []
             self._contents = inherited._contents
             return
         self._contents, self._certificates = self._read()
@@ -224,11 +227,13 @@ class Reloading(Generic[T]):
     def _refresh(self) -> None:
         stamp = self._stamp()
         if stamp == self._used:
-            self._failed, self.refusal = stamp, ""
+            self._failed = stamp
+            self.refusal = ""
             return
         # Try failed files again even if they have not changed: the certificate may become valid later.
         if stamp != self._failed:
-            self._failed, self._failures = stamp, 0
+            self._failed = stamp
+            self._failures = 0
         names = ", ".join(file.name for file in self._files)
         try:
             new = self._create()
@@ -246,5 +251,7 @@ class Reloading(Generic[T]):
             # them.
             self._certificates = certificates
             self._contents = contents
-            self.current, self._used, self.refusal = new, stamp, ""
+            self.current = new
+            self._used = stamp
+            self.refusal = ""
             self._note(logging.INFO, f"uses the new TLS files ({names})")

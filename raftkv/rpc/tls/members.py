@@ -111,7 +111,8 @@ class MemberTls:
         """Address -> the failure that was last logged."""
         self._closed_handshakes: dict[str, tuple[int, float]] = {}
         """Address -> how many handshakes in a row it has closed, and when it closed the last (time.monotonic)."""
-        self.pair, self.client_pair = pair, client_pair or pair
+        self.pair = pair
+        self.client_pair = client_pair or pair
         self._ca_certs = ca_certs
         self._name = name
         self._server_name = "" if name.startswith(NAME_KINDS) else name
@@ -123,7 +124,8 @@ class MemberTls:
 
     def _create(self, checks_time: bool = True) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the contexts for the server's and for the client's side."""
-        server, client = server_context(self.pair, self._policy), client_context(self._policy)
+        server = server_context(self.pair, self._policy)
+        client = client_context(self._policy)
         add_pair(client, self.client_pair)
         if self._is_standard:
             client.set_alpn_protocols(["h2", MEMBER_PROTOCOL])
@@ -148,7 +150,8 @@ class MemberTls:
         for certificate, pair in zip(own, (self.client_pair, self.pair), strict=True):
             self._check_own(certificate, pair.certificate)
         if self.checks_hosts:
-            client.check_hostname, client.hostname_checks_common_name = True, False
+            client.check_hostname = True
+            client.hostname_checks_common_name = False
         return server, client
 
     def require_fit(self, own_address: str) -> None:

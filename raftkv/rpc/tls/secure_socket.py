@@ -57,7 +57,8 @@ class SecureSocket:
         encrypted bytes, if the caller has received them already. `is_member`, only for a server: the client says that
         it is a member, and must prove it with its certificate. `check`, only for a client, raises ssl.SSLError if
         the server is not accepted for a reason that OpenSSL can't see. `failed` gets the errors of `recv`."""
-        self._check, self._failed = check, failed
+        self._check = check
+        self._failed = failed
         self.is_member = is_member
         self._socket = connected
         # On the client's side, `connected` may be a `PolledSocket`.

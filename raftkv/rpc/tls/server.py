@@ -71,7 +71,8 @@ class ClientAccess:
                 context.verify_mode = ssl.CERT_REQUIRED if needs_certificates else ssl.CERT_OPTIONAL
             return context
 
-        self.pair, self.ca_certs = pair, ca_certs
+        self.pair = pair
+        self.ca_certs = ca_certs
         files = [*pair, *([ca_certs] if ca_certs else [])]
         self.reloading = Reloading(create, files, note, lambda: create(checks_time=False))
         self.trust = Trust(self.reloading, ca_certs, crl, note)

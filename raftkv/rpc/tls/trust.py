@@ -55,7 +55,8 @@ class Trust:
     def __init__(self, contexts: Reloading[Any], ca_certs: PemFile | None, crl: PemFile | None, note: Note) -> None:
         """`ca_certs` is one of the files of `contexts`. Raises TlsError."""
         self._contexts = contexts
-        self.ca_certs, self.crl = ca_certs, crl
+        self.ca_certs = ca_certs
+        self.crl = crl
         self._note = note
         self.revoked = Reloading(lambda: read_revoked(crl), [crl] if crl else [], note)
         self._open: dict[weakref.ref[Severable], Peer] = {}
@@ -76,7 +77,8 @@ class Trust:
         """Build the path from the first certificate of a chain to a trusted CA; empty if there is none. Only for a
         chain that an earlier handshake, or grpcio, has verified."""
         cas = {*self.cas, *self._enforced[0], *self._former_cas}
-        path, unused = [*chain[:1]], sorted({*cas, *chain[1:]}, key=lambda each: (each not in cas, -each.not_after))
+        path = [*chain[:1]]
+        unused = sorted({*cas, *chain[1:]}, key=lambda each: (each not in cas, -each.not_after))
         while path and path[-1] not in cas:
             issuer = next((each for each in unused if is_signed_by(path[-1].der, each.der)), None)
             if issuer is None:
