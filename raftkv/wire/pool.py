@@ -44,7 +44,8 @@ def define_classes(file: FileDescriptor, module: str, names: dict[str, Any]) -> 
 
 def _message_class(descriptor: Descriptor, module: str) -> type:
     made = GetMessageClass(descriptor)
-    made.__module__, made.__qualname__ = module, descriptor.full_name
+    made.__module__ = module
+    made.__qualname__ = descriptor.full_name
     # To unpickle a nested message, protobuf would look for its class in the default pool.
     made.__reduce__ = lambda message: (made, (), message.__getstate__())
     for nested in descriptor.nested_types:
