@@ -52,7 +52,7 @@ def test_responses_that_the_client_does_not_read_hold_up_its_requests() -> None:
         assert asked == [*range(1, 5001)], "they do not recurse either"
 
 
-def test_several_requests_begin_at_once_and_get_a_response_in_order() -> None:
+def test_several_requests_begin_at_once_and_get_their_responses_in_order() -> None:
     replies: list[Respond] = []
     with serving() as rpc, rpc.connect() as client:
         rpc.methods["KeepAlive"] = lambda call: OrderedStreamHandler(

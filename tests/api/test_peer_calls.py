@@ -107,7 +107,7 @@ class PeerStream:
         return error.code(), error.details()
 
 
-def test_stream_gets_a_response_in_order(node: FakeNode) -> None:
+def test_responses_of_a_stream_are_in_order(node: FakeNode) -> None:
     stream = PeerStream(node)
     for round in range(20):
         stream.send(round)

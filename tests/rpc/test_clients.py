@@ -188,7 +188,7 @@ def test_an_exception_on_one_connection_ends_it_and_no_other(rpc: Serving, monke
         assert call(other, 1)[1]["grpc-status"] == "0"
 
 
-def test_calls_of_several_threads_get_a_response_in_any_order(rpc: Serving) -> None:
+def test_calls_of_several_threads_get_their_responses_in_any_order(rpc: Serving) -> None:
     with grpc.insecure_channel(rpc.address) as channel, ThreadPoolExecutor(8) as pool:
         single = channel.unary_unary("/Test/Single")
         requests = [b"%d" % i for i in range(500)]

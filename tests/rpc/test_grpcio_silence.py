@@ -8,7 +8,7 @@ from raftkv.rpc.grpcio.stream import GrpcioStream
 from tests.support.fake_host import fake_node
 
 
-def test_long_message_gets_the_time_that_a_thin_link_needs():
+def test_long_message_gets_the_time_that_a_slow_link_needs():
     ends = SimpleQueue()
     with fake_node(max_message_bytes=8 << 20) as node:
         node.server.methods.bidirectional("/Test/Mute", lambda call: DISCARD, node.server.client_loop)

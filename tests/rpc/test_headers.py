@@ -130,7 +130,7 @@ REQUEST = [*USUAL[:2], (":path", "/a"), *USUAL[2:]]
         ),
     ],
 )
-def test_unsupported_request_gets_a_response_with_the_reason(
+def test_unsupported_request_is_refused_with_the_reason(
     fields: list[tuple[str, str]], response: dict[str, str]
 ) -> None:
     request = Reader().request(hpack.Encoder().encode(fields))

@@ -109,7 +109,7 @@ def server_with_an_unread_response(size: int) -> tuple[End, Http2Stream]:
     return server, stream
 
 
-def test_measuring_ping_after_few_bytes_gets_a_response_with_the_next_one_or_a_long_message() -> None:
+def test_ack_of_a_measuring_ping_after_few_bytes_waits_for_the_next_ping_or_a_long_message() -> None:
     server = End(is_server=True)
     begin = frame(frames.HEADERS, frames.END_HEADERS, 1, headers.begin_call("/a", "b", "c"))
     server.receive(frames.settings() + begin)
@@ -249,7 +249,7 @@ def test_client_may_have_more_streams_while_long_ones_take_up_places(monkeypatch
     assert not server.http2.keep_open(short[1])
 
 
-def test_ended_long_streams_leave_no_capacity_for_more_short_ones() -> None:
+def test_ended_long_streams_do_not_raise_the_limit_for_short_ones() -> None:
     server = End(is_server=True)
     server.receive(frames.settings())
     long = []

@@ -56,7 +56,7 @@ def test_compressed_messages_are_read_beside_others(many: list[bytes]) -> None:
     assert Assembly(100, "deflate").add(compressed(zlib.compress(b"x"))) == [b"x"]
 
 
-def test_a_message_that_becomes_too_large_is_refused_before_it_has() -> None:
+def test_message_that_would_decompress_beyond_the_limit_is_refused() -> None:
     assert Assembly(1000, "gzip").add(compressed(gzip.compress(bytes(1000)))) == [bytes(1000)]
     with pytest.raises(TooLarge):
         Assembly(1000, "gzip").add(compressed(gzip.compress(bytes(1001))))

@@ -56,7 +56,7 @@ def test_concurrent_calls_get_their_own_responses(channel: grpc.Channel) -> None
     assert [call.result() for call in calls] == requests
 
 
-def test_a_stream_of_messages_gets_a_response_in_order(channel: grpc.Channel) -> None:
+def test_messages_of_a_stream_get_their_responses_in_order(channel: grpc.Channel) -> None:
     requests = [b"%d" % i * (i % 50) * 40 for i in range(500)]
     echo: Any = channel.stream_stream("/Test/Echo")
     assert list(echo(iter(requests), timeout=10)) == requests
@@ -220,7 +220,7 @@ def test_ping_is_acknowledged_with_its_payload(rpc: Serving) -> None:
         assert not client.hear_now()
 
 
-def test_other_http2_request_gets_a_response_with_415(rpc: Serving) -> None:
+def test_other_http2_request_gets_status_415(rpc: Serving) -> None:
     with rpc.connect() as client:
         block = hpack_of(client, (":method", "GET"), (":scheme", "http"), (":path", "/Test/Single"))
         client.say(frame(frames.HEADERS, END_HEADERS | END_STREAM, 1, block))
@@ -587,7 +587,7 @@ def test_calls_of_a_silent_client_end_and_its_connection_stays(rpc: Serving, mon
         assert client.read_response(3)[0] == messages.head(1) + b"x"
 
 
-def test_call_of_a_silent_client_ends_without_the_response_that_it_has_no_capacity_for(
+def test_call_of_a_silent_client_ends_without_the_response_that_its_window_blocks(
     rpc: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with rpc.connect((frames.INITIAL_WINDOW_SIZE, 0)) as client:  # after a part of a message, the stream is reset
@@ -601,7 +601,9 @@ def test_call_of_a_silent_client_ends_without_the_response_that_it_has_no_capaci
         noted.over.get(timeout=10)
 
 
-def test_client_that_talks_on_after_its_error_is_disconnected(rpc: Serving, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_keeps_sending_after_its_error_is_disconnected(
+    rpc: Serving, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     def talk_on(client: Bare) -> None:
         deadline = time.monotonic() + 10

@@ -125,7 +125,7 @@ def test_follower_wants_commits_after_a_callers_read_but_not_after_a_probe(monke
 
 
 @plain_only
-def test_extension_spares_only_later_calls_and_only_while_it_is_on(monkeypatch):
+def test_extended_timeouts_apply_only_to_later_calls_and_only_while_enabled(monkeypatch):
     backend = Backend(Leader(), link=None, timeout=10.0)
     earlier, later = [], []
     backend.read_as_leader(len, earlier.append)

@@ -183,7 +183,7 @@ def test_stream_whose_thread_cannot_be_started_is_opened_again(leader):
     assert leader.batches() == [(7, [1])]
 
 
-def test_result_without_the_response_that_it_had_is_not_passed_off_as_an_empty_response(leader):
+def test_lost_response_is_not_reported_as_an_empty_one(leader):
     transaction, put = leader.write(TRANSACTION, PUT)
     leader.open_session(7)
     leader.link.applied(7, [(1, applied(5)), (2, applied(6))])

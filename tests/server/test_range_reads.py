@@ -45,7 +45,7 @@ def test_long_reads_take_turns_and_quick_ones_pass_them():
     assert reader.work() == ["quick", "first", "failing", "last"]
 
 
-def test_only_reads_that_may_return_many_keys_wait_for_capacity():
+def test_only_reads_that_may_return_many_keys_wait_for_the_response_budget():
     reader = Reader()
     reader.lacks_budget = True
     reader.read("all")

@@ -76,7 +76,7 @@ def test_empty_member_of_a_known_cluster_refuses_at_once(monkeypatch):
 
 
 @pytest.mark.parametrize("state", [State.DIVERGED, State.STOPPING])
-def test_last_state_stays(state, monkeypatch):
+def test_final_state_never_changes(state, monkeypatch):
     member = Member(SERVING, monkeypatch)
     member.tick()
     member.admission.end_in(state)

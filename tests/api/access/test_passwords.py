@@ -74,14 +74,14 @@ def test_password_that_bcrypt_would_cut_is_refused(passwords):
     assert outcome(passwords.check, "ann", longest + "y", hashed) is False
 
 
-def test_failure_of_the_library_gets_a_response(passwords, monkeypatch):
+def test_bcrypt_failure_is_an_internal_error(passwords, monkeypatch):
     monkeypatch.delattr("bcrypt.hashpw")
     monkeypatch.delattr("bcrypt.checkpw")
     assert outcome(passwords.hash, "any") == INTERNAL
     assert outcome(passwords.check, "ann", "any", None) == INTERNAL
 
 
-def test_only_some_attempts_may_wait(passwords):
+def test_number_of_waiting_password_hashes_is_limited(passwords):
     go_on, refused = threading.Event(), []
 
     def wait(outcome):

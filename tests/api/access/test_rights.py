@@ -119,7 +119,7 @@ def test_refused_write_does_not_fail_the_others_of_its_batch(members):
                         future.result()
 
 
-def test_right_that_is_taken_away_ends_with_it_for_open_streams(members, calls):
+def test_revoked_right_ends_at_once_for_open_streams(members, calls):
     with client(members) as alice, Watching(calls("alice", at_follower=True)) as watching:
         change_users(members.leader(), grant("a", b"c"))
         revision = members.leader().state.auth.revision

@@ -64,7 +64,7 @@ def test_only_the_next_call_is_measured() -> None:
 
 
 @pytest.mark.parametrize("days", [-1, 5, 365 * 30])
-def test_end_of_each_certificate_in_a_file_is_known(tmp_path, days):
+def test_expiry_of_each_certificate_in_a_file_is_known(tmp_path, days):
     """From 2050 on, certificates write the year with four digits."""
     authority = Authority(tmp_path)
     issued, both = authority.issue("node", valid_days=days), tmp_path / "both"

@@ -36,7 +36,7 @@ def connection():
     return Connection()
 
 
-def test_many_requests_that_arrive_together_get_a_response_in_order(connection):
+def test_pipelined_requests_get_their_responses_in_order(connection):
     session = Http1Connection(connection, connection.respond)
     session.received(b"".join(REQUEST % number for number in range(1000)))
     responses = b"".join(each for each in connection.done if isinstance(each, bytes))

@@ -355,7 +355,7 @@ def test_stream_that_is_refused_carries_out_none_of_the_requests_that_wait(host:
     assert host.machine.find(b"x") is None
 
 
-def test_small_responses_fit_the_budget_while_large_ones_have_none(host: FakeHost) -> None:
+def test_small_responses_are_sent_while_the_budget_for_large_ones_is_exhausted(host: FakeHost) -> None:
     stream = Wire(host, max_unsent_bytes=4 * MIB)
     stream.budget.reserve(2 * MIB)
     for _ in range(50):

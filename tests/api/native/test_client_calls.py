@@ -186,7 +186,7 @@ def test_batch_beyond_the_limit_of_the_state_shows_which_operations_were_refused
 # ---- the extended form -----------------------------------------------------------------------------------------------
 
 
-def test_batch_gets_a_response_with_a_result_for_each_operation(node: FakeNode) -> None:
+def test_response_to_a_batch_has_a_result_for_each_operation(node: FakeNode) -> None:
     data = batch(
         Operation(Code.SET, b"k k", b"v"),
         Operation(Code.DELETE, b"x"),
@@ -255,7 +255,7 @@ def test_undecodable_request_is_refused_without_a_traceback(
     assert "Traceback" not in capfd.readouterr().err
 
 
-def test_single_key_is_read_under_the_lease_without_the_core(node: FakeNode) -> None:
+def test_single_key_is_read_under_the_lease_without_the_replica(node: FakeNode) -> None:
     node.serve(request="SET k v")
     node.host.has_lease = True
     submitted = len(node.host.submitted)

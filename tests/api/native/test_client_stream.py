@@ -146,7 +146,7 @@ def client(node: FakeNode) -> Iterator[Client]:
 # ---- responses -------------------------------------------------------------------------------------------------------
 
 
-def test_batch_gets_a_response_with_a_status_for_each_operation(node: FakeNode, client: Client) -> None:
+def test_response_to_a_batch_has_a_status_for_each_operation(node: FakeNode, client: Client) -> None:
     data = batch(
         Operation(Code.SET, b"a", b"1"), Operation(Code.DELETE, b"x"), Operation(Code.COMPARE_AND_SET, b"a", b"2", b"1")
     )
@@ -156,7 +156,7 @@ def test_batch_gets_a_response_with_a_status_for_each_operation(node: FakeNode, 
     assert write.proposal.payload == data, "the bytes are proposed unchanged"
 
 
-def test_opened_session_gets_a_response_with_its_id(client: Client) -> None:
+def test_opening_a_session_returns_its_id(client: Client) -> None:
     assert client.ask(1, batch=batch(Operation(Code.OPEN_SESSION))).session > 0
 
 
@@ -176,7 +176,7 @@ def test_write_that_came_before_authentication_was_enabled_is_sent_again(node: F
 
 
 @pytest.mark.parametrize("has_lease", [True, False])
-def test_each_key_gets_a_response(node: FakeNode, client: Client, has_lease: bool) -> None:
+def test_get_returns_a_result_for_each_key(node: FakeNode, client: Client, has_lease: bool) -> None:
     client.ask(1, batch=batch(Operation(Code.SET, b"a", b"1"), Operation(Code.SET, b"b")))
     node.host.has_lease = has_lease
     submitted = len(node.host.submitted)
@@ -192,7 +192,7 @@ def test_keys_are_listed_in_order(client: Client) -> None:
     assert client.ask(3, keys=b"").values == [b"ka", b"kb", b"x"]
 
 
-def test_requests_get_a_response_in_any_order(node: FakeNode, client: Client) -> None:
+def test_requests_get_their_responses_in_any_order(node: FakeNode, client: Client) -> None:
     held = Held(node)
     client.set(1)
     client.send(2, get=[b"k"])
@@ -490,7 +490,7 @@ def test_waiting_stream_ends_when_its_client_disconnects(node: FakeNode, is_full
     assert len(held.items) == count, "waiting requests are dropped"
 
 
-def test_disconnected_client_holds_capacity_only_for_what_the_replica_has(node: FakeNode) -> None:
+def test_disconnected_client_counts_in_the_budget_only_for_what_the_replica_has(node: FakeNode) -> None:
     held, client = Held(node), Client(node)
     client.set(1)
     client.send(2, get=[b"k"])

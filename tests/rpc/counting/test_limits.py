@@ -29,7 +29,7 @@ def test_a_call_expires_within_a_tenth_of_a_second_after_its_deadline() -> None:
 
 
 @plain_only
-def test_a_deadline_that_passes_before_it_is_noted_counts_all_the_same() -> None:
+def test_deadline_that_passes_before_it_is_added_still_expires() -> None:
     """The thread that begins the call may be suspended for long."""
     deadlines, now = Deadlines(), time.monotonic()
     call = Mock(deadline=now, is_over=False)

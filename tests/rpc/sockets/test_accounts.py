@@ -44,7 +44,7 @@ def loop_of(rpc: Serving) -> Loop:
 
 
 @needs_loopback_addresses
-def test_idle_connection_of_the_same_address_makes_capacity(rpc: Serving) -> None:
+def test_idle_connection_of_the_same_address_is_closed_for_a_new_one(rpc: Serving) -> None:
     with connect(rpc, "127.0.0.2") as other, connect(rpc) as idle, connect(rpc) as later:
         for client in (other, idle, later):
             assert ask(client, 1, "/Test/Slow") == b"second"

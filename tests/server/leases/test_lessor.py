@@ -412,7 +412,7 @@ def test_overdue_lease_cannot_be_kept_alive(member):
     assert member.renew() == [0]
 
 
-def test_keep_alive_before_the_first_look_at_a_new_term_is_no_reason_to_end_the_lease(member):
+def test_keep_alive_before_the_first_check_of_a_term_does_not_end_the_lease(member):
     find_overdue(member)
     member.term = 4
     assert member.renew() == [TTL]

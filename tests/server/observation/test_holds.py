@@ -127,7 +127,7 @@ def test_emptied_queue_and_its_expired_jobs_are_reported_for_a_while():
     assert machine.jobs.recent.emptied_lately(machine.time_ms + EMPTIED_MS) == []
 
 
-def test_lock_is_held_from_its_turn_and_not_from_the_begin_of_the_wait(machine):
+def test_lock_is_held_from_its_turn_and_not_from_the_start_of_the_wait(machine):
     for lease in 1, 2:
         machine.do(Code.LOCK, tail=b"process %d" % lease, lease=lease, waits=1)
     machine.time_ms = 9000
@@ -149,7 +149,7 @@ def test_each_holder_of_a_semaphore_has_its_own_time(machine):
     assert locks(machine) == [(b"2", 2000, False, 1)]
 
 
-def test_after_a_snapshot_a_hold_is_at_least_so_long_and_a_renewal_names_its_process(machine):
+def test_hold_has_a_lower_bound_after_a_snapshot_and_a_renewal_names_its_process(machine):
     machine.do(Code.LOCK, tail=b"web, process 7", lease=1)
     machine.time_ms = 9000
     other = machine.restored()

@@ -308,7 +308,7 @@ def test_meter_keeps_no_traceback_which_would_keep_the_refused_value(members, mo
 
 
 @merge_test
-def test_key_with_a_low_rate_is_listed_without_luck(members, alice, monkeypatch):
+def test_key_with_a_low_rate_is_listed_without_random_sampling(members, alice, monkeypatch):
     monkeypatch.setattr(stream_meter, "random", lambda: 0.99)
     traffic = members.leader().server.traffic
     monkeypatch.setattr("raftkv.server.observation.clients._LISTED_KEYS", 1000)
