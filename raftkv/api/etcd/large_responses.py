@@ -27,9 +27,10 @@ from raftkv.state.pauses import let_others_run
 AT_ONCE_BYTES: Final = 2 << 20
 """A response up to this size, such as the usual page of a list, is encoded in one step, and need not be measured."""
 _AT_ONCE_MEMORY: Final = 32 << 10
-"""The same for `LargeResponse.memory`, which grows with the number of keys."""
+"""The largest `LargeResponse.memory`, which grows with the number of keys, of a response that is encoded in one
+step."""
 _COPIES: Final = 2
-"""How often a piece is in memory while it is sent."""
+"""How many copies of a piece are in memory while it is sent."""
 _RANGE_RESPONSE: Final = 0x0A
 """The tag of the only field of a RangeStreamResponse."""
 
@@ -43,14 +44,15 @@ def stream_message(range_response: bytes) -> bytes:
 
 
 class LargeResponseSender:
-    """Safe from any thread."""
+    """Sends large responses piece by piece, as far as the response budget allows. Safe from any thread."""
 
     def __init__(self, budget: ResponseBudget, run: Run) -> None:
         """`run` passes work to a single thread."""
         self._budget = budget
         self._run = run
         self._waiting: dict[_OutgoingResponse, None] = {}
-        """In order. Single operations on a dict are atomic."""
+        """The responses that wait for the budget, oldest first. A dict needs no lock, since each operation on it is
+        atomic."""
         self._on_spare: set[_OutgoingResponse] = set()
         """The responses that have begun while the budget was short."""
 
@@ -75,7 +77,7 @@ class LargeResponseSender:
         self._add(call, response, response.largest_piece, _as_stream(call, response), call.send)
 
     def tick(self) -> None:
-        """Go on if responses of another API have released budget."""
+        """Begin the waiting responses that fit now, since responses of another API may have released budget."""
         if self._waiting or self._budget.is_spare_used_up:
             self._run(self._admit)
 
@@ -108,7 +110,8 @@ class LargeResponseSender:
 
 class _OutgoingResponse(Reservation):
     def __init__(self, call: Any, size: int, pieces: Iterator[bytes], write: Write, run: Run) -> None:
-        """`pieces` ends the call at last. An empty piece stands for a step of work that has nothing to send."""
+        """`pieces` yields the data to send, and ends the call after the last piece. An empty piece stands for a step of
+        work that has nothing to send."""
         super().__init__(call, size)
         self._pieces = pieces
         self._write = write
@@ -154,7 +157,7 @@ def _in_pieces(call: Call, response: LargeResponse) -> Iterator[bytes]:
 
 
 def _whole(call: Any, response: LargeResponse) -> Iterator[bytes]:
-    """grpcio takes only whole messages."""
+    """Encode the response in steps, and send it as a whole. This is for grpcio, which takes only whole messages."""
     yield from (b"" for _ in response.measure())
     whole = io.BytesIO()  # unlike `join`, it needs the memory only once
     for piece in response.pieces():
@@ -164,7 +167,7 @@ def _whole(call: Any, response: LargeResponse) -> Iterator[bytes]:
 
 
 def _as_stream(call: Any, response: LargeResponse) -> Iterator[bytes]:
-    """Only the last message has the other fields besides keys."""
+    """Yield the messages of RangeStream. Only the last one has fields other than the keys."""
     ((rest, found),) = response.left_out()
     pieces = found.pieces()
     piece = next(pieces)

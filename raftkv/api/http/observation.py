@@ -71,8 +71,8 @@ class Observation:
         self._run_in_background(attempt)
 
     def _admit(self, request: HttpRequest, response: Response) -> Caller | None:
-        """While authentication is enabled, the client must log in as a user, as for the RPC `Status`. Returns None if
-        the request has been refused."""
+        """Return the caller, or refuse the request and return None. While authentication is enabled, the client must
+        log in as a user, as for the RPC `Status`."""
         try:
             return self._callers.identify(HttpCaller(request))
         except RpcError as denied:
