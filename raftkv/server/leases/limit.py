@@ -106,7 +106,8 @@ class LeaseLimit:
         self, batch: bytes, count: int, skipped: Container[int], user: str = "", is_forwarded: bool = False
     ) -> dict[int, RpcError]:
         """Find the grants that must not be proposed among the `count` operations of a valid batch, by position."""
-        leases, refused = self._count(), {}
+        leases = self._count()
+        refused = {}
         if leases + count > MIN_LEASES and 0 < self.max_leases < leases + count:
             for position, operation in enumerate(decode_batch(batch).operations):
                 if position not in skipped and (grant := _grant_in(operation)):
@@ -149,7 +150,8 @@ class LeaseLimit:
         return len(self._pending) + self._host.state.leases.counted
 
     def _admit(self, grant: _Grant, leases: int, user: str) -> RpcError | None:
-        limit, reserve = self.max_leases, grant.reserve
+        limit = self.max_leases
+        reserve = grant.reserve
         is_repeated = self._has(grant.id)  # a repeated grant gets its first result, or fails
         if not 0 < limit <= leases or is_repeated or not self._host.is_leader:
             return None
@@ -178,7 +180,8 @@ class LeaseLimit:
         """Count how much of each reserve is in use. An admitted lease may be neither in the state nor pending: it has
         ended, or has got no job or lock, or its grant is pending without being counted. Its id is kept for
         _APPLIED_WITHIN_S, in case it still appears."""
-        recently, self._counted_at = now - _APPLIED_WITHIN_S, now
+        recently = now - _APPLIED_WITHIN_S
+        self._counted_at = now
         for reserve, admitted in self._admitted.items():
             used = {id for id in admitted if id in self._pending or self._host.state.leases.is_counted(id)}
             self._admitted[reserve] = {id: at for id, at in admitted.items() if at > recently or id in used}
@@ -187,7 +190,9 @@ class LeaseLimit:
 
 class _PendingGrants:
     def __init__(self, limit: LeaseLimit, ids: list[int], caller: ReplicaCaller) -> None:
-        self._limit, self._ids, self._caller = limit, ids, caller
+        self._limit = limit
+        self._ids = ids
+        self._caller = caller
 
     def is_waiting(self) -> bool:
         return self._caller.is_waiting()
