@@ -3,8 +3,9 @@
 A budget is in the bytes that `Store.state_bytes` and `History.size` count. It does not depend on the resident memory of
 the process, which does not fall when data is freed.
 
-A budget covers one copy of the state. Writes are slowed down so that a save needs no second one (replica/throttle.py),
-and a follower without memory for two installs a snapshot by a restart (peers/snapshot_receiver.py).
+A budget covers one copy of the state. Writes are slowed down so that saving a snapshot needs no second copy
+(replica/throttle.py). A follower without memory for two copies installs a snapshot by restarting
+(peers/snapshot_receiver.py).
 
 If S is the size of a snapshot, a node whose disk has plenty of space uses these amounts:
 
