@@ -112,6 +112,23 @@ def test_member_without_its_data_is_shown_with_its_progress(server, new_page):
 
 
 @slow_test
+def test_advice_that_applies_to_several_members_is_shown_once(server, new_page):
+    server.findings = [
+        {"level": "warning", "name": "unreachable", "problem": "1 is down", "mend": "Start it.", "members": [1]},
+        {"level": "warning", "name": "disk", "problem": "3 is full", "mend": "Free space.", "members": [3]},
+        {"level": "warning", "name": "unreachable", "problem": "2 is down", "mend": "Start it.", "members": [2]},
+    ]
+    page = new_page()
+    page.open(server.address)
+    page.wait_for("document.querySelector('.findings .mend') !== null")
+    items = "[...document.querySelectorAll('.findings li')]"
+    assert page.run(f"{items}.map((item) => [...item.children].map((line) => line.textContent))") == [
+        ["warning: 1 is down", "warning: 2 is down", "Start it."],
+        ["warning: 3 is full", "Free space."],
+    ]
+
+
+@slow_test
 def test_headline_counts_findings_instead_of_saying_all_up(server, new_page):
     finding = {"name": "disk", "problem": "full", "mend": "", "members": [1]}
     server.findings = [{**finding, "level": level} for level in ("critical", "warning", "warning")]

@@ -12,14 +12,22 @@
   let askedAt = -Infinity;
   let isAsking = false;
 
-  const drawFinding = ({ level, name, problem, mend, members }) =>
-    element(
-      "li",
-      { class: level },
-      element("p", {}, element("strong", {}, `${level}:`), " ", problem),
-      name === "wiped" && element("label", { class: "repair", "data-member": members[0], hidden: true }, element("progress"), element("span")),
-      element("p", { class: "mend" }, mend),
-    );
+  /** Findings that have the same level and advice, such as those about two stopped members, are shown together. */
+  const groupByAdvice = (all) => {
+    const groups = new Map();
+    for (const finding of all) {
+      const key = JSON.stringify([finding.level, finding.mend]);
+      groups.set(key, [...(groups.get(key) ?? []), finding]);
+    }
+    return [...groups.values()];
+  };
+
+  const drawProblem = ({ level, name, problem, members }) => [
+    element("p", {}, element("strong", {}, `${level}:`), " ", problem),
+    name === "wiped" && element("label", { class: "repair", "data-member": members[0], hidden: true }, element("progress"), element("span")),
+  ];
+
+  const drawGroup = (group) => element("li", { class: group[0].level }, ...group.flatMap(drawProblem), element("p", { class: "mend" }, group[0].mend));
 
   /** How much of the leader's log a member without its data has got back. Moments are more frequent than findings. */
   const drawRepairs = () => {
@@ -39,7 +47,7 @@
   const draw = (report) => {
     setText(summary, report.summary);
     raft.diagnose(report.findings ?? []);
-    redraw(findings, report.findings, () => (report.findings?.length === 0 ? [element("li", { class: "well" }, "All is well.")] : (report.findings ?? []).map(drawFinding)));
+    redraw(findings, report.findings, () => (report.findings?.length === 0 ? [element("li", { class: "well" }, "All is well.")] : groupByAdvice(report.findings ?? []).map(drawGroup)));
   };
 
   const ask = async () => {
