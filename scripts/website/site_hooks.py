@@ -17,6 +17,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # the page comes f
 from scripts.website.lab_site import lab_files
 from scripts.website.playground_site import BuildError, site_files
 from scripts.website.redirects import folder_of, read_redirects, redirect_page, redirect_script
+from scripts.website.transcripts import with_text_to_copy
 
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
 DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
@@ -39,6 +40,7 @@ SEARCH_WEIGHTS = {
     "operating/metrics.md": 0.7,
     "operating/performance.md": 0.85,
     "operating/upgrading.md": 0.8,
+    "programming/commands.md": 0.85,
     "programming/reference": 0.7,
     "maintaining/": 0.6,
     "learning/lab.md": 0.7,
@@ -104,7 +106,8 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, **_: objec
 
 
 def on_post_page(html: str, page: Page, config: MkDocsConfig) -> str:
-    """Redirect the headings that have left this page."""
+    """Redirect the headings that have left this page, and tell the copy buttons what to copy."""
+    html = with_text_to_copy(html)
     targets = read_redirects(Path(config.docs_dir)).get(page.file.src_uri, {})
     if page.file.src_uri == "programming/reference.md":
         targets |= _names_on_other_reference_pages(Path(config.docs_dir))

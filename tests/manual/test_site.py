@@ -1,5 +1,7 @@
 """The built site, in a browser."""
 
+import codeop
+
 import pytest
 
 from tests.browser.chromium import PROGRAM, Browser
@@ -57,3 +59,41 @@ def test_signatures_fit_their_boxes(visit, part, width):
     page = visit(f"programming/reference{part}/", width=width)
     boxes = "[...document.querySelectorAll('.doc-signature code')]"
     assert set(page.run(f"{boxes}.map((box) => box.scrollWidth - box.clientWidth)")) == {0}
+
+
+COPY_ALL = """[...document.querySelectorAll("[data-md-type=copy]")].map((button) => {
+    let copied;
+    document.execCommand = () => Boolean(copied = document.activeElement.value);
+    button.click();
+    return copied;
+})"""
+"""The text that each copy button of the page selects for the clipboard."""
+
+
+def copied_from(page):
+    page.wait_for("document.querySelector('[data-md-type=copy]') !== null")
+    return page.run(COPY_ALL)
+
+
+def test_copied_python_can_be_pasted_at_the_prompt(visit):
+    copied = copied_from(visit("programming/locks/"))
+    assert copied[0].startswith("from raftkv import ")
+    for text in copied:
+        statement = ""
+        for line in [*text.splitlines(), ""]:
+            statement += line
+            statement = statement + "\n" if codeop.compile_command(statement) is None else ""
+        assert statement == ""
+
+
+def test_copied_commands_have_no_prompt_and_no_output(visit):
+    first, *_ = copied_from(visit("programming/interactive-client/"))
+    assert first.splitlines() == [
+        "raftkv SET colour blue",
+        "raftkv -c 'SET colour red' 'GET colour'",
+        r"printf 'SET a 1\nGET a\n' | raftkv",
+    ]
+
+
+def test_code_without_prompts_is_copied_unchanged(visit):
+    assert "pip install .\nraftkv serve --nodes 3" in copied_from(visit(""))
