@@ -47,9 +47,16 @@ def test_commands_of_the_readme_work_in_zsh(tmp_path):
     clone = Clone(copy_project(tmp_path / "clone", compiled=True))
     clone.base_port = free_ports_in_a_row(13)
     make_environment(clone.directory)
+    program = clone.directory / ".venv/bin/raftkv"  # as pip would install it
+    program.write_text('#!/bin/sh\nexec python -m raftkv "$@"\n')
+    program.chmod(0o755)
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     text = re.sub(r"(?<=127.0.0.1:)500\d\d", lambda port: str(int(port[0]) - 50051 + clone.base_port), text)
     quick_start, by_hand, [stubs], [lab] = map(str.splitlines, re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S))
+
+    first_value, log_entries = (
+        re.findall(r"^\$ (.*)", block, re.M) for block in re.findall(r"^```console\n(.*?)^```", text, re.M | re.S)
+    )
 
     with ExitStack() as stack:
         stack.callback(clone.script, "stop_cluster.sh")
@@ -57,7 +64,11 @@ def test_commands_of_the_readme_work_in_zsh(tmp_path):
         started, tested = map(first.run, quick_start)
         assert "leader" in started
         assert "These were the quick tests" in tested
-        first.run("scripts/stop_cluster.sh")
+        first.run(f"export RAFTKV_ADDRESSES=127.0.0.1:{clone.base_port}")  # instead of the default port
+        *_, written, read = map(first.run, first_value)
+        assert "OK" in written
+        assert "blue" in read
+        first.run("unset RAFTKV_ADDRESSES; scripts/stop_cluster.sh")
 
         for shell in (first, *others):
             shell.run(". .venv/bin/activate")
@@ -67,7 +78,7 @@ def test_commands_of_the_readme_work_in_zsh(tmp_path):
             stack.callback(shell.type, CTRL_C)
             shell.expect("ready", 120)
         assert "leader" in first.run(by_hand[-1])
-        for command in re.findall(r"^\$ (.*)", text, re.M):
+        for command in log_entries:
             wait_until(lambda c=command: "SET colour blue" in first.run(f"{c} || true"), "the node has the entry")
 
         first.run(stubs)
