@@ -31,7 +31,7 @@ def visit(site):
     ("old", "new"),
     [
         ("operating/ssh/", "operating/setup/#ssh-access"),
-        ("operating/quotas/#limits", "operating/sizing/#limits-of-quotas"),
+        ("operating/quotas/#limits", "operating/quotas/#limits-of-quotas"),
         ("operating/tls/#nginx", "operating/proxies/#nginx"),
         ("programming/faq/#why-have-my-keys-disappeared", "learning/faq/#why-have-my-keys-disappeared"),
         ("programming/reference/#queues", "programming/reference-queues/#queues"),
