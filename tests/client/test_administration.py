@@ -321,7 +321,7 @@ def test_transfer_follows_a_new_leader(cluster: FakeCluster, client: Client) -> 
 
 
 @pytest.mark.parametrize(("target", "expected"), [(None, 3), (1, 1)])
-def test_transfer_is_asked_of_the_new_leader_though_the_client_trusts_the_former(
+def test_transfer_is_sent_to_the_new_leader_though_the_client_trusts_the_former(
     cluster: FakeCluster, client: Client, target: int | None, expected: int
 ) -> None:
     client.set("key", "1")

@@ -88,7 +88,7 @@ def test_value_too_large_for_the_server_is_refused_at_once(cluster: FakeCluster,
 
 @pytest.mark.parametrize("way", UNLIKE)
 @slow_variants
-def test_message_too_large_for_grpc_fails_only_the_call_that_is(client: Client) -> None:
+def test_message_too_large_for_grpc_fails_only_the_oversized_call(client: Client) -> None:
     """It ends the stream, on which others are under way, with RESOURCE_EXHAUSTED. (A client that knows nothing but the
     wire sees that status, which means too that nothing has been done.)"""
     before = [client.set_async(f"key {i}", "value") for i in range(3)]

@@ -216,7 +216,7 @@ def test_call_in_the_loops_own_thread_is_refused_at_once(client, portal):
         portal.run(call())
 
 
-def test_only_the_background_needs_a_thread(client, portal):
+def test_only_background_work_needs_a_thread(client, portal):
     client.put("key", "1")
     with mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread")):
         assert client.transaction(then=Get("key"))

@@ -97,7 +97,7 @@ def test_a_distant_node_learns_that_its_cluster_runs_already(cluster: Cluster, l
 
 @long_test
 @pytest.mark.parametrize("link", [{"rate": 50_000}], indirect=True)
-def test_a_backup_over_a_thin_link_may_take_longer_than_the_timeout(
+def test_a_backup_over_a_slow_link_may_take_longer_than_the_timeout(
     cluster: Cluster, link: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as near:

@@ -135,7 +135,7 @@ def test_cache_has_djangos_interface(cache, client):
         assert [cache.get("é" * 2000 + end) for end in "ab"] == ["a", "b"]
 
 
-def test_keys_expire_and_incr_keeps_their_time(cache, client, prefix):
+def test_keys_expire_and_incr_keeps_their_ttl(cache, client, prefix):
     cache.set("counter", 1, 100)
     [key] = client.keys(f"django/cache/{prefix}/")
     assert (cache.incr("counter", 2**70), 0 < client.ttl(key) <= 100) == (2**70 + 1, True)

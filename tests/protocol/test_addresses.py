@@ -105,13 +105,13 @@ def test_a_port_out_of_range_is_refused(port):
 
 
 @pytest.mark.parametrize("host", ["a..b", "x" * 64, "ü..b", "ü" * 64, "\udcff"])
-def test_a_host_whose_name_no_resolver_takes_is_refused(host):
+def test_a_host_name_that_no_resolver_accepts_is_refused(host):
     with pytest.raises(AddressError, match="a part of the host is empty or longer than 63 bytes"):
         parse_members([f"{host}:1"])
 
 
 @pytest.mark.parametrize("host", ["a.b.", "x" * 63, "münchen.example", "[fe80::1%eth0]", "a_b"])
-def test_an_unusual_host_may_exist(host):
+def test_an_unusual_host_name_is_accepted(host):
     assert parse_members([f"{host}:1"]) == {1: f"{host}:1"}
 
 

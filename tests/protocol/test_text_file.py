@@ -17,7 +17,7 @@ def test_text_is_the_same_in_every_encoding_and_with_all_line_ends(encoding, lin
         assert list(read_lines(io.BytesIO(data))) == LINES
 
 
-def test_each_of_several_joined_files_may_have_a_mark():
+def test_each_of_several_joined_files_may_have_a_byte_order_mark():
     assert list(read_lines(io.BytesIO(b"\xef\xbb\xbfa\n\xef\xbb\xbfb\n"))) == ["a", "b"]
 
 

@@ -49,7 +49,7 @@ def test_one_login_serves_all_calls(cluster, users, monkeypatch):
     assert users.logins == ["alice"]
 
 
-def test_one_member_is_asked_each_time_that_the_token_ends(cluster, users, monkeypatch):
+def test_one_member_is_asked_each_time_the_token_expires(cluster, users, monkeypatch):
     monkeypatch.setattr(login, "_TOKEN_WAIT_S", 60.0)
     monkeypatch.setattr(login, "_LOGIN_WAIT_S", 60.0)
     with Client(cluster.addresses, user="alice", password=SECRET) as client:
@@ -77,7 +77,7 @@ def test_asyncio_client_logs_in(cluster, users):
     assert asyncio.run(run()) == b"value"
 
 
-def test_no_call_is_lost_when_the_token_ends(cluster, users):
+def test_no_call_is_lost_when_the_token_expires(cluster, users):
     with Client(cluster.addresses, user="alice", password=SECRET) as client:
         client.set("key", "0")
         for number in range(1, 4):

@@ -42,7 +42,7 @@ def test_client_that_replaces_an_interrupted_one_keeps_its_profile(tmp_path):
     assert before["RAFTKV_PROFILE"] == str(tmp_path / "b")
 
 
-def test_arguments_go_before_the_variable():
+def test_arguments_override_the_variable():
     assert target() == target("raftkv://") == ("https://127.0.0.1:1", "a")
     assert target(profile="b") == target("raftkv://?profile=b") == ("https://127.0.0.1:2", "b")
     assert target("127.0.0.1:3", profile="b") == ("https://127.0.0.1:3", "b")

@@ -191,7 +191,7 @@ def test_role_command_refuses_two_ends(cluster, action):
     assert cluster.client().users.roles()["everything"] == [Permission("readwrite", b"\0", b"\0")]
 
 
-def test_right_to_all_keys_from_one_on_can_be_taken_back(cluster):
+def test_right_to_a_range_without_an_end_can_be_revoked(cluster):
     users = cluster.client().users
     users.add_role("tail")
     users.allow("tail", "read", "x", "\0")
@@ -217,7 +217,7 @@ def test_line_with_a_password_is_not_kept_in_the_history():
     assert [line for line in secret + harmless if not has_password(line)] == harmless
 
 
-def test_root_gets_its_role_when_users_are_switched_on():
+def test_root_gets_its_role_when_authentication_is_enabled():
     with RaftCluster(size=1) as cluster, cluster.client() as client:
         with pytest.raises(NotApplied, match="root user does not exist; add the user root first"):
             client.users.enable()

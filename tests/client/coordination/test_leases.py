@@ -33,7 +33,7 @@ def test_end_of_the_block_deletes_the_keys(client):
 
 
 @slow_test
-def test_lease_outlives_its_time(client):
+def test_renewed_lease_outlives_its_ttl(client):
     with client.lease(ttl=3) as lease:
         client.put("kept", "v", lease)
         client.set("not renewed", "", ttl=lease.ttl + 1)
@@ -136,7 +136,7 @@ def store(clock):
     return FakeStore(clock)
 
 
-def test_lease_is_renewed_three_times_in_its_time(clock, store):
+def test_lease_is_renewed_three_times_within_its_ttl(clock, store):
     async def main():
         lease = await AsyncLease(LeaseRenewer(store), 10).grant()
         for _ in range(30):
@@ -161,7 +161,7 @@ async def test_lease_counts_from_the_sending_of_the_last_renewal(clock, store):
     assert lease.lost.is_set()
 
 
-async def test_slow_renewal_gives_less_than_the_full_time(clock, store):
+async def test_slow_renewal_gives_less_than_the_full_ttl(clock, store):
     lease = await AsyncLease(LeaseRenewer(store), 10).grant()
     store.delay = 2.0
     clock.now += 3.4

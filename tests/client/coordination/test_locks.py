@@ -512,7 +512,7 @@ async def test_acquire_without_blocking_does_not_wait_for_a_task_that_is_about_t
         await lock.release()
 
 
-def test_readers_share_a_lock_that_writers_have_alone(client, other):
+def test_readers_share_a_lock_that_writers_hold_exclusively(client, other):
     readers = client.read_lock("shared"), other.read_lock("shared")
     writer = client.write_lock("shared")
     with readers[0], readers[1]:

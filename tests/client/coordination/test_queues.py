@@ -235,7 +235,7 @@ def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch)
     assert client.queue(name).take(1e-6).attempts == 1
 
 
-async def test_asyncio_has_the_same(addresses, name):
+async def test_asyncio_has_queues_and_run_once(addresses, name):
     async with AsyncClient(addresses, timeout=30) as client:
         queue = client.queue(name)
         waiting = asyncio.create_task(queue.take())

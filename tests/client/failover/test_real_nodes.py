@@ -42,7 +42,7 @@ def writing(client):
 
 
 @pytest.mark.parametrize("release", [BEFORE_HUNG_STATE, None])
-def test_client_leaves_a_leader_with_a_hung_disk_although_its_neighbour_is_served(tmp_path, release):
+def test_client_leaves_a_leader_with_a_hung_disk_although_another_client_is_served(tmp_path, release):
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster(tmp_path / "cluster"))
         script = [program_of(release, tmp_path / "release")] if release else []

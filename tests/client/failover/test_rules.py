@@ -59,7 +59,7 @@ def opened(process, method, since):
 
 
 @pytest.mark.parametrize("found_by_neighbour", [2, 1], ids=["new-leader", "former-leader"])
-def test_success_of_a_neighbour_does_not_vouch_for_a_hung_leader(process, found_by_neighbour):
+def test_success_of_another_client_does_not_vouch_for_a_hung_leader(process, found_by_neighbour):
     client = connected(process, status=1, calls=1)
     hang_leader(process)
     neighbour = connected(process, status=found_by_neighbour, calls=2)

@@ -90,7 +90,7 @@ def test_pattern_that_finds_nothing_gets_a_hint(client, key, caplog):
     assert "take a prefix, not a pattern" in caplog.text
 
 
-def test_objects_say_what_they_are(client):
+def test_repr_describes_each_object(client):
     with Client("a:1,b:2", user="ann", password="secret") as other:
         assert repr(other) == "<Client a:1 b:2, user 'ann'>"
     assert repr(other).endswith(", closed>")

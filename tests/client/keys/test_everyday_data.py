@@ -36,7 +36,7 @@ def test_increment_is_a_change_like_a_put_and_keeps_the_time_to_live(client):
     assert 500 < client.ttl("hits") <= 600
 
 
-def test_increment_that_fails_says_why_and_spares_its_neighbours(client):
+def test_increment_that_fails_says_why_and_fails_no_other_call(client):
     client.set("word", "one")
     client.set("huge", str(2**63 - 1))
     word, huge, good = [client.incr_async(key) for key in ("word", "huge", "neighbour")]
@@ -77,7 +77,7 @@ def test_first_increment_succeeds_after_the_leader_has_died(tmp_path):
 
 
 @slow_test
-def test_keys_with_a_time_to_live_go_away(client):
+def test_keys_with_a_time_to_live_expire(client):
     client.set("ttl/set", "", ttl=2)
     assert client.set_if_absent("ttl/absent", "", ttl=2)
     client.transaction(then=(Put(f"ttl/{ttl}", "", ttl=ttl) for ttl in (2, 600, None)))
@@ -255,7 +255,7 @@ def test_mirror_of_a_view_decodes_and_a_bad_value_fails_only_its_key(client):
             mirror.get("bad")
 
 
-async def test_asyncio_has_the_same(addresses):
+async def test_asyncio_has_counters_times_to_live_and_views(addresses):
     async with AsyncClient(addresses, timeout=30) as client:
         assert await asyncio.gather(*(client.incr("async/n", 2) for _ in range(3))) == [2, 4, 6]
         assert await client.set_if_absent("async/t", "1", ttl=600)

@@ -113,7 +113,7 @@ def test_items_are_sorted_and_begin_with_the_prefix(client):
     assert set(items) < set(client.items())
 
 
-def test_range_ends_before_its_end(client):
+def test_range_excludes_its_end(client):
     for key in "abcd":
         client.set(f"range/{key}", key)
 

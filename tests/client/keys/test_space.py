@@ -64,7 +64,7 @@ async def test_clients_that_set_different_quotas_at_once_do_not_restart_the_coun
     client.transaction(then=Delete(prefix="rivals/"))
 
 
-async def test_usage_adds_up_the_next_parts_largest_first(addresses):
+async def test_usage_groups_keys_by_their_next_segment_largest_first(addresses):
     async with AsyncClient(addresses) as client:
         for key, size in (b"u/a/1", 0), (b"u/a/b/", 4), (b"u/\xff:1", 835), (b"u/a", 0), (b"u0", 0):
             await client.set(key, bytes(size))

@@ -94,7 +94,7 @@ def test_exception_in_a_change_ends_its_turn_at_once(addresses, monkeypatch):
         assert client.update("raises", lambda value: "1") == b"1"
 
 
-def test_function_of_an_update_without_rivals_delays_no_other_update(client, monkeypatch):
+def test_function_of_an_uncontended_update_delays_no_other_update(client, monkeypatch):
     monkeypatch.setattr(updates, "_LONGEST_TURN_S", 3600)
 
     def change(value):
@@ -114,7 +114,7 @@ def test_update_that_never_had_its_turn_was_not_applied(addresses, monkeypatch):
             client.update("waits", lambda value: "1")
 
 
-def test_update_that_always_meets_another_write_was_not_applied(client, addresses):
+def test_update_that_always_conflicts_was_not_applied(client, addresses):
     """The function itself takes the part of the other clients."""
     with Client(addresses, timeout=0.5) as late:
         says = "another write changed the key before each attempt to update it"

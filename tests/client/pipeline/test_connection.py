@@ -55,7 +55,7 @@ def test_write_moves_from_a_dropped_connection_to_a_new_one(node, proxy, transpo
         assert client.incr("count") == 1
 
 
-def test_large_write_moves_too(node, proxy, monkeypatch):
+def test_large_write_moves_from_a_dropped_connection_to_a_new_one(node, proxy, monkeypatch):
     monkeypatch.setattr(session, "_SLOWEST_REQUEST_S", 0.1)
     with connect(node, proxy, "builtin") as client:
         client._driver._session._stream.link_bytes = 100

@@ -188,7 +188,7 @@ def test_client_keeps_a_queue_only_for_the_same_arguments(own):
         assert job.value == '"a"'
 
 
-def test_exchanges_extend_the_windows(arguments, monkeypatch):
+def test_exchanges_extend_the_flow_control_windows(arguments, monkeypatch):
     monkeypatch.setattr("raftkv.rpc.stream._WINDOW", 1 << 17)
     monkeypatch.setattr("raftkv.rpc.stream._MAX_UNCLAIMED", 1 << 15)
     with Client(**arguments) as client:

@@ -255,7 +255,7 @@ def test_too_many_waiting_bytes_are_refused_until_others_were_sent(cluster: Fake
 
 @slow_test
 @pytest.mark.usefixtures("small_client")
-def test_finished_calls_make_capacity_for_others(cluster: FakeCluster, way: type[Client]) -> None:
+def test_finished_calls_free_capacity_for_others(cluster: FakeCluster, way: type[Client]) -> None:
     cluster.elect(0)
     with way(cluster.addresses, timeout=1) as client:
         for _ in range(2):
@@ -268,7 +268,7 @@ def test_finished_calls_make_capacity_for_others(cluster: FakeCluster, way: type
             wait(futures, LONG)
 
 
-def test_close_fails_the_calls_under_way(cluster: FakeCluster, way: type[Client]) -> None:
+def test_close_fails_the_calls_in_flight(cluster: FakeCluster, way: type[Client]) -> None:
     client = way(cluster.addresses)
     client.set("key", "")
     has_arrived = script(cluster, hang_undone, hang_undone)

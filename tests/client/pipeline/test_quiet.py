@@ -35,7 +35,7 @@ def address():
 
 
 @pytest.mark.parametrize("scenario", ["write", "write_under_a_lock", "list_keys", "write_in_a_task"])
-def test_slow_response_costs_hardly_more_python_calls(address, scenario):
+def test_slow_response_costs_few_extra_python_calls(address, scenario):
     def calls(link):
         command = [sys.executable, "-m", "tests.client.pipeline.counted", scenario, address, link]
         return int(subprocess.check_output(command, cwd=ROOT, timeout=100))
@@ -67,14 +67,14 @@ def resting(address):
         yield client, lease
 
 
-def test_resting_renewer_notices_a_suspend_of_the_machine(resting, monkeypatch):
+def test_idle_renewer_notices_a_suspend_of_the_machine(resting, monkeypatch):
     (_, lease), now = resting, leases.now
     lease._twin.on_lost = (is_told := threading.Event()).set
     monkeypatch.setattr(leases, "now", lambda: now() + HOUR)
     assert is_told.wait(LONG)
 
 
-def test_resting_renewer_renews_a_new_lease(resting):
+def test_idle_renewer_renews_a_new_lease(resting):
     client, _ = resting
     with mock.patch.object(client._store, "renew_leases", wraps=client._store.renew_leases) as renew:
         id = client.lease(3).grant().id
@@ -82,13 +82,13 @@ def test_resting_renewer_renews_a_new_lease(resting):
     assert renew.call_args.args[0] == [id]
 
 
-def test_resting_renewer_ends_with_its_last_lease(resting):
+def test_idle_renewer_ends_with_its_last_lease(resting):
     client, lease = resting
     lease.revoke()
     assert wait_until(lambda: not client._renewer._is_running, "the renewer has ended")
 
 
-def test_resting_renewer_revokes_a_spare_lease(resting, monkeypatch):
+def test_idle_renewer_revokes_a_spare_lease(resting, monkeypatch):
     (client, _), now = resting, leases.now
     with mock.patch.object(client._store, "revoke", wraps=client._store.revoke) as revoke:
         with client.lock("spare", ttl=HOUR):

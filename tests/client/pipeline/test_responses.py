@@ -312,7 +312,7 @@ def failure_of_a_write(cluster: FakeCluster, *steps: Step, way: type[Client] = C
 @pytest.mark.parametrize("way", UNLIKE)
 @pytest.mark.parametrize("step", [hang, hang_undone])
 @slow_variants
-def test_no_response_in_time_is_unknown(cluster: FakeCluster, way: type[Client], step: Step) -> None:
+def test_outcome_is_unknown_without_a_response_in_time(cluster: FakeCluster, way: type[Client], step: Step) -> None:
     error = failure_of_a_write(cluster, step, way=way)
     assert isinstance(error, OutcomeUnknown)
     assert error.code == "DEADLINE_EXCEEDED"

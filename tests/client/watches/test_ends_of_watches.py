@@ -44,7 +44,7 @@ def test_closing_a_watch_ends_its_iteration(client):
         assert listing.result(20) == []
 
 
-def test_closing_the_client_ends_all_that_waits(client):
+def test_closing_the_client_ends_all_waits(client):
     with ThreadPoolExecutor() as threads:
         watch = client.watch("k")
         waiting = threads.submit(watch.next)

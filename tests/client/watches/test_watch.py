@@ -33,7 +33,7 @@ def test_watch_returns_changes_of_a_range(client):
 
 
 @pytest.mark.parametrize("end", ["\0", b"\0"])
-def test_watch_can_cover_all_keys_from_one_on(client, end):
+def test_watch_can_cover_a_range_without_an_end(client, end):
     with client.watch("from/b", end) as watch:
         for key in ("from/a", "from/b", "till/a"):
             client.set(key, "")

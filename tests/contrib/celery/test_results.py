@@ -84,7 +84,7 @@ def test_part_of_a_chord_that_runs_again_beside_the_last_sends_no_second_body(ap
     assert jobs(client, prefix).count() == 3
 
 
-def test_chord_that_makes_progress_outlasts_the_time_of_results(app, client, prefix):
+def test_chord_that_makes_progress_outlasts_result_expires(app, client, prefix):
     app.conf.result_expires = 1000
     first, second, third = send_chord(app, client, prefix, 3)
     first()
