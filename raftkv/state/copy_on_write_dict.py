@@ -207,7 +207,8 @@ class CopyOnWriteDict:
         """Return the current records, which do not change until `thaw`."""
         assert self.is_merged, "not merged since the last freeze"
         self.on_top = _in_slots([{} for _ in range(PARTS)])
-        self._is_frozen, self._merged = True, 0
+        self._is_frozen = True
+        self._merged = 0
         return self.below
 
     def thaw(self) -> None:
@@ -221,7 +222,8 @@ class CopyOnWriteDict:
             start, end = _STARTS[self._merged : self._merged + 2]
             on_top, below = self.on_top[start], self.below.slots[start]
             if self.half_merged is None:
-                self.half_merged, self._unmerged = on_top, list(on_top)
+                self.half_merged = on_top
+                self._unmerged = list(on_top)
             if self._unmerged and count <= 0:
                 return
             some = self._unmerged[-count:]  # count > 0, or `_unmerged` is empty

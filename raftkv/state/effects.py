@@ -106,7 +106,8 @@ def increment_with_ttl(store: Store, op: ops.IncrementWithTtl) -> Result:
 def increment_existing(store: Store, op: ops.IncrementExisting) -> Result:
     if (old := store.find(op.key)) is None:
         return NOT_DONE
-    value, (before, _, after) = value_of(old), op.template.partition(b"%d")
+    value = value_of(old)
+    before, _, after = op.template.partition(b"%d")
     if not (value.startswith(before) and value.endswith(after)):
         raise errors.NOT_A_NUMBER.new()
     number = _sum(value[len(before) : len(value) - len(after)], op.amount)

@@ -97,9 +97,13 @@ class History:
     def copy(self) -> History:
         """Return a copy that any thread may read. This takes hardly longer for many changes than for few."""
         copy = History(self.compacted)
-        copy.new_keys, copy.new_records = self.new_keys.copy(), self.new_records.copy()
-        copy.new_previous, copy.size = self.new_previous.copy(), self.size
-        copy._chunks, copy._starts, copy._chunks_size = self._chunks.copy(), self._starts.copy(), self._chunks_size
+        copy.new_keys = self.new_keys.copy()
+        copy.new_records = self.new_records.copy()
+        copy.new_previous = self.new_previous.copy()
+        copy.size = self.size
+        copy._chunks = self._chunks.copy()
+        copy._starts = self._starts.copy()
+        copy._chunks_size = self._chunks_size
         copy._copy_token = set()
         # When the copy is freed, it is the last owner of the chunks that were dropped meanwhile. Queue them for
         # `free_a_chunk`.
@@ -222,7 +226,8 @@ class History:
             self._seal()
         kept: list[Chunk] = []
         for chunk, first, last in self._parts(begin, end):
-            keys, later = chunk.keys[first:], chunk.previous[last:]
+            keys = chunk.keys[first:]
+            later = chunk.previous[last:]
             previous = (None,) * (len(keys) - len(later)) + tuple(later)
             if keys:
                 size = CHANGE_BYTES * (len(keys) - len(later)) + size_of_changes(later)
@@ -239,7 +244,8 @@ class History:
         """Drop all changes. `revision`, the latest one, becomes the oldest that can be read."""
         self._clear_new()
         self._use_chunks([])
-        self.size, self.compacted = 0, revision
+        self.size = 0
+        self.compacted = revision
 
     def _use_chunks(self, chunks: list[Chunk]) -> None:
         self._chunks = chunks
@@ -268,15 +274,18 @@ class History:
 
     def position_within(self, max_size: int) -> int:
         """Return the first position such that the changes from there to the end have at most `max_size` bytes."""
-        size, position = self.size, 0
+        size = self.size
+        position = 0
         for chunk, _, _ in self._parts(0, len(self)):
             if size - chunk.size > max_size:
-                size, position = size - chunk.size, position + len(chunk.keys)
+                size -= chunk.size
+                position += len(chunk.keys)
                 continue
             for previous in chunk.previous:
                 if size <= max_size:
                     break
-                size, position = size - CHANGE_BYTES - len(previous or b""), position + 1
+                size -= CHANGE_BYTES + len(previous or b"")
+                position += 1
             break
         return position
 
@@ -293,7 +302,8 @@ class History:
     def revision_within_memory(self, limit: int) -> int:
         """Return the revision to compact at if the changes, with their keys, exceed the limit by more than an eighth.
         Otherwise the result is not above `compacted`. `trim` can't count the keys, because earlier versions do not."""
-        memory, revision = 0, NOTHING_COMPACTED
+        memory = 0
+        revision = NOTHING_COMPACTED
         for chunk in self._chunks[::-1]:
             memory += chunk.memory
             if memory > limit and revision == NOTHING_COMPACTED:

@@ -81,7 +81,9 @@ class Chunk:
         """An index of only the changes from position `begin` on whose keys are in a range."""
         if self.index is not None and not self.index.places(start, end):
             return ChunkIndex([], [], [])
-        keys, records, previous = self.keys, self.records, self.previous
+        keys = self.keys
+        records = self.records
+        previous = self.previous
         places = [n for n, key in enumerate(keys[begin:], begin) if start <= key and (end is None or key < end)]
         return ChunkIndex([keys[n] for n in places], [records[n] for n in places], [previous[n] for n in places])
 

@@ -35,7 +35,9 @@ def encode_changes(history: History, records: ShardedDict) -> Iterator[bytes]:
     """Encode the history in pieces. `records` has the current record of each key."""
     if not len(history):
         return
-    oldest, slots, pack = history.revision_at(0), records.slots, _CHANGE.pack
+    oldest = history.revision_at(0)
+    slots = records.slots
+    pack = _CHANGE.pack
     heads: list[bytes] = []
     data: list[bytes] = []
     size = 0
@@ -60,7 +62,9 @@ def encode_changes(history: History, records: ShardedDict) -> Iterator[bytes]:
             heads.append(pack(len(key), record_length, previous_length))
             if len(heads) >= _PIECE_CHANGES or size >= _PIECE_BYTES:
                 yield b"".join([_COUNT.pack(len(heads)), *heads, *data])
-                heads, data, size = [], [], 0
+                heads = []
+                data = []
+                size = 0
     if heads:
         yield b"".join([_COUNT.pack(len(heads)), *heads, *data])
 
@@ -78,7 +82,9 @@ class HistoryDecoder:
     def add(self, body: bytes) -> None:
         (count,) = _COUNT.unpack_from(body)
         end = _COUNT.size + count * _CHANGE.size
-        current, replaced, add = self._records.slots, self._replaced.slots, self.history.add
+        current = self._records.slots
+        replaced = self._replaced.slots
+        add = self.history.add
         record: bytes | None
         previous: bytes | None
         for key_length, record_length, previous_length in _CHANGE.iter_unpack(body[_COUNT.size : end]):
@@ -114,7 +120,8 @@ def encode_leases(leases: Mapping[int, LeaseRecord], has_renewals: bool = False)
         size += len(part)
         if len(parts) >= _PIECE_PARTS or size >= _PIECE_BYTES:
             yield b"".join(parts)
-            parts, size = [], 0
+            parts = []
+            size = 0
     yield b"".join(parts)
 
 

@@ -224,7 +224,8 @@ class KeyIndex(SortedKeys):
             self.changed += keys
             return
         chunks = self._chunks
-        (first, begin), (last, end) = self._place_of(keys[0]), self._place_of(keys[-1])
+        first, begin = self._place_of(keys[0])
+        last, end = self._place_of(keys[-1])
         chunks[first : last + 1] = [chunks[first][:begin] + chunks[last][end + 1 :]]
         del self._first[first + 1 : last + 1]
         if first and not chunks[first]:
@@ -236,7 +237,10 @@ class KeyIndex(SortedKeys):
         return [] if self._is_searched(start, end) else _within(self.changed, start, end)
 
     def _update(self, keys: list[bytes]) -> None:
-        chunks, first, find, shared = self._chunks, self._first, self._find, self._shared
+        chunks = self._chunks
+        first = self._first
+        find = self._find
+        shared = self._shared
         for key in keys:
             number = bisect_right(first, key) - 1
             chunk = chunks[number]
@@ -290,7 +294,8 @@ class KeyIndex(SortedKeys):
     def by_creation(self, start: bytes, end: bytes | None) -> CreationOrder | None:
         if end is None:
             return None
-        count, order = self.count(start, end), self._orders.pop((start, end), None)
+        count = self.count(start, end)
+        order = self._orders.pop((start, end), None)
         if count < _MIN_ORDERED_KEYS or (order is None and count > _CHUNK_KEYS):
             return None
         if order is None:

@@ -115,7 +115,8 @@ class StateMachine(Store):
 
     def __init__(self, hooks: Hooks = NO_HOOKS) -> None:
         super().__init__(hooks)
-        self._auth_changed, self._session_observer = hooks.auth_changed, hooks.session_observer
+        self._auth_changed = hooks.auth_changed
+        self._session_observer = hooks.session_observer
         self.applied_index = 0
         self.applied_term = 0
         self.term_starts: TermStarts = ()
@@ -221,13 +222,20 @@ class StateMachine(Store):
         self.jobs.finish_restore(state.time_ms)
         self.tickets.finish_restore(state.time_ms)
         self.quotas.restore(self, state.quotas)
-        self.alarms, self.auth = set(state.alarms), state.auth
-        self.cluster_version, self.has_renewals = state.cluster_version, state.has_renewals
-        self.profiles, self.schemes, self.revision_times = state.profiles, state.schemes, state.revision_times
+        self.alarms = set(state.alarms)
+        self.auth = state.auth
+        self.cluster_version = state.cluster_version
+        self.has_renewals = state.has_renewals
+        self.profiles = state.profiles
+        self.schemes = state.schemes
+        self.revision_times = state.revision_times
         self._sessions = OrderedDict(state.sessions)
-        self.time_ms, self.clock, self.cluster_id = state.time_ms, state.clock, state.cluster_id
+        self.time_ms = state.time_ms
+        self.clock = state.clock
+        self.cluster_id = state.cluster_id
         self._use_settings(state.settings)
-        self.term_starts, self.ancestors = state.term_starts, state.ancestors
+        self.term_starts = state.term_starts
+        self.ancestors = state.ancestors
         self.applied_term = state.applied_term
         self.applied_index = state.applied_index
         if (observer := self._session_observer()) is not None:
@@ -294,7 +302,8 @@ class StateMachine(Store):
 
     def _drop_sessions(self) -> None:
         """Drop expired sessions, and the least recently used ones if there are too many."""
-        sessions, limits = self._sessions, self._settings
+        sessions = self._sessions
+        limits = self._settings
         while sessions:
             idle_ms = self.time_ms - next(iter(sessions.values())).last_active_ms
             if idle_ms <= limits.session_timeout_ms and len(sessions) <= limits.max_sessions:
@@ -356,7 +365,8 @@ class StateMachine(Store):
         if not self.has_renewals and has_any(codes, GUARDED):
             self._renew_leases(b"")  # without renewals, a snapshot would not say which leases end with their keys
         self._delete_overdue(operations)
-        before, self.is_checked = self.auth, is_checked
+        before = self.auth
+        self.is_checked = is_checked
         results = execute_batch(self, codes, operations)
         if self.auth is not before:
             self._auth_changed()
@@ -402,7 +412,8 @@ class StateMachine(Store):
             return results
         results = []
         for operation in operations:
-            code, sequence = operation[0], operation[4]
+            code = operation[0]
+            sequence = operation[4]
             result = session.result_of(sequence)
             if result is None:
                 if code == _CLOSE_SESSION:

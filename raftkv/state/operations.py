@@ -27,8 +27,9 @@ from raftkv.state.coordination import locks, queues
 from raftkv.state.quotas.admission import surely_fit
 from raftkv.state.store import MALFORMED, Store
 
-_NOSPACE, _CORRUPT = 1, 2
-"""etcd's AlarmType."""
+_NOSPACE = 1
+_CORRUPT = 2
+"""The two values of etcd's AlarmType."""
 
 
 @cache

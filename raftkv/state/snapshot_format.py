@@ -149,7 +149,8 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
 
 
 def _encode_records(state: FrozenState) -> Iterator[bytes]:
-    keys, records = iter(state.records), state.records.values()
+    keys = iter(state.records)
+    records = state.records.values()
     while some := list(islice(keys, _PIECE_RECORDS)):
         yield from _encode_pieces(some, list(islice(records, _PIECE_RECORDS)))
 
@@ -287,7 +288,8 @@ def check(source: SnapshotContent) -> Contents:
 
 def _check_start(source: SnapshotContent) -> None:
     data = source.read(0, _START_BYTES)
-    start, checksum = data[: _START.size], data[_START.size :]
+    start = data[: _START.size]
+    checksum = data[_START.size :]
     if checksum != _CHECKSUM.pack(crc32c(start)) or not start.startswith(_MAGIC):
         raise damaged(source.name, 0, "this is not a snapshot")
     _, version = _START.unpack(start)

@@ -97,7 +97,8 @@ class Sorter:
         """Merge the changed keys if a reader waits, if a read or a write had to search them, or if nothing was written
         since the last tick. Otherwise merge only as many as exceed a limit. Called several times a second."""
         machine = self._machine
-        revision, changed = machine.revision, len(machine.index.changed)
+        revision = machine.revision
+        changed = len(machine.index.changed)
         if machine.index.was_searched and changed > _MANY:
             self.hurry()  # a write can't wait for the sorter, and each further search would hold up all clients
         tasks = len(self._waiting)

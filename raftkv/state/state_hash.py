@@ -34,7 +34,8 @@ def hash_state(state: FrozenState, progress: Callable[[int], None] = _ignore) ->
     """Return the hash. Works in short steps, with a `yield` between them. `progress` gets the number of keys that are
     done so far."""
     of_records = yield from _sum_of(iter(state.records), state.records.values(), progress)
-    ids, ttls = (b"%d:" % id for id in state.leases), (b"%d" % lease.ttl for lease in state.leases.values())
+    ids = (b"%d:" % id for id in state.leases)
+    ttls = (b"%d" % lease.ttl for lease in state.leases.values())
     of_leases = yield from _sum_of(ids, ttls, _ignore)
     summary = f"{state.revision} {of_records} {of_leases} {sorted(state.alarms)} ".encode()
     if state.quotas:

@@ -104,7 +104,8 @@ class Found(NamedTuple):
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Store:
     def __init__(self, hooks: Hooks = NO_HOOKS) -> None:
-        self.pause, self.before_compaction = hooks.pause, hooks.before_compaction
+        self.pause = hooks.pause
+        self.before_compaction = hooks.before_compaction
         self.clock_advanced = hooks.clock_advanced
         self.revision = 0
         """Increases by 1 with each operation that changes a key. All changes by one request of etcd's API count as one
@@ -145,8 +146,9 @@ class Store:
         self._key_count = 0
         self.index = KeyIndex((), self.find, self.pause)
         """The sorted keys. Not part of the replicated state."""
-        self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
-        """Derived from the keys, and current after each write."""
+        self.jobs = JobIndex(self.find, self.pause, self.process_of)
+        self.tickets = TicketIndex()
+        """`jobs` and `tickets` are derived from the keys, and current after each write."""
         self.delays = DeadlineIndex()
         """The deadlines in `leases.deadlines` that delay a job. Only the leader's proposals depend on this index."""
         self.quotas = Quotas()
@@ -170,7 +172,8 @@ class Store:
         return False
 
     def _overflows(self, key: bytes, value_bytes: int) -> bool:
-        size, left = len(key) + value_bytes + KEY_OVERHEAD_BYTES, max(self._limit - self.state_bytes, 0)
+        size = len(key) + value_bytes + KEY_OVERHEAD_BYTES
+        left = max(self._limit - self.state_bytes, 0)
         return size > left and ((old := self.find(key)) is None or size - size_of(key, old) > left)
 
     def fits(self, key: bytes, value_bytes: int, reserve: int = 0) -> bool:
@@ -213,7 +216,8 @@ class Store:
         returns the first one. Safe from any thread; without the lock, it is not atomic."""
         records: list[bytes | None] = []
         size = 0
-        find, overhead = self.find, VALUE_AT
+        find = self.find
+        overhead = VALUE_AT
         for key in keys:
             record = find(key)
             if record is not None:
@@ -248,11 +252,15 @@ class Store:
     ) -> None:
         """Replace all keys. The store keeps the arguments, so the caller must not change them afterwards."""
         self._records = CopyOnWriteDict(records)
-        self.history, self.leases = history, leases
+        self.history = history
+        self.leases = leases
         self.index = KeyIndex(records, self.find, self.pause)
-        self._key_count, self.state_bytes, self.revision = len(records), state_bytes, revision
+        self._key_count = len(records)
+        self.state_bytes = state_bytes
+        self.revision = revision
         self.forget_all_keys()
-        self.jobs, self.tickets = JobIndex(self.find, self.pause, self.process_of), TicketIndex()
+        self.jobs = JobIndex(self.find, self.pause, self.process_of)
+        self.tickets = TicketIndex()
         self.delays = DeadlineIndex()
         for part in records.parts:
             if leases or count_index_bytes(part.values()) or IN_QUEUES in b"".join(part):
@@ -288,14 +296,22 @@ class Store:
         every member. So the loop only writes records and notes the changes, and `_settle` does the rest for all of them
         at once.
         """
-        records, history, limit = self._records, self.history, self._limit
-        revision, state_bytes, has_detached = self.revision, self.state_bytes, False
+        records = self._records
+        history = self.history
+        limit = self._limit
+        revision = self.revision
+        state_bytes = self.state_bytes
+        has_detached = False
         results: list[Result] = []
-        leases, now_ms = self.leases, self.time_ms + self.clock.skipped_ms
+        leases = self.leases
+        now_ms = self.time_ms + self.clock.skipped_ms
         for _, key, value, encoded_ttl, _ in operations:
-            old, ttl = records.get(key), ttls[encoded_ttl] if ttls else 0
+            old = records.get(key)
+            ttl = ttls[encoded_ttl] if ttls else 0
             if old is None:
-                created, version, growth = revision + 1, 0, len(key) + len(value) + KEY_OVERHEAD_BYTES
+                created = revision + 1
+                version = 0
+                growth = len(key) + len(value) + KEY_OVERHEAD_BYTES
             else:
                 created, _, version = unpack_head(old)
                 growth = len(value) + VALUE_AT - len(old) - (INDEX_BYTES if version >= TIMED else 0)
@@ -309,7 +325,8 @@ class Store:
             state_bytes += growth
             if old is not None and (ttl or version >= LEASED):
                 has_detached = has_detached or LEASED <= version < TIMED
-                key, version = self._detach(key, old), version & VERSION_MASK
+                key = self._detach(key, old)
+                version &= VERSION_MASK
             if ttl:
                 id = leases.deadlines.add_new(key, now_ms + 1000 * ttl, revision, leases)
                 record = pack_head(created, revision, version + 1 + TIMED) + value + pack_deadline(ttl, id)
@@ -324,14 +341,16 @@ class Store:
             history.new_previous.append(old)
             results.append(DONE)
         if changes := revision - self.revision:
-            self.revision, self.state_bytes = revision, state_bytes
+            self.revision = revision
+            self.state_bytes = state_bytes
             self._settle(changes, has_detached)
         return results
 
     def _settle(self, changes: int, has_detached: bool) -> None:
         """Update the counts and the indexes for the last `changes` changes in the history."""
         history = self.history
-        keys, previous = history.new_keys[-changes:], history.new_previous[-changes:]
+        keys = history.new_keys[-changes:]
+        previous = history.new_previous[-changes:]
         history.size += size_of_changes(previous)
         self.activity.puts += changes
         if self.quotas.all:
@@ -388,8 +407,11 @@ class Store:
         """Write a key, and attach it to this lease (0: to none) instead of its previous one. If `lease` is the id of
         the key's own deadline, the key keeps the deadline. The key's version grows by `step`. `ttl` is for
         `put_with_ttl`."""
-        old, leases = self._records.get(key), self.leases
-        created, version, growth = revision, 0, len(key) + KEY_OVERHEAD_BYTES - VALUE_AT
+        old = self._records.get(key)
+        leases = self.leases
+        created = revision
+        version = 0
+        growth = len(key) + KEY_OVERHEAD_BYTES - VALUE_AT
         if old is None:
             self._key_count += 1
             self.index.changed.append(key)
@@ -521,7 +543,8 @@ class Store:
 
     @property
     def may_have_overdue(self) -> bool:
-        deadlines, clock = self.leases.deadlines, self.clock
+        deadlines = self.leases.deadlines
+        clock = self.clock
         return deadlines.count > 0 and (bool(clock.late) or deadlines.has_due(self.time_ms + clock.skipped_ms))
 
     def is_overdue(self, record: bytes) -> bool:

@@ -188,7 +188,7 @@ STATE = [
     ),
     one_change(
         "the size of the state is 0 after a snapshot is restored",
-        *("state/store.py", "Store.restore_keys", "len(records), state_bytes, revision", "len(records), 0, revision"),
+        *("state/store.py", "Store.restore_keys", "self.state_bytes = state_bytes", "self.state_bytes = 0"),
         _TESTS,
     ),
     one_change(

@@ -136,7 +136,8 @@ class JobIndex:
         self._time_ms = time_ms
         if queue.jobs <= len(queue.held):
             queue.times.served_ms = time_ms
-        created, was_running = (old is None) - (new is None), queue.held.get(id) is False
+        created = (old is None) - (new is None)
+        was_running = queue.held.get(id) is False
         if part == FAILED:
             queue.failed += created
         elif part == JOBS:

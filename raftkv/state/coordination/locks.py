@@ -18,7 +18,8 @@ from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import LEASE_BYTES, create_revision_of, lease_of, ttl_of, value_of
 from raftkv.state.store import MALFORMED, NOT_DONE, Store
 
-_SMALL_KEYS, _SMALL_BYTES = 1024, 1024
+_SMALL_KEYS = 1024
+_SMALL_BYTES = 1024
 """Up to `_SMALL_KEYS` tickets and schedule markers of at most `_SMALL_BYTES` each are always admitted, even if the
 store's limit was lowered or its reserve is exhausted."""
 
@@ -60,7 +61,8 @@ def lock_shared(store: Store, op: ops.LockShared) -> Result:
     if (claim := decode_claim(op.claim)) is None:
         return MALFORMED
     check_lease(store, op.lease, op.ttl)
-    waiting, holding = key_of(op.name + QUEUE, op.lease), key_of(op.name + HOLDERS, op.lease)
+    waiting = key_of(op.name + QUEUE, op.lease)
+    holding = key_of(op.name + HOLDERS, op.lease)
     if _ticket(store, holding, op.lease) is not None:
         return _position(store, holding, True)
     if _ticket(store, waiting, op.lease) is None:
@@ -114,7 +116,8 @@ def _admit_waiters(store: Store, name: bytes) -> None:
 
 
 def _has_capacity(store: Store, claim: Claim, holders: bytes, queue: bytes = b"") -> bool:
-    holding, waiting = store.tickets.of(holders), store.tickets.of(queue) if queue else ()
+    holding = store.tickets.of(holders)
+    waiting = store.tickets.of(queue) if queue else ()
 
     def values() -> Iterator[bytes]:
         for tickets in (holding[:1], waiting):  # a writer is admitted only if nobody holds, so it is the oldest holder

@@ -138,7 +138,8 @@ def return_job(store: Store, op: ops.ReturnJob) -> Result:
     id, revision = op.id, op.revision
     if not id:
         id, revision = next(_jobs_of(store, op.name, op.lease), (id, revision))
-    key, taken_key = op.name + JOBS + id, op.name + TAKEN + id
+    key = op.name + JOBS + id
+    taken_key = op.name + TAKEN + id
     if (taken := if_held(store, taken_key, op.lease, revision)) is None:
         return NOT_DONE
     job = _job_of(store, key, taken)
@@ -195,7 +196,8 @@ def _label(op: ops.TakeJob | ops.TakeAnyJob, name: bytes, id: bytes) -> bytes:
 def _encode_job(
     store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes, taken_at: int
 ) -> bytes | None:
-    job, has_more = store.find(name + JOBS + id), any(store.jobs.free(each) > 0 for each in names)
+    job = store.find(name + JOBS + id)
+    has_more = any(store.jobs.free(each) > 0 for each in names)
     if job and taken_at >= store.history.compacted:  # the job may have been overwritten since it was taken
         job = store.history.record_at(name + JOBS + id, taken_at, store.find)
     return job and TakenJob(_label(op, name, id), value_of(job), version_of(job) - 1, has_more).encode()

@@ -44,7 +44,8 @@ class TicketIndex:
     def finish_restore(self, time_ms: int) -> None:
         """Mark the times of all tickets as unknown, after the index has received a snapshot's keys. Snapshots have no
         such times."""
-        self.since, self.restored_ms = dict.fromkeys(self.since), time_ms
+        self.since = dict.fromkeys(self.since)
+        self.restored_ms = time_ms
 
     def names(self) -> list[bytes]:
         return [*self._tickets]

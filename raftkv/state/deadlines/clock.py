@@ -130,7 +130,8 @@ class Clock(NamedTuple):
 
     def at_entry(self, earliest: int, latest: int, revision: int, last_id: int) -> Clock:
         """The clock after a clock entry with these bounds. `last_id` is the highest id of a deadline, or 0."""
-        clock, uncounted = self if self.settings else self._from_version_9(), 0
+        clock = self if self.settings else self._from_version_9()
+        uncounted = 0
         still_open = []
         if (new := self.unmeasured) is not None:
             length, is_corrected = clock._measure(new.origin_ms, earliest)
@@ -193,7 +194,8 @@ class Clock(NamedTuple):
     def at_entry_of_version_9(self, earliest: int, latest: int, revision: int, last_id: int) -> Clock:
         """Like `at_entry`, with the rules that version 9 was released with. These mistake the correction of a
         majority's clocks for an outage."""
-        skipped, late = self.skipped_ms, self.late
+        skipped = self.skipped_ms
+        late = self.late
         gaps = [gap for gap in (self.disputed, self.unmeasured) if gap is not None]
         for each in gaps:
             if each.revision == revision:  # all keys are from before the gap

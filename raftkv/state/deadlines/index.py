@@ -92,7 +92,8 @@ class DeadlineIndex:
         few ids, since a job takes up to three keys.
         """
         first = _MARK + ((deadline_ms if deadline_ms < _LATEST_MS else _LATEST_MS) << _SHIFT)
-        id, tries = first + (4 * revision & _SERIAL), 0
+        id = first + (4 * revision & _SERIAL)
+        tries = 0
         while id in taken or not self.add(id, key):
             tries += 1
             if tries < 3:
@@ -143,7 +144,8 @@ class DeadlineIndex:
         while begin < len(ids):
             chunk = bisect_right(self._bounds, ids[begin])
             end = bisect_left(ids, self._bounds[chunk]) if chunk < len(self._bounds) else len(ids)
-            some, at = ids[begin:end], bisect_left(self._ids[chunk], ids[begin])
+            some = ids[begin:end]
+            at = bisect_left(self._ids[chunk], ids[begin])
             if self._ids[chunk][at : at + len(some)].tolist() == some:
                 self._remove_at(chunk, at, at + len(some))
             else:

@@ -98,7 +98,9 @@ def _delete_role(auth: Auth, request: rpc.AuthRoleDeleteRequest, _: bytes) -> Au
 def _grant_permission(auth: Auth, request: rpc.AuthRoleGrantPermissionRequest, _: bytes) -> Auth:
     if not request.HasField("perm"):
         raise errors.PERMISSION_NOT_GIVEN.new()
-    key, end, permission = request.perm.key, request.perm.range_end, request.perm.permType
+    key = request.perm.key
+    end = request.perm.range_end
+    permission = request.perm.permType
     if not key or (end not in (b"", b"\0") and end <= key) or permission not in [*PermissionType]:
         raise errors.INVALID_AUTH_MANAGEMENT.new()
     role = auth.role(request.name)
@@ -108,7 +110,8 @@ def _grant_permission(auth: Auth, request: rpc.AuthRoleGrantPermissionRequest, _
 
 
 def _revoke_permission(auth: Auth, request: rpc.AuthRoleRevokePermissionRequest, _: bytes) -> Auth:
-    role, revoked = auth.role(request.role), (request.key, request.range_end)
+    role = auth.role(request.role)
+    revoked = (request.key, request.range_end)
     if revoked not in role.permissions:
         raise errors.PERMISSION_NOT_GRANTED.new()
     permissions = {key_range: permission for key_range, permission in role.permissions.items() if key_range != revoked}

@@ -47,7 +47,8 @@ class CreationOrder:
         return [key for _, key in order[low:high]]
 
     def _update(self) -> None:
-        created, order = self._created, self._order
+        created = self._created
+        order = self._order
         for key in self.changed:
             before = created.pop(key, None)
             if before is not None:

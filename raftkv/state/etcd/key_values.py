@@ -35,7 +35,8 @@ def encoded_key_value(tag: int, key: bytes, record: bytes, with_value: bool = Tr
 
 def _around_value(tag: int, key: bytes, record: bytes, value_bytes: int) -> tuple[bytes, bytes]:
     created, modified, version = unpack_head(record)
-    created, lease = to_etcd(created) if version else 0, lease_field(lease_of(record)) if version >= LEASED else b""
+    created = to_etcd(created) if version else 0
+    lease = lease_field(lease_of(record)) if version >= LEASED else b""
     return key_value_head(tag, key, created, to_etcd(modified), version & VERSION_MASK, value_bytes, lease), lease
 
 
@@ -48,17 +49,20 @@ class KeyValues:
         self._with_value = with_value
         keys: list[bytes] = []  # with a list of a million pairs, the garbage collector would stop all threads for 0.1 s
         records: list[bytes] = []
-        self._keys, self._records = keys, records
+        self._keys = keys
+        self._records = records
         self._bounds = [0]
         """The position of each piece, and the end of the last one."""
         self.size = 0
         """About the size of the encoding, in bytes."""
         self.largest_piece = 0
-        size, count = 0, 0
+        size = 0
+        count = 0
         for key, record in items:
             if size >= PIECE_BYTES or count == _PIECE_KEYS:
                 self._end_piece(size)
-                size, count = 0, 0
+                size = 0
+                count = 0
             keys.append(key)
             records.append(record)
             size += len(key) + (len(record) if with_value else VALUE_AT)
@@ -97,7 +101,8 @@ class KeyValues:
 
     def _encode(self, begin: int, end: int) -> list[Any]:
         parts: list[Any] = []
-        tag, with_value = self._tag, self._with_value
+        tag = self._tag
+        with_value = self._with_value
         for key, record in zip(self._keys[begin:end], self._records[begin:end], strict=True):
             if with_value and record[FLAGS_AT] < 0x80:  # the fast path, in which a large range spends most of its time
                 created, modified, version = unpack_head(record)

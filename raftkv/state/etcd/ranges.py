@@ -364,7 +364,8 @@ def _reads_backwards(request: RangeRequest) -> bool:
 def _sorted(found: Iterable[Item], request: RangeRequest, limit: int) -> Iterable[Item]:
     """The items in the order of the request; at least the first `limit`, or all if `limit` is 0. One call of sorted()
     would hold the interpreter's lock for a second with a million items."""
-    descends, by = request.sort_order == RangeRequest.DESCEND, _PROPERTIES[request.sort_target]
+    descends = request.sort_order == RangeRequest.DESCEND
+    by = _PROPERTIES[request.sort_target]
     if 0 < limit <= _MAX_KEYS_AT_ONCE:
         return nlargest(limit, found, by) if descends else nsmallest(limit, found, by)
     rest = iter(found)

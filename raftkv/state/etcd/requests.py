@@ -171,7 +171,8 @@ def put(store: Store, request: rpc.PutRequest) -> rpc.PutResponse:
 
 
 def delete_range(store: Store, request: rpc.DeleteRangeRequest) -> rpc.DeleteRangeResponse | LargeResponse:
-    response, reader = rpc.DeleteRangeResponse(), RangeReader()
+    response = rpc.DeleteRangeResponse()
+    reader = RangeReader()
     delete_keys(store, request, store.revision + 1, response, reader)
     if response.deleted:
         store.revision += 1

@@ -95,7 +95,8 @@ class _Transaction:
                 else:
                     require_sort_target(step)
             elif isinstance(step, rpc.DeleteRangeRequest):
-                deleted, self.reader = op_response.response_delete_range, self.reader or RangeReader()
+                deleted = op_response.response_delete_range
+                self.reader = self.reader or RangeReader()
                 delete_keys(self.writable, step, self.revision, deleted, self.reader)
                 self.has_written = self.has_written or deleted.deleted > 0
                 deleted.header.revision = self._header_revision()

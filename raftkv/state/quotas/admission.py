@@ -31,7 +31,8 @@ def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> boo
     growths: dict[PrefixQuota, int] = {}
     replaced: dict[PrefixQuota, int] = {}
     for key, value_bytes in puts:
-        old, quota = store.find(key), store.quotas.of(key)
+        old = store.find(key)
+        quota = store.quotas.of(key)
         more = len(key) + value_bytes + KEY_OVERHEAD_BYTES - (0 if old is None else size_of(key, old))
         growth += more
         if quota is not None and not quota.uncounted_parts:

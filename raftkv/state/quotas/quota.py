@@ -38,7 +38,9 @@ class PrefixQuota:
     """The quota of one prefix, and its usage. Any thread may read its numbers."""
 
     def __init__(self, record: QuotaRecord) -> None:
-        self.prefix, self.max_bytes, self.evicts = record.prefix, record.max_bytes, record.evicts
+        self.prefix = record.prefix
+        self.max_bytes = record.max_bytes
+        self.evicts = record.evicts
         self.by_user = record.by_user
         """Whether a user without the role root has set it. Otherwise only root may change it."""
         self.uncounted_parts = record.uncounted_parts

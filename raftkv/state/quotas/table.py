@@ -111,7 +111,8 @@ class Quotas:
             self._use([each for each in self.all if each is not quota])
             return True
         elif quota is not None and evicts == quota.evicts:
-            quota.max_bytes, quota.by_user = max_bytes, by_user
+            quota.max_bytes = max_bytes
+            quota.by_user = by_user
         else:
             others = [each for each in self.all if each is not quota]
             quota = PrefixQuota(QuotaRecord(prefix, max_bytes, evicts, by_user, PARTS))
@@ -211,8 +212,11 @@ class Quotas:
         """Choose the keys to evict, and subtract them from the quota's usage: enough to cover its `excess`, and up to
         `spare_keys` more while it is above its limit."""
         victims: list[bytes] = []
-        size, find, pop = quota.size, store.find, quota.order.pop
-        at_most, enough = size - quota.excess(), max(quota.max_bytes, quota.kept_bytes)
+        size = quota.size
+        find = store.find
+        pop = quota.order.pop
+        at_most = size - quota.excess()
+        enough = max(quota.max_bytes, quota.kept_bytes)
         # A group that is evicted as a whole needs no sorting.
         while size > at_most and len(quota.order.oldest_group()) * KEY_OVERHEAD_BYTES <= size - at_most:
             keys = list(quota.order.oldest_group())
