@@ -58,8 +58,11 @@ def encode_request(request: AppendEntries, identity: bytes) -> bytes:
         else:
             entries.append((entry.term, _ENCODED_OPERATIONS[entry.kind], entry.payload, entry.time_ms))
     if IS_COMPILED or (entries and len(entries[0][2]) >= _LARGE_BYTES):
-        prev, commit, lease_ms = request.prev, request.leader_commit, request.lease_duration_ms
-        round, rank = request.round, request.rank
+        prev = request.prev
+        commit = request.leader_commit
+        lease_ms = request.lease_duration_ms
+        round = request.round
+        rank = request.rank
         numbers = [0, request.term, request.sender, prev.index, prev.term, 0, commit, lease_ms, round, 0, rank]
         return protobuf.encode_append_request(numbers, entries, identity)
     message = wire.AppendEntriesRequest(
@@ -103,7 +106,9 @@ def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> Appe
         if kind is None:
             return None
         entries.append(Entry(prev_index + 1 + len(entries), entry_term, kind, payload, time_ms))
-    prev, incarnation, joined = LogPosition(prev_term, prev_index), leader.incarnation, leader.joined
+    prev = LogPosition(prev_term, prev_index)
+    incarnation = leader.incarnation
+    joined = leader.joined
     return AppendEntries(
         sender,
         me,

@@ -117,7 +117,8 @@ class ClusterIdentity:
     def peers_to_ask(self, refusing: Iterable[int] = ()) -> set[int]:
         """The peers whose status is needed now; none in a healthy cluster. `refusing` are the peers that have refused
         this member, or have no connection with it."""
-        raft, configuration = self._raft, self._raft.configuration
+        raft = self._raft
+        configuration = self._raft.configuration
         others = self._peers.membership.addresses.keys() - {raft.id}
         if raft.is_removal_committed and not raft.leader_id:
             return set()
@@ -137,7 +138,8 @@ class ClusterIdentity:
     def admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         """Note what an accepted request shows about its sender's cluster. Call this before the request is queued for
         the replica."""
-        sender, cluster_id = sender_of(request), request.identity.cluster_id
+        sender = sender_of(request)
+        cluster_id = request.identity.cluster_id
         names_another_incarnation = False
         if isinstance(request, wire.RequestVoteRequest):
             self._knows_candidate = True
@@ -222,7 +224,8 @@ class ClusterIdentity:
         return False
 
     def _tell_algorithm(self) -> None:
-        raft, before = self._raft, self.action
+        raft = self._raft
+        before = self.action
         self.action = Action.SERVE if raft.log.last_index else self._empty.action(self._storage.identity, self._now)
         raft.listen_for_cluster(self.action is Action.LISTEN)
         raft.expect_cluster(self.action is Action.WAIT or bool(self._storage.identity.cluster_id))
@@ -235,7 +238,8 @@ class ClusterIdentity:
             raft.expect_no_leader(self._now)
 
     def _follow_init(self, before: Action) -> None:
-        stored, is_empty = self._storage.identity, self.action is not Action.SERVE
+        stored = self._storage.identity
+        is_empty = self.action is not Action.SERVE
         self.awaits_init = is_empty and not self._empty.expects_cluster(stored, self._now)
         self.obstacle = self._empty.obstacle(stored, self._now) if is_empty else ""
         if self.action is Action.FOUND and before is not Action.FOUND:
@@ -306,7 +310,8 @@ class ClusterIdentity:
     # ---- removal -----------------------------------------------------------------------------------------------------
 
     def _check_removal(self, peer: int, status: wire.StatusReply) -> None:
-        raft, index = self._raft, status.committed_members_index
+        raft = self._raft
+        index = status.committed_members_index
         if not raft.is_removal_committed and raft.learn_of_removal(status.committed_members, index):
             self._storage.change_identity(replace(self._storage.identity, removed_by=raft.removed_by))
             log.warning("is no member of the cluster any more: node %d has committed its removal", peer)
@@ -314,7 +319,8 @@ class ClusterIdentity:
     # ---- two clusters ------------------------------------------------------------------------------------------------
 
     def _check_rival(self, peer: int, address: str, status: wire.StatusReply | None) -> None:
-        stored, has_leader = self._storage.identity, bool(self._raft.leader_id)
+        stored = self._storage.identity
+        has_leader = bool(self._raft.leader_id)
         if status is None or not (text := describe_rival(self._peers.membership, has_leader, peer, address, status)):
             self._rivals.pop(peer, None)
             return

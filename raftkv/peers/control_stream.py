@@ -67,7 +67,9 @@ class ControlStream:
         with self._lock:
             if self._pinged_at is not None:
                 return
-            was_open, self._is_open, self._pinged_at = self._is_open, True, self._clock()
+            was_open = self._is_open
+            self._is_open = True
+            self._pinged_at = self._clock()
         if not was_open:
             self._stream = self._open(METHOD, self._received, self._ended, self._timeout.seconds)
         self._send(wire.ControlRequest(ping=claim))
@@ -110,7 +112,8 @@ class ControlStream:
                 self._timeout.replied(now - self._pinged_at, now)
                 if was_connected:  # the first ping has also waited for the handshakes
                     self._estimate.add_round_trip(now - self._pinged_at)
-                self.is_connected, self._pinged_at = True, None
+                self.is_connected = True
+                self._pinged_at = None
         if kind is not None:
             self._replied(reply.vote if kind == "vote" else reply.timeout_now)
         elif not was_connected:
@@ -119,12 +122,15 @@ class ControlStream:
     def _ended(self, status: RpcError) -> None:
         denial = status.details if status.code is StatusCode.PERMISSION_DENIED else ""
         with self._lock:
-            is_denied, self._denial = denial not in ("", self._denial), denial
+            is_denied = denial not in ("", self._denial)
+            self._denial = denial
             if self._pinged_at is not None:
                 self._timeout.failed(self._clock() - self._pinged_at, self._clock())
-            has_worked, has_lost_requests = self.is_connected, self._pending > 0
+            has_worked = self.is_connected
+            has_lost_requests = self._pending > 0
             self._is_open = self.is_connected = False
-            self._pinged_at, self._pending = None, 0
+            self._pinged_at = None
+            self._pending = 0
         # A member that waits for its first leader sends only pings, and its log has to say why none gets through.
         # A repeated denial does not count, because each failure pauses the votes too.
         if has_worked or is_denied:

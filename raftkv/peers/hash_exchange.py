@@ -69,7 +69,8 @@ class HashSender:
             stops=request.stops,
             announces=request.announces,
         )
-        address, timeout = membership.address_of(peer), self._timeout
+        address = membership.address_of(peer)
+        timeout = self._timeout
         stream = stream_type(membership.transport)(
             address, COMPARE_STATE, messages.append, end, timeout, _MAX_REPLY_BYTES, timeout, membership.tls
         )

@@ -41,7 +41,8 @@ class SilenceTimeout:
             self._set(self.seconds * 0.5 ** (seconds / _HALF_LIFE_S), now)
 
     def _set(self, seconds: float, now: float) -> None:
-        self.seconds, self._set_at = min(max(seconds, self._minimum), MAX_GROWTH * self._minimum), now
+        self.seconds = min(max(seconds, self._minimum), MAX_GROWTH * self._minimum)
+        self._set_at = now
 
 
 class LinkEstimate:
@@ -57,7 +58,8 @@ class LinkEstimate:
 
     def add_round_trip(self, seconds: float) -> None:
         self._round_trips.append(seconds)
-        times, middle = sorted(self._round_trips), len(self._round_trips) // 2
+        times = sorted(self._round_trips)
+        middle = len(self._round_trips) // 2
         self.round_trip = (times[middle] + times[-1 - middle]) / 2  # importing `statistics` would slow the start
 
     def add_request(self, size: int, sent_at: float, previous_reply_at: float, now: float) -> None:

@@ -136,7 +136,8 @@ class Membership:
 
     def admit(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         """Check the sender and the recipient. Raises MisdirectedRequest or MalformedMessage."""
-        claimed, header = sender_of(request), request.identity
+        claimed = sender_of(request)
+        header = request.identity
         if header.sender and header.sender != claimed:
             raise MalformedMessage(f"a request of node {claimed} can't come from node {header.sender}")
         if header.protocol > self.protocol:

@@ -171,7 +171,8 @@ class PeerRegistry:
             # entries have the addresses of the original, which would accept the writes of this node's clients.
             return
         is_first = self._configuration is None
-        former, me = self.membership, self.membership.me
+        former = self.membership
+        me = self.membership.me
         # If all members have moved, forget where they were: this cluster may be a copy of one that still runs there.
         former_addresses = (
             {} if self.new_addresses else _former_addresses(self._unseen_configurations(), former.former_addresses)
@@ -216,7 +217,8 @@ class PeerRegistry:
     def _unseen_configurations(self) -> list[Configuration]:
         """The configuration from which `membership` was created, and all later ones. If the log does not have it any
         more, for example because a snapshot has replaced the log, only the latest one follows."""
-        known, history = self._configuration, self._raft.log.configurations.all
+        known = self._configuration
+        history = self._raft.log.configurations.all
         if known is None:
             return history
         return history[history.index(known) :] if known in history else [known, history[-1]]
@@ -241,7 +243,8 @@ class PeerRegistry:
         this node's log only after the node was started does not count: the member may have moved again while the node
         was down, and then the address is newer than `new_addresses`."""
         for member, address in configuration.addresses.items():
-            new, former = self.new_addresses.get(member, address), self._former_addresses.get(member, address)
+            new = self.new_addresses.get(member, address)
+            former = self._former_addresses.get(member, address)
             if canonical(new) != canonical(address) == canonical(former):
                 return True
         return False
@@ -249,13 +252,14 @@ class PeerRegistry:
     def _follow_addresses(self, former: Membership) -> None:
         """Adapt the senders to new addresses. The sender to a removed member stays for now, so that the member learns
         of its removal."""
-        before, now = former.addresses, self.membership.addresses
-        for peer in now.keys() - {self.membership.me}:
+        before = former.addresses
+        after = self.membership.addresses
+        for peer in after.keys() - {self.membership.me}:
             if peer not in before or self.membership.joined.get(peer) != former.joined.get(peer):
                 self._close_senders(peer)  # a sender that exists belongs to an earlier member with this id
             elif before[peer] not in self.membership.all_addresses_of(peer):
                 self._close_senders(peer)  # this cluster may be a copy of one that still runs there
-            elif now[peer] != before[peer]:
+            elif after[peer] != before[peer]:
                 self._keep_old_sender(peer, former)
         for sender in self._all_senders():
             sender.update_identity(self.membership)
@@ -275,7 +279,8 @@ class PeerRegistry:
             return
         if older is not None:
             older.close()
-        self._old_senders[peer], self._old_failures[peer] = sender, sender.failures
+        self._old_senders[peer] = sender
+        self._old_failures[peer] = sender.failures
 
     def accepts(self, item: Input) -> bool:
         """Whether the algorithm may get this input. Until the log names a founding member's incarnation, its vote
@@ -293,12 +298,14 @@ class PeerRegistry:
 
     def reported_versions(self) -> dict[int, int]:
         """Peer -> the version of the state machine in its latest reply, if there was one."""
-        peers, senders = self.membership.addresses, self.senders_in_use
+        peers = self.membership.addresses
+        senders = self.senders_in_use
         return {peer: each.state_version for peer, each in senders.items() if peer in peers and each.state_version}
 
     def reported_budgets(self) -> dict[int, Budget | None]:
         """Peer -> the budget in its latest reply, as in `decode_budgets`."""
-        peers, senders = self.membership.addresses, self.senders_in_use
+        peers = self.membership.addresses
+        senders = self.senders_in_use
         return decode_budgets(
             {id: each.budget for id, each in senders.items() if id in peers and each.budget is not None}
         )

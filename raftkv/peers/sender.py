@@ -135,7 +135,10 @@ class _Path:
     """Whether that failure is a refusal by the peer."""
 
     def reset(self) -> None:
-        self.backoff, self.paused_until, self.failure, self.is_refused = 0.0, 0.0, "", False
+        self.backoff = 0.0
+        self.paused_until = 0.0
+        self.failure = ""
+        self.is_refused = False
 
 
 class PeerSender:
@@ -281,7 +284,8 @@ class PeerSender:
 
     def _connect(self, method: str, received: Callable[[bytes], None], ended: Ended, silence_s: float) -> TimedStream:
         limits = self._limits
-        received, ended = partial(self._guarded, received), partial(self._guarded, ended)
+        received = partial(self._guarded, received)
+        ended = partial(self._guarded, ended)
         return self._open(
             self.address, method, received, ended, limits.timeout, limits.max_message_bytes, silence_s, self._tls
         )
@@ -294,12 +298,14 @@ class PeerSender:
                 return
             call = _Call(path.interruptions, sent_at=self._clock())
             self._calls.add(call)
-        received, ended = partial(self._on_call_reply, call, reply_type), partial(self._call_ended, call)
+        received = partial(self._on_call_reply, call, reply_type)
+        ended = partial(self._call_ended, call)
         call.stream = self._connect(method, received, ended, path.timeout.seconds)
         call.stream.send(data)
 
     def _send_append(self, request: AppendEntries) -> None:
-        path, now = self._entries if request.entries else self._heartbeats, self._clock()
+        path = self._entries if request.entries else self._heartbeats
+        now = self._clock()
         own_path = path
         self._abandon_entries_before(request.term)
         if request.is_notice:
@@ -308,7 +314,8 @@ class PeerSender:
             # the stream is for.
             entries = self._entries.appends
             path = self._entries if entries is not None and entries.term > 0 else self._heartbeats
-        interruption, appends = path.interruptions, path.appends
+        interruption = path.interruptions
+        appends = path.appends
         # If heartbeats or calls fail, no stream for entries is opened. If only entries fail, heartbeats go on.
         is_paused = now < path.paused_until or now < self._heartbeats.paused_until
         if appends is None and not is_paused and path is own_path:
@@ -337,7 +344,9 @@ class PeerSender:
                 if appends.replied_at and not appends.pending:
                     path.timeout.was_idle(now - appends.replied_at, now)
                 appends.pending.append(_PendingAppend(now, len(data)))
-                appends.interruption, appends.term, appends.sent_at = interruption, request.term, now
+                appends.interruption = interruption
+                appends.term = request.term
+                appends.sent_at = now
         if ended is None:
             appends.stream.silence_s = path.timeout.seconds
             appends.stream.send(data)
@@ -346,7 +355,8 @@ class PeerSender:
 
     def _open_stream(self, path: _Path) -> _AppendStream:
         appends = path.appends = _AppendStream(path=path)
-        received, ended = partial(self._on_append_reply, appends), partial(self._stream_ended, appends)
+        received = partial(self._on_append_reply, appends)
+        ended = partial(self._stream_ended, appends)
         appends.stream = self._connect(APPEND_ENTRIES_STREAM, received, ended, path.timeout.seconds)
         return appends
 
@@ -430,7 +440,8 @@ class PeerSender:
             self.link.add_request(size, sent_at, previous, now)
         else:
             self.round_trips.add(now - sent_at)
-        self.state_version, self._version_term = reply.state_version, reply.term
+        self.state_version = reply.state_version
+        self._version_term = reply.term
         self.budget = reply.budget
         if 0 < self.state_version < OLDEST_PEER_VERSION:
             self._interrupted(appends.path, OLD_REPLY, appends.path.interruptions)
@@ -448,7 +459,8 @@ class PeerSender:
             self._interrupted(appends.path, status, appends.interruption, due_since)
 
     def _take_reply(self, message: WireReply, path: _Path | None = None) -> None:
-        reply, path = reply_from_wire(message, self._peer, self._me), path or self._heartbeats
+        reply = reply_from_wire(message, self._peer, self._me)
+        path = path or self._heartbeats
         if isinstance(message, wire.RequestVoteReply):
             if is_old_vote(message):
                 self._interrupted(path, OLD_REPLY, path.interruptions)
@@ -477,7 +489,8 @@ class PeerSender:
         is_refused = status.code in REFUSALS
         failure = f"refuses this node: {status.details}" if is_refused else _UNREACHABLE
         if shows_old_peer(status):
-            failure, is_refused = TOO_OLD, False
+            failure = TOO_OLD
+            is_refused = False
         elif status.code is StatusCode.PERMISSION_DENIED:
             failure += f": {status.details}"  # the TLS settings or certificates of the two nodes do not match
             if self._has_tls and status.details.startswith(NOT_A_MEMBER):  # 1.7.0 shows this only in the text
@@ -492,7 +505,8 @@ class PeerSender:
             path.backoff = min(max(2 * path.backoff, _FIRST_BACKOFF), self._limits.max_backoff)
             path.paused_until = self._clock() + path.backoff
             is_new_failure = all(failure != each.failure for each in self._paths)
-            path.failure, path.is_refused = failure, is_refused
+            path.failure = failure
+            path.is_refused = is_refused
             entries = self._entries.appends
             # While entries are in flight, do not report a failed heartbeat: the leader would send the entries again. If
             # they are lost too, their own stream reports that.

@@ -72,7 +72,8 @@ class OutgoingSnapshot:
 
     def first(self) -> wire.InstallSnapshotRequest:
         """The first request. `on_reply` returns the chunks that follow it."""
-        message, snapshot = self._message, self._message.snapshot
+        message = self._message
+        snapshot = self._message.snapshot
         return wire.InstallSnapshotRequest(
             term=message.term,
             leader_id=message.sender,
@@ -104,7 +105,8 @@ class OutgoingSnapshot:
 
     def _next_chunk(self) -> wire.InstallSnapshotRequest:
         data = self._reader.read(self._sent, self._chunk_bytes)
-        offset, self._sent = self._sent, self._sent + len(data)
+        offset = self._sent
+        self._sent += len(data)
         return wire.InstallSnapshotRequest(offset=offset, data=data, data_checksum=crc32c(data))
 
 
@@ -177,7 +179,8 @@ class IncomingSnapshot:
         one is missing. Raises MalformedMessage if the chunk is damaged. Raises StorageError if it can't be written;
         then the file is discarded.
         """
-        data, end = request.data, request.offset + len(request.data)
+        data = request.data
+        end = request.offset + len(request.data)
         with self._lock:
             writer, offer = self._require(stream)
             if end <= writer.size:
@@ -241,7 +244,9 @@ class IncomingSnapshot:
         return self._writer, self._offer
 
     def _discard(self) -> None:
-        writer, self._writer, self._offer = self._writer, None, None
+        writer = self._writer
+        self._writer = None
+        self._offer = None
         if writer is not None:
             writer.discard()
 

@@ -133,8 +133,10 @@ class SnapshotSenders:
             transfer.cancel("the node is stopping")
 
     def _run(self, transfer: _Transfer) -> None:
-        peer, name = transfer.peer, transfer.name
-        response, again_at = None, 0.0
+        peer = transfer.peer
+        name = transfer.name
+        response = None
+        again_at = 0.0
         try:
             try:
                 self._note(f"sends {name} a snapshot up to entry {transfer.last_index} ({transfer.size:,} bytes)")

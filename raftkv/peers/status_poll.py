@@ -87,7 +87,8 @@ class StatusPoll:
             self._waiting.discard(peer)
 
         self._waiting.add(peer)
-        timeout, tls = self._timeout, membership.tls
+        timeout = self._timeout
+        tls = membership.tls
         stream = self._streams[peer] = stream_type(membership.transport)(
             address, "/RaftNode/Status", messages.append, end, timeout, _MAX_REPLY_BYTES, timeout, tls, _METADATA
         )

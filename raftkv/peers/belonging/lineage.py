@@ -88,7 +88,8 @@ def check_force(stored: Identity, configuration: Configuration, peers: Peers) ->
 
     Raises Stop if this member's cluster or another of the same origin still runs, and Superseded if that other one has
     replaced it. `Succession` would detect both at the next start, but by then the data directory has been rewritten."""
-    ours, own = stored.cluster_id, stored.own_address
+    ours = stored.cluster_id
+    own = stored.own_address
     others = lineage_of(configuration, {stored.member_id: own}, stored).former_peers
     responses = {
         address: status

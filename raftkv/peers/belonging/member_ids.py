@@ -37,7 +37,8 @@ def identify_new(own: str, listed: Sequence[str], state: State, token: bytes, pe
     Raises CannotJoin."""
     others = [address for address in listed if address != own]
     if state is State.NEW:
-        id, position = _id_in_cluster(own, others, token, peers), listed.index(own) + 1
+        id = _id_in_cluster(own, others, token, peers)
+        position = listed.index(own) + 1
         return MemberArguments(position, listed) if id in (0, position) else MemberArguments(id, join=others)
     try:
         _, status = peers.leader(others, Search.FIRST_TIME)

@@ -36,7 +36,8 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
     `stored` is None if there is no data directory, and `is_empty` says that it has no entries. Raises CannotJoin or
     Superseded.
     """
-    member, founders = command.member, command.founders
+    member = command.member
+    founders = command.founders
     if stored is None or stored.member_id != member:
         if founders is None:
             return _join(None, True, command, peers)
@@ -109,7 +110,8 @@ def _place_of_founder(
     command: CommandLine, founders: Mapping[int, str], statuses: Iterable[wire.StatusReply], peers: Peers
 ) -> Place:
     member = command.member
-    address, digest = founders[member], digest_of(founders)
+    address = founders[member]
+    digest = digest_of(founders)
     others = [other for other in (*founders.values(), *command.callers) if other != address]
     ours = [status for status in statuses if status.members_digest == digest or has_member(status, member, address)]
     if not ours:

@@ -62,7 +62,8 @@ class Succession:
         if address not in self._contacted and self.phase is not Phase.ESTABLISHED:
             self._contacted.add(address)
             self._failures.clear()
-            self.phase, self._asks_since = Phase.ASKING, now
+            self.phase = Phase.ASKING
+            self._asks_since = now
 
     def take_status(self, address: str, status: wire.StatusReply | None, now: float) -> None:
         if status is None:
@@ -74,7 +75,8 @@ class Succession:
 
     def decide(self, membership: Membership, has_leader: bool, now: float) -> None:
         """Go on to the next phase if it is due. Raises Superseded."""
-        ours, me = membership.cluster_id, membership.me
+        ours = membership.cluster_id
+        me = membership.me
         peers = [status for status in self._responses.values() if status.cluster_id == ours]
         if has_leader or not ours or any(status.leader_id not in (0, me) for status in peers):
             self.phase = Phase.ESTABLISHED
