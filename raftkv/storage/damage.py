@@ -83,7 +83,8 @@ class DamagedFiles:
     def _stored_files(self) -> list[StoredFile]:
         written = sorted(self._directory.written.items())  # the identity first: see `_rewrite`
         small = [StoredFile(self._directory.path_of(name), len(data), crc32c(data)) for name, data in written]
-        log, snapshot = self._log, self._snapshot()
+        log = self._log
+        snapshot = self._snapshot()
         segments = [
             StoredFile(log.path(header.number), 0, 0, header, batches, header.number == log.last_segment)
             for header, batches in log.segments()
@@ -150,7 +151,8 @@ class DamagedFiles:
         return lines
 
     def _rewrite(self, name: str) -> None:
-        path, data = self._directory.path_of(name), self._directory.written[name]
+        path = self._directory.path_of(name)
+        data = self._directory.written[name]
         if name == IDENTITY and self._incarnation_on_disk() not in (None, decode_identity(data, path).incarnation):
             what = "has been replaced by another data directory while its node was running"
             raise StorageError(f"{self._directory.path}: {what}; put the right one back, and start the node again")
@@ -196,7 +198,9 @@ class _CheckedSnapshot:
     def __init__(
         self, reader: SnapshotReader, stored: StoredFile, report: Callable[[StoredFile, StorageError], None]
     ) -> None:
-        self.name, self.size, self.close = reader.name, stored.size, reader.close
+        self.name = reader.name
+        self.size = stored.size
+        self.close = reader.close
         self._reader = reader
         self._stored = stored
         self._report = report
@@ -217,7 +221,8 @@ class _CheckedSnapshot:
         if len(data) < min(length, self.size - offset):
             raise _wrong_size(self._stored, offset + len(data))
         if offset in (0, self._checked):
-            self._checked, self._checksum = offset + len(data), crc32c(data, offset and self._checksum)
+            self._checked = offset + len(data)
+            self._checksum = crc32c(data, offset and self._checksum)
             if self._checked == self.size and self._checksum != self._stored.checksum:
                 raise _wrong_checksum(self._stored)
         return data
@@ -246,7 +251,8 @@ def _check_whole(file: File, stored: StoredFile) -> Iterator[None]:
 
 
 def _check_segment(file: File, stored: StoredFile) -> Iterator[None]:
-    segment, offset = stored.segment, HEADER_BYTES
+    segment = stored.segment
+    offset = HEADER_BYTES
     assert segment is not None
     data, start = file.read(0, _LOOK_AHEAD), 0
     if not data.startswith(segment.encode()):

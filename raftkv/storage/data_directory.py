@@ -99,7 +99,9 @@ class DataDirectory:
 
     def check_log(self, log: SegmentedLog, metadata: Metadata, mark: LogPosition) -> None:
         """Raise Damaged unless a recovered log fits the snapshot, the commit mark and the term."""
-        index, snapshot, term = log.index, metadata.snapshot, metadata.hard_state.term
+        index = log.index
+        snapshot = metadata.snapshot
+        term = metadata.hard_state.term
 
         def contains(entry: LogPosition) -> bool:
             return index.previous.index <= entry.index <= index.last_index and index.term(entry.index) == entry.term
@@ -120,7 +122,8 @@ class DataDirectory:
     def is_empty(self) -> bool:
         """Whether the directory is intact, and has never had an entry or a snapshot. It need not be locked."""
         with suppress(StorageError), disk_errors(self.path):
-            metadata, names = self.read_metadata(), self.names()
+            metadata = self.read_metadata()
+            names = self.names()
             if metadata.snapshot is None and segment_numbers(names) == [1]:
                 is_blank = not read_file(self._disk, self.path_of(segment_name(1)))[HEADER_BYTES:].strip(b"\0")
                 return is_blank and not self.read_commit_mark(self.read_identity()).index
@@ -167,7 +170,8 @@ class DataDirectory:
         if member.cluster_id and identity.cluster_id not in (b"", member.cluster_id):
             what = "belongs to another cluster"
         elif joins or identity.members == member.members:
-            cluster_id, address = identity.cluster_id or member.cluster_id, member.address or identity.address
+            cluster_id = identity.cluster_id or member.cluster_id
+            address = member.address or identity.address
             return dataclasses.replace(identity, cluster_id=cluster_id, address=address)
         elif not identity.members:
             raise StorageError(f"{self.path}: belongs to a node that joined a running cluster", "start it with --join")

@@ -20,7 +20,8 @@ class DivergedDirectory(StorageError):
     """The directory is marked as diverged, so the member must not run with it."""
 
     def __init__(self, directory: str, reason: str) -> None:
-        path, copy = shell.quote(directory), shell.copy_command(directory, f"{directory}.saved")
+        path = shell.quote(directory)
+        copy = shell.copy_command(directory, f"{directory}.saved")
         super().__init__(
             f"{directory}: {reason}",
             f"it may hold the only copy of a write, so first save it ({copy}). To look for such writes, "

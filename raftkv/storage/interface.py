@@ -333,7 +333,8 @@ def assert_can_persist(
         for entry in entries:
             assert entry.index == index, f"the entries are not consecutive: {entry.index} instead of {index}"
             assert entry.term >= term, f"the term falls from {term} to {entry.term} at entry {index}"
-            index, term = index + 1, entry.term
+            index += 1
+            term = entry.term
         assert term <= new.term, f"entry {index - 1} is of term {term}, beyond the current one, {new.term}"
 
 

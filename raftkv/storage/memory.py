@@ -134,7 +134,8 @@ class MemoryStorage:
         assert isinstance(writer, _Bytes)
         assert writer.is_finished
         self._use_disk()
-        self.snapshot, self._snapshot = meta, bytes(writer.data)
+        self.snapshot = meta
+        self._snapshot = bytes(writer.data)
         self.commit_index = max(self.commit_index, meta.last.index)
 
     def remove_leftovers(self) -> Generator[None, None, None]:

@@ -50,7 +50,8 @@ class Metadata:
 
 
 def encode_metadata(metadata: Metadata) -> bytes:
-    previous, snapshot = metadata.previous, metadata.snapshot
+    previous = metadata.previous
+    snapshot = metadata.snapshot
     fields = {
         **asdict(metadata.hard_state),
         "first_segment": metadata.first_segment,
@@ -170,7 +171,8 @@ def _checksum_line(content: bytes) -> bytes:
 
 
 def _decode(kind: str, data: bytes, path: str, convert: Callable[[dict[str, Any]], T]) -> T:
-    content, last_line = data[: -len(_checksum_line(b""))], data[-len(_checksum_line(b"")) :]
+    content = data[: -len(_checksum_line(b""))]
+    last_line = data[-len(_checksum_line(b"")) :]
     if last_line != _checksum_line(content):
         raise Damaged(path, f"damaged (its checksum does not fit its {len(data)} bytes)")
     title, _, fields = content.partition(b"\n")

@@ -70,7 +70,8 @@ def member_files(directory: Path) -> list[str]:
 def replace_files(directory: Path, write: Callable[[str], None]) -> Path:
     """Replace the member's files by those that `write` creates at the given path, if any. Returns the folder of the old
     files. Call this within `locked`."""
-    unfinished, model = directory / _UNFINISHED, _model(directory)
+    unfinished = directory / _UNFINISHED
+    model = _model(directory)
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
         OS_DISK.make_directory(str(unfinished))

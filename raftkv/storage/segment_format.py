@@ -92,7 +92,8 @@ def version_for(entries: Sequence[Entry]) -> int:
 
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     """Decode the header at the start of a segment. Raises StorageError, which names the file."""
-    header, checksum = data[: _SEGMENT.size], data[_SEGMENT.size : HEADER_BYTES]
+    header = data[: _SEGMENT.size]
+    checksum = data[_SEGMENT.size : HEADER_BYTES]
     if checksum != _CHECKSUM.pack(crc32c(header)):
         raise damaged(path, 0, "this is not the header of a segment")
     magic, version, number, incarnation, first_batch, index, term = _SEGMENT.unpack(header)
@@ -132,7 +133,8 @@ def encode_frame(
     """Encode a batch of consecutive entries for `offset` of that segment."""
     table = [_ENTRY.pack(entry.term, entry.time_ms, len(entry.payload), entry.kind) for entry in entries]
     body = [b"".join(table), *[entry.payload for entry in entries]]
-    body_checksum, size = 0, sum(map(len, body))
+    body_checksum = 0
+    size = sum(map(len, body))
     for part in body:
         body_checksum = crc32c(part, body_checksum)
     header = FrameHeader(body_checksum, size, len(entries), batch, commit_index, entries[0].index)
@@ -143,7 +145,9 @@ def encode_frame(
 
 def decode_frame_header(data: bytes, segment: SegmentHeader, offset: int, at: int) -> FrameHeader | None:
     """Decode the header at `data[at:]`, which was read from `offset` of that segment. None if it is not valid."""
-    start, fields = data[at : (fields_at := at + _START_BYTES)], data[fields_at : at + FRAME_BYTES]
+    fields_at = at + _START_BYTES
+    start = data[at:fields_at]
+    fields = data[fields_at : at + FRAME_BYTES]
     checksum = _header_checksum(segment, offset, fields)
     if start != _FRAME_START.pack(_FRAME_MAGIC, checksum) or len(fields) < _FRAME.size:
         return None

@@ -174,13 +174,15 @@ class SegmentedLog:
         if segment != self._next_segment():
             raise damaged(path, 0, "it does not continue the segment before it")
         self._segments.append(segment)
-        self._end, self._last_frame = HEADER_BYTES, b""
+        self._end = HEADER_BYTES
+        self._last_frame = b""
         last_offset = self._end
         while (frame := decode_frame(data, segment, self._end, self._end)) is not None:
             last_offset = self._end
             self._recover_frame(path, *frame)
         self._last_frame = data[last_offset : self._end]
-        self._filled, self._file_size = self._end, len(data)
+        self._filled = self._end
+        self._file_size = len(data)
         if is_padded and len(data) < self._end + FRAME_BYTES + _announced_bytes(data, segment, self._end):
             raise damaged(path, self._end, f"the file has lost its end, and has only {len(data)} bytes")
         ends_with_zeros = data.endswith(bytes(len(data) - self._end))  # for megabytes, 20 times as fast as `rstrip`
@@ -238,7 +240,8 @@ class SegmentedLog:
 
     def _create(self, segment: SegmentHeader) -> File:
         self._filled = self._file_size = HEADER_BYTES
-        path, padding = self.path(segment.number), bytes(FRAME_BYTES if self._fill_bytes else 0)
+        path = self.path(segment.number)
+        padding = bytes(FRAME_BYTES if self._fill_bytes else 0)
         writer = replace_file(self._disk, path, segment.encode() + padding)
         self._file_size += len(padding)
         self.padded_segment = segment.number if padding else 0
@@ -296,7 +299,9 @@ class SegmentedLog:
             raise disk_error(error, self.path(segment.number)) from error
 
     def _add_to_index(self, header: FrameHeader, terms: list[int], configurations: Iterable[int]) -> None:
-        frame_bytes, commit_index, first = header.frame_bytes, header.commit_index, header.first_index
+        frame_bytes = header.frame_bytes
+        commit_index = header.commit_index
+        first = header.first_index
         place = EntryLocation(self.last_segment, self._end, frame_bytes, first, first + header.entries - 1)
         self.index.append(place, terms, configurations)
         if commit_index > self.commit_index:
@@ -356,7 +361,8 @@ class SegmentedLog:
             self._partly_read = None
 
     def _read_batches(self, chunk: list[EntryLocation]) -> Iterator[list[Entry]]:
-        number, start = chunk[0].segment, chunk[0].offset
+        number = chunk[0].segment
+        start = chunk[0].offset
         with disk_errors(self.path(number)):
             data = self._open(number).read(start, chunk[-1].end - start)
         segment = self._segments[number - self.first_segment]
@@ -412,7 +418,9 @@ def _chunks(places: Iterable[EntryLocation], chunk_bytes: int) -> Iterator[list[
         if not adjoins or end - start > chunk_bytes:
             if chunk:
                 yield chunk
-            chunk, segment, start = [], place.segment, place.offset
+            chunk = []
+            segment = place.segment
+            start = place.offset
         chunk.append(place)
     if chunk:
         yield chunk

@@ -114,7 +114,8 @@ class Storage:
             opened.callback(self._log.close)
             self.damage = DamagedFiles(self._directory, disk, self._log, self._snapshot_file, self._end_segment)
             self._recover()
-            path, incarnation = self._directory.path_of(COMMITTED), self.identity.incarnation
+            path = self._directory.path_of(COMMITTED)
+            incarnation = self.identity.incarnation
             self._commit_mark = CommitMark(disk, path, incarnation, self.commit_index, self.term(self.commit_index))
             opened.callback(self._commit_mark.close)
             self._opened = opened.pop_all()
@@ -133,7 +134,8 @@ class Storage:
     def disk_usage(self) -> DiskUsage:
         # The free space is measured before and after the sizes, so that a file that is deleted meanwhile is not missing
         # from both.
-        free, obsolete = self.space()[0], self._file_remover.paths
+        free = self.space()[0]
+        obsolete = self._file_remover.paths
         sizes: dict[str, int] = {}
         for name in self._disk.names(self._directory.path):
             path = self._directory.path_of(name)
@@ -174,7 +176,8 @@ class Storage:
 
     def _check(self, metadata: Metadata) -> None:
         """Read the snapshot and the log, and raise StorageError unless they fit together."""
-        self.snapshot, self.snapshot_bytes = metadata.snapshot, metadata.snapshot_bytes
+        self.snapshot = metadata.snapshot
+        self.snapshot_bytes = metadata.snapshot_bytes
         self._snapshot_checksum = metadata.snapshot_checksum
         if self.snapshot is not None:
             check_snapshot(self._disk, self._snapshot_path(self.snapshot), self.snapshot_bytes, self._snapshot_checksum)
@@ -326,7 +329,8 @@ class Storage:
             self.damage.release([old.pop()])
         writer.move_to(path)
         self.snapshot = meta
-        self.snapshot_bytes, self._snapshot_checksum = writer.size, writer.checksum
+        self.snapshot_bytes = writer.size
+        self._snapshot_checksum = writer.checksum
         self._write_metadata(self.hard_state)
         self._file_remover.add(self.damage.release(old + old_segments))
 

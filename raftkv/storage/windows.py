@@ -32,12 +32,17 @@ _LOCKED_BYTE: Final = 1 << 62
 the file can still be copied."""
 _MAX_TRANSFER_BYTES: Final = 16 << 20
 
-_GENERIC_READ, _GENERIC_WRITE = 1 << 31, 1 << 30
+_GENERIC_READ: Final = 1 << 31
+_GENERIC_WRITE: Final = 1 << 30
 _SHARE_READ_WRITE_DELETE: Final = 7
-_CREATE_ALWAYS, _OPEN_EXISTING, _OPEN_ALWAYS = 2, 3, 4
+_CREATE_ALWAYS: Final = 2
+_OPEN_EXISTING: Final = 3
+_OPEN_ALWAYS: Final = 4
 _BACKUP_SEMANTICS: Final = 1 << 25
-_REPLACE_EXISTING, _WRITE_THROUGH = 1, 8
-_FAIL_IMMEDIATELY, _EXCLUSIVE_LOCK = 1, 2
+_REPLACE_EXISTING: Final = 1
+_WRITE_THROUGH: Final = 8
+_FAIL_IMMEDIATELY: Final = 1
+_EXCLUSIVE_LOCK: Final = 2
 _END_OF_FILE_INFO: Final = 6
 
 _INVALID_FUNCTION: Final = 1
@@ -94,21 +99,24 @@ def open(path: str, flags: int, mode: int = 0) -> int:
 
 
 def pread(descriptor: int, length: int, offset: int) -> bytes:
-    buffer, count = ctypes.create_string_buffer(min(length, _MAX_TRANSFER_BYTES)), c_uint32()
+    buffer = ctypes.create_string_buffer(min(length, _MAX_TRANSFER_BYTES))
+    count = c_uint32()
     is_read = _kernel.ReadFile(_handle(descriptor), buffer, len(buffer), pointer(count), _at(offset))
     _check(is_read or ctypes.get_last_error() == _HANDLE_EOF)
     return ctypes.string_at(buffer, count.value)
 
 
 def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
-    part, count = bytes(data[:_MAX_TRANSFER_BYTES]), c_uint32()
+    part = bytes(data[:_MAX_TRANSFER_BYTES])
+    count = c_uint32()
     _check(_kernel.WriteFile(_handle(descriptor), part, len(part), pointer(count), _at(offset)))
     return count.value
 
 
 def ftruncate(descriptor: int, length: int) -> None:
     """Set a file's length. `os.ftruncate` works at the file's position, which another thread's `pread` may move."""
-    handle, end = _handle(descriptor), pointer(c_int64(length))
+    handle = _handle(descriptor)
+    end = pointer(c_int64(length))
     _retry(lambda: _check(_kernel.SetFileInformationByHandle(handle, _END_OF_FILE_INFO, end, ctypes.sizeof(c_int64))))
 
 
@@ -167,7 +175,8 @@ def rmdir(path: str) -> None:
 
 def lock(descriptor: int, shared: bool, seconds: float = _LOCK_TIMEOUT_S) -> None:
     """Lock an open file. Raises BlockingIOError if another lock still conflicts after `seconds`."""
-    handle, flags = _handle(descriptor), _FAIL_IMMEDIATELY | (0 if shared else _EXCLUSIVE_LOCK)
+    handle = _handle(descriptor)
+    flags = _FAIL_IMMEDIATELY | (0 if shared else _EXCLUSIVE_LOCK)
     place = _at(_LOCKED_BYTE)
     _retry(lambda: _check(_kernel.LockFileEx(handle, flags, 0, 1, 0, place)), [_LOCK_VIOLATION], seconds)
 
