@@ -35,15 +35,20 @@ class CommitTimes:
         if raft.leader_id != raft.id:
             self._end(now)
             return
-        term, last_index = raft.current_term, raft.log.last_index
+        term = raft.current_term
+        last_index = raft.log.last_index
         if term != self._term:
-            self._term, self._last_index, self._began = term, last_index, None
+            self._term = term
+            self._last_index = last_index
+            self._began = None
         elif self._began is None and last_index > self._last_index:
-            self._last_index, self._began = last_index, began
+            self._last_index = last_index
+            self._began = began
         if self._began is not None and raft.committed_index >= self._last_index:
             self.durations.add(now - self._began)
             self._end(now)
 
     def _end(self, now: float) -> None:
-        self._term, self._began = 0, None
+        self._term = 0
+        self._began = None
         self.due_at = now + _PAUSE_S

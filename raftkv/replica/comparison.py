@@ -112,7 +112,8 @@ def compare_hashes(me: int, hashes: Mapping[int, bytes], voters: Set[int]) -> Ve
     """Return the verdict on the hash of the member `me`. `hashes` has the known hashes by member, including that of
     `me`. Only the hashes of voters count."""
     counts = Counter(hash for member, hash in hashes.items() if member in voters)
-    most, majority = max(counts.values(), default=0), len(voters) // 2 + 1
+    most = max(counts.values(), default=0)
+    majority = len(voters) // 2 + 1
     if most >= majority:
         return Verdict.AGREES if counts[hashes[me]] == most else Verdict.DIFFERS
     if len(counts) < 2:
@@ -169,7 +170,8 @@ class Comparison:
     @property
     def _peers(self) -> list[int]:
         """The members to compare with: none if this one is not a member."""
-        members, me = self._raft.configuration.members, self._raft.id
+        members = self._raft.configuration.members
+        me = self._raft.id
         return sorted(members - {me}) if me in members and not self._has_stopped else []
 
     @property
@@ -181,13 +183,16 @@ class Comparison:
 
     def tick(self, now: float) -> None:
         """Begin or continue a comparison. Call this every TICK seconds."""
-        self._now, raft = now, self._raft
-        growth, self._last_index = max(raft.log.last_index - self._last_index, 0), raft.log.last_index
+        self._now = now
+        raft = self._raft
+        growth = max(raft.log.last_index - self._last_index, 0)
+        self._last_index = raft.log.last_index
         self._growths.append(growth)
         before, self._leadership = self._leadership, (raft.current_term, raft.leader_id)
         self.differing &= raft.configuration.members
         if not self._peers:
-            self.disputed_since, self.agreed_at = None, now
+            self.disputed_since = None
+            self.agreed_at = now
         if before != self._leadership:
             # Compare after a change of the leader, since logs diverge only if two leaders have written to them. Wait a
             # tick, so that the entries with which this member catches up do not count as growth.
@@ -232,9 +237,12 @@ class Comparison:
     def hashed(self, job: HashJob, hash: bytes, now: float) -> None:
         if job is not self._job:
             return  # a leader's snapshot has replaced the state
-        self._now, self._job = now, None
+        self._now = now
+        self._job = None
         self._replica.snapshots.take_back()
-        self._hash, self._hashed_at, self._hash_seconds = hash, now, now - job.began_at
+        self._hash = hash
+        self._hashed_at = now
+        self._hash_seconds = now - job.began_at
         self._ends_at = now + _HASH_TIMEOUT + 2 * self._hash_seconds
         self._replies = {}
         self._ask(self._peers)
@@ -245,7 +253,9 @@ class Comparison:
 
     def state_replaced(self) -> None:
         """A leader's snapshot has replaced the state, so its hash says nothing about this member any more."""
-        self._job, self._hash, self._index = None, b"", 0
+        self._job = None
+        self._hash = b""
+        self._index = 0
         if self._is_open:
             self._close()
 
@@ -256,7 +266,8 @@ class Comparison:
         if not self._replica.machine.can_freeze:
             return  # if this member's save hangs, it must not hold back those of the others
         if self._announced_at is None:
-            self._announced_at, self._busy = self._now, set(self._peers)
+            self._announced_at = self._now
+            self._busy = set(self._peers)
         if not self._busy.isdisjoint(self._peers) and self._now < self._announced_at + _BUSY_TIMEOUT:
             self._ask(self._peers, announces=True)
         else:
@@ -275,7 +286,10 @@ class Comparison:
         is_old = self._now - self._hashed_at >= self._interval / 2 and index == self._replica.machine.applied_index
         if index != self._index or is_old:
             self._hash = b""
-        self._index, self._is_open, self._replies, self._announced_at = index, True, {}, None
+        self._index = index
+        self._is_open = True
+        self._replies = {}
+        self._announced_at = None
         self._covers = (self._raft.current_term, self._raft.leader_id) if index >= self._raft.log.last_index else (0, 0)
         timeout = _HASH_TIMEOUT + 2 * self._hash_seconds if self._hash else _INDEX_TIMEOUT * self._slack
         self._ends_at = self._now + timeout
@@ -324,8 +338,10 @@ class Comparison:
         return compare_hashes(self._raft.id, self._hashes(), self._raft.configuration.voters)
 
     def _close(self) -> None:
-        verdict, now = self._verdict(), self._now
-        self._is_open, self._replica.awaited_index = False, 0
+        verdict = self._verdict()
+        now = self._now
+        self._is_open = False
+        self._replica.awaited_index = 0
         if verdict is Verdict.DIFFERS:
             self._ask(self._peers, stops=True)
             self._has_stopped = True
@@ -341,9 +357,13 @@ class Comparison:
             self._index = 0
 
     def _agree(self) -> None:
-        self.agreed_index, self.agreed_at, self.disputed_since = self._index, self._now, None
+        self.agreed_index = self._index
+        self.agreed_at = self._now
+        self.disputed_since = None
         if self._covers == (self._raft.current_term, self._raft.leader_id):
-            self._due_at, self._retry_after, self._leadership = self._now + self._interval, _FIRST_RETRY, self._covers
+            self._due_at = self._now + self._interval
+            self._retry_after = _FIRST_RETRY
+            self._leadership = self._covers
         for member, hash in self._hashes().items():
             if hash == self._hash:
                 self.differing -= {member}
@@ -352,7 +372,9 @@ class Comparison:
 
     def _dispute(self, is_final: bool) -> None:
         if self.disputed_since is None:
-            self.disputed_since, self._due_at, self._retry_after = self._now, self._now, _FIRST_RETRY
+            self.disputed_since = self._now
+            self._due_at = self._now
+            self._retry_after = _FIRST_RETRY
             self._note(
                 f"the states after entry {self._index} differ, and no majority agrees ({self._describe()}); start the "
                 "members that are down, so that a majority can decide; if all run, choose the data to keep (DOCTOR)"

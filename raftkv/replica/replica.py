@@ -316,8 +316,10 @@ class Replica:
             self._snapshots.saved(item)
 
     def _process_snapshot(self, item: SnapshotReceived, now: float) -> None:
-        log, state = self.raft.log, item.state
-        committed, last = log.position(log.committed_index), item.message.snapshot.last.index
+        log = self.raft.log
+        state = item.state
+        committed = log.position(log.committed_index)
+        last = item.message.snapshot.last.index
         lacks_committed = committed.index <= last and has_another_term_at(state.term_starts, committed)
         if lacks_committed or show_two_leaders(self.machine.term_starts, state.term_starts):
             raise Diverged(log.committed_index)
@@ -359,7 +361,8 @@ class Replica:
             self._writers[position.index] = (position.term, item.caller)
 
     def _process_query(self, query: Query, now: float) -> None:
-        token, self._next_token = self._next_token, self._next_token + 1
+        token = self._next_token
+        self._next_token += 1
         self.raft.read(token, now)
         self._readers[token] = query
 
@@ -367,7 +370,8 @@ class Replica:
         if query.index <= self.machine.applied_index:
             query.caller.respond(Served(query.read(self.machine)))
         else:
-            number, self._next_token = self._next_token, self._next_token + 1
+            number = self._next_token
+            self._next_token += 1
             heapq.heappush(self._local_readers, (query.index, number, query))
 
     def _process_transfer(self, request: TransferRequest, now: float) -> None:
@@ -408,7 +412,8 @@ class Replica:
             self._respond_to_transfer(self._transfer)
 
     def _serve(self, query: Query) -> None:
-        machine, now = self.machine, self.raft.now
+        machine = self.machine
+        now = self.raft.now
         overdue: list[int] = []
         if machine.leases.deadlines.count:
             records = [*map(machine.find, query.keys), *map(machine.find_by_deadline, query.deadlines)]

@@ -112,7 +112,8 @@ class Snapshots:
         """The number of bytes by which the log has grown since the last snapshot."""
         self._growth_in_save = 0
         """The part of `_growth` that the current save includes."""
-        self._fraction, self._fraction_for = 1.0, (storage.snapshot, NO_MEMBERS)
+        self._fraction = 1.0
+        self._fraction_for = (storage.snapshot, NO_MEMBERS)
         """A save is due at this fraction of the growth limits. `_fraction_for` has the snapshot and the configuration
         for which the fraction was computed."""
         self._not_before = 0.0
@@ -211,13 +212,16 @@ class Snapshots:
     def _merge_or_save(self, growth: int, now: float) -> bool:
         """Merge some keys, or begin a save if one is due. `growth` is the size of the entries that the round has
         applied. Returns whether a save has begun."""
-        self._is_idle, is_held = False, now < self._held_until
+        self._is_idle = False
+        is_held = now < self._held_until
         if self._may_retry:
             self._lacked_space = False
             self._not_before = min(self._not_before, now)
         if not self._machine.can_freeze:  # a save is in progress, or its merge has not ended
-            written, self._revision = self._machine.revision - self._revision, self._machine.revision
-            due, self._merged_at = int((now - self._merged_at) * _MERGED_EACH_SECOND), now
+            written = self._machine.revision - self._revision
+            self._revision = self._machine.revision
+            due = int((now - self._merged_at) * _MERGED_EACH_SECOND)
+            self._merged_at = now
             count = _MERGED_EACH_ROUND + max(written, growth // _BYTES_PER_KEY)
             is_urgent = is_held or self.requests or self._storage.damage.needs_snapshot
             is_urgent = is_urgent or self.room.is_memory_short or self.room.is_disk_short
@@ -341,11 +345,13 @@ class Snapshots:
     # ---- when to save ------------------------------------------------------------------------------------------------
 
     def _is_due(self, times: int = 1) -> bool:
-        snapshot, configuration = self._storage.snapshot, self._raft.log.configurations.latest
+        snapshot = self._storage.snapshot
+        configuration = self._raft.log.configurations.latest
         if self._fraction_for[0] is not snapshot or self._fraction_for[1] is not configuration:
             self._fraction_for = snapshot, configuration
             self._fraction = self._own_fraction(configuration) if self._grows_with_others() else 1.0
-        fraction, policy = times * self._fraction, self._policy
+        fraction = times * self._fraction
+        policy = self._policy
         entries = self._machine.applied_index - (snapshot.last.index if snapshot else 0)
         growth = fraction * max(policy.log_bytes, self._storage.snapshot_bytes)
         if self._storage.damage.needs_snapshot:
@@ -369,7 +375,8 @@ class Snapshots:
 
     def _has_shrunk(self) -> bool:
         """Whether a restart would need much more memory than the state takes now."""
-        size, (_, history_limit) = self._size, self._machine.history_limits
+        size = self._size
+        _, history_limit = self._machine.history_limits
         is_history_cut = (
             self._largest_history > 2 * history_limit + LEAST_ROOM and self._largest_size > size + LEAST_ROOM
         )
@@ -409,7 +416,8 @@ class Snapshots:
         self._saver.clean()
         saved = f"its state after entry {meta.last.index}, in {self._storage.snapshot_bytes} bytes"
         self._note(f"has saved {saved}; its log begins with entry {self._storage.first_index()}")
-        had_shrunk, frozen = self._has_shrunk(), result.save.state
+        had_shrunk = self._has_shrunk()
+        frozen = result.save.state
         self._largest_size = max(frozen.state_bytes + frozen.history.size, self._size)
         self._largest_history = max(frozen.history.size, self._machine.history.size)
         if had_shrunk and not self._has_shrunk():
@@ -438,7 +446,8 @@ class Snapshots:
         if self._save is not None:
             self._save.is_needed = False
             self._save = None
-        self._growth, self._is_lent = 0, False
+        self._growth = 0
+        self._is_lent = False
         self._largest_size = self._size
         self._largest_history = self._machine.history.size
         self.room.thaw()
@@ -465,7 +474,8 @@ class Snapshots:
     def _needed_from(self) -> int:
         """The first entry that is still needed by a follower to which this leader is sending entries or a snapshot, or
         has just sent a snapshot. The other followers may never come back."""
-        role, next_index = self._raft.role, self._raft.log.last_index + 1
+        role = self._raft.role
+        next_index = self._raft.log.last_index + 1
         if not isinstance(role, Leader):
             return next_index
         sending = [progress for progress in role.progress.values() if progress.state is not ProgressState.PROBE]

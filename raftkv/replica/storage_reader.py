@@ -20,7 +20,8 @@ class StorageReader:
     def __init__(self, path: str | os.PathLike[str]) -> None:
         with ExitStack() as opened:
             self._directory = directory = opened.enter_context(stopped_node(os.path.abspath(path)))
-            identity, metadata = directory.read_identity(), directory.read_metadata()
+            identity = directory.read_identity()
+            metadata = directory.read_metadata()
             self._log = log = opened.enter_context(closing(directory.open_log(identity)))
             log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
             self._snapshot = metadata.snapshot

@@ -45,15 +45,18 @@ class Timekeeper:
     def keep_time(self, now: float) -> None:
         """Propose a clock entry if one is due. Call this in each round, and before each write: a term's first clock
         entry has to precede the write, so that the write finds no key that has expired in the gap between the terms."""
-        machine, leader = self._machine, self._raft.role
+        machine = self._machine
+        leader = self._raft.role
         needs_entries = machine.leases.deadlines.count > 0 or machine.expects_deadline or machine.quotas.has_work
         if not needs_entries and machine.clock.origin_ms is None:
             return
         if not isinstance(leader, Leader) or leader.transfer is not None or machine.cluster_version < DEADLINES_VERSION:
             return
         if self._last.term != self._raft.hard_state.term or (needs_entries and self._is_due(leader, now)):
-            machine.expects_deadline, self._term_before = False, self._last.term
-            self._last, self._last_at = self._propose((), now), now
+            machine.expects_deadline = False
+            self._term_before = self._last.term
+            self._last = self._propose((), now)
+            self._last_at = now
             self._end_delays(leader, now)
 
     def _end_delays(self, leader: Leader, now: float) -> None:
@@ -79,7 +82,8 @@ class Timekeeper:
     def overdue(self, records: Iterable[bytes | None], now: float) -> list[int]:
         """The ids of the deadlines in these records that may have passed. Safe from any thread."""
         timed = [record for record in records if record and record[FLAGS_AT] >= TIMED_FLAGS]
-        machine, leader = self._machine, self._raft.role
+        machine = self._machine
+        leader = self._raft.role
         if timed and isinstance(leader, Leader) and machine.clock.unmeasured is None:
             time_ms = leader.log_time(now)
             timed = [each for each in timed if machine.has_deadline(each) and machine.left_ms(each, time_ms) <= 0]
@@ -95,7 +99,8 @@ class Timekeeper:
         return self._raft.propose(Proposal(EntryKind.SETTINGS, ClockEntry(self._bounds(now), deadlines).encode()), now)
 
     def _bounds(self, now: float) -> tuple[int, int] | None:
-        leader, voters = self._raft.role, self._raft.configuration.voters
+        leader = self._raft.role
+        voters = self._raft.configuration.voters
         clocks = [ahead for member, ahead in self._wall_clocks().items() if member in voters]
         quorum = quorum_size(voters)
         if len(clocks) < quorum or not isinstance(leader, Leader):
