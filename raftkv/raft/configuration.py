@@ -75,7 +75,8 @@ def decode_configuration(data: bytes) -> Configuration:
             held.add(member)
         if match[5]:
             addresses[member] = match[5]
-    voters, learners = frozenset(members["voter"]), frozenset(members["learner"])
+    voters = frozenset(members["voter"])
+    learners = frozenset(members["learner"])
     return Configuration(voters, learners, addresses, joined, incarnations, frozenset(held))
 
 

@@ -70,7 +70,8 @@ def _reachable(member: Member, leader: Leader) -> list[int]:
 def _require_replacement(member: Member, leader: Leader, removed: int) -> None:
     """Refuse to remove a live voter while a newer voter, which may be its replacement, has a backlog and so can serve
     no client."""
-    joined, live = member.configuration.joined, member.configuration.voters.intersection(_reachable(member, leader))
+    joined = member.configuration.joined
+    live = member.configuration.voters.intersection(_reachable(member, leader))
     if removed not in live:
         return
     for voter in sorted(live - {member.id}):
@@ -99,7 +100,8 @@ def promote_if_caught_up(member: Member, leader: Leader, learner: int) -> None:
     """Give a learner its vote once it has caught up, so that its vote does not delay commits (dissertation, 4.2.1). A
     backlog of unapplied entries delays the promotion only for a while, since a member needs only its log to help commit
     entries and elect leaders."""
-    catching_up, progress = leader.catching_up.get(learner), leader.progress[learner]
+    catching_up = leader.catching_up.get(learner)
+    progress = leader.progress[learner]
     # Under sustained writes, no round is shorter than the learner's round trip.
     timeout = member.election_timeout + member.allowance_for(learner)
     if not (catching_up and catching_up.is_done(progress.match_index, member.log.last_index, member.now, timeout)):

@@ -153,7 +153,8 @@ class Raft(Member):
         leader = self._require_leader()
         if leader.transfer is not None:
             raise NotLeaderError(leader.transfer.target)
-        index, time_ms = self.log.last_index + 1, leader.log_time(self.now)
+        index = self.log.last_index + 1
+        time_ms = leader.log_time(self.now)
         entry = Entry(index, self.hard_state.term, proposal.kind, proposal.payload, time_ms)
         self.log.append([entry])
         if leader.quorum_first.delayed:
@@ -244,7 +245,8 @@ class Raft(Member):
         Any thread may call this. If the state changes at the same time, the result can be wrong, which costs at most a
         heartbeat interval.
         """
-        leader, last_index = self.role, self.log.last_index
+        leader = self.role
+        last_index = self.log.last_index
         return (
             isinstance(message, AppendEntriesReply)
             and isinstance(leader, Leader)
@@ -293,7 +295,8 @@ class Raft(Member):
     def abstain(self, abstains: bool, now: float) -> None:
         """Say whether this member's cluster may have been replaced. Meanwhile it neither votes nor stands for election.
         Afterwards, the only voter of a cluster stands at once."""
-        is_released, self.abstains = self.abstains and not abstains, abstains
+        is_released = self.abstains and not abstains
+        self.abstains = abstains
         if is_released and self.configuration.voters == {self.id}:
             self.expect_no_leader(now)
 
@@ -355,7 +358,8 @@ class Raft(Member):
         """What the driver has to do now; None: nothing. The driver must call `advance` before the next input."""
         if self._outstanding is not None:
             raise InvariantBroken("ready() before advance()")
-        log, role = self.log, self.role
+        log = self.log
+        role = self.role
         committed: list[Entry] = []
         released: list[int] = []
         self.has_unsent = False
@@ -392,7 +396,9 @@ class Raft(Member):
                 ready.urgent.append(message)
             else:
                 raise InvariantBroken("a leader's message would leave before its term is durable")
-        self.outbox, self.lost_reads, self.notes = [], [], []
+        self.outbox = []
+        self.lost_reads = []
+        self.notes = []
         self.is_sync_deferred = self.disk_speed.is_slow and self._defer_sync(ready)
         self._outstanding = ready
         return ready
@@ -410,7 +416,9 @@ class Raft(Member):
             self._deferred_at = self.now
         elif not ready.committed or self.now - self._deferred_at >= self.disk_speed.sync_time:
             return False  # a backlog of committed entries must not hold up new writes for long
-        self.outbox, ready.messages, ready.entries = ready.messages, [], []
+        self.outbox = ready.messages
+        ready.messages = []
+        ready.entries = []
         return True
 
     def release_reads(self) -> list[int]:
@@ -461,7 +469,8 @@ class Raft(Member):
         if not self._has_synced:
             return
         self._has_synced = False
-        role, seconds = self.role, max(now - self.now, 0.0)
+        role = self.role
+        seconds = max(now - self.now, 0.0)
         self._begin_input(now)
         self.own_delays.add_sync(Delay(max(seconds, self._longest_step), now, self.log.last_index))
         if isinstance(role, Leader):

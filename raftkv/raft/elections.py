@@ -301,7 +301,8 @@ def count_vote(member: Member, candidate: Candidate, voter: int) -> None:
 
 
 def _become_leader(member: Member, candidate: Candidate) -> None:
-    last, log_time_ms = member.log.last_index, member.log.last_time_ms
+    last = member.log.last_index
+    log_time_ms = member.log.last_time_ms
     if not last and member.incarnation and len(member.configuration.voters) > 1:
         founders.append_first_entry(member, candidate.incarnations)
     if last and candidate.released is None and len(member.configuration.voters) > 1:

@@ -52,7 +52,8 @@ def are_awaited(member: Member) -> bool:
 
 
 def _awaited_until(member: Member, leader: Leader, founder: int) -> float:
-    began_at, heard_at = max(leader.elected_at, leader.serve_from), member.first_heard_at.get(founder)
+    began_at = max(leader.elected_at, leader.serve_from)
+    heard_at = member.first_heard_at.get(founder)
     if heard_at is None or leader.progress[founder].failed_at > heard_at:
         seconds = min(member.election_timeout, _HEARTBEATS_IF_SILENT * member.config.heartbeat_interval)
     else:

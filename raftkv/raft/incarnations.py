@@ -40,7 +40,8 @@ def review_incarnations(member: Member, leader: Leader) -> None:
     changes = {member.id: member.incarnation} if is_unbound else {}
     is_unsettled = bool(changes)
     for voter in configuration.voters - {member.id}:
-        progress, named = leader.progress[voter], configuration.incarnation_of(voter)
+        progress = leader.progress[voter]
+        named = configuration.incarnation_of(voter)
         if progress.is_trusted and named and not progress.is_replaced:
             continue
         is_unsettled = True
@@ -69,7 +70,8 @@ def _others_can_commit(member: Member, leader: Leader) -> bool:
 
 def wiped(member: Member) -> frozenset[int]:
     """The voters that this member knows to have lost their data. Safe from any thread."""
-    role, configuration = member.role, member.configuration
+    role = member.role
+    configuration = member.configuration
     is_repairing = isinstance(role, Leader) and role.has_unsettled_votes
     if not (is_repairing or member.voteless or LOST_INCARNATION in configuration.incarnations.values()):
         return _NOBODY

@@ -13,8 +13,12 @@ from raftkv.raft.tracker.lease import LeaderLease
 
 def check_state(member: Member) -> None:
     """Raise InvariantBroken if the state is impossible."""
-    log, role, applying = member.log, member.role, member.applying_index
-    committed, durable, last = log.committed_index, log.durable_index, log.last_index
+    log = member.log
+    role = member.role
+    applying = member.applying_index
+    committed = log.committed_index
+    durable = log.durable_index
+    last = log.last_index
     if not log.previous.index <= applying <= committed <= last:
         indexes = f"applying {applying} <= committed {committed} <= last {last}"
         raise InvariantBroken(f"compacted up to {log.previous.index} <= {indexes}")
@@ -35,7 +39,8 @@ def check_state(member: Member) -> None:
 
 
 def _check_leader(member: Member, leader: Leader, last: int) -> None:
-    configurations, configuration = member.log.configurations, member.log.configurations.latest
+    configurations = member.log.configurations
+    configuration = member.log.configurations.latest
     known = configuration.members.union(leader.removed) if leader.removed else configuration.members
     if not _tracks_all_others(leader, known, member.id):
         raise InvariantBroken(f"a leader must track {sorted(known - {member.id})}, not {sorted(leader.progress)}")

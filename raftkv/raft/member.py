@@ -160,7 +160,8 @@ class Leader:
             if self.removed.pop(peer, None) is not None or peer not in self.progress:
                 # A member that is added again counts as a new one, so nothing is known of its log.
                 self.progress[peer] = Progress(next_index=last_index + 1, first_round=self.rounds.current + 1)
-            progress, named = self.progress[peer], configuration.incarnation_of(peer)
+            progress = self.progress[peer]
+            named = configuration.incarnation_of(peer)
             if configuration.is_vacant(peer):
                 if progress.is_trusted or progress.is_replaced:
                     self.distrust(peer, b"", last_index)
@@ -168,7 +169,8 @@ class Leader:
                 progress.incarnation = named
         for peer in self.progress.keys() - configuration.members:
             self.removed.setdefault(peer, math.inf)
-        known, learners = self.catching_up, configuration.learners - configuration.held
+        known = self.catching_up
+        learners = configuration.learners - configuration.held
         self.catching_up = {peer: known.get(peer) or CatchingUp(last_index, now) for peer in learners}
 
     def restart_learner(self, learner: int, incarnation: bytes, last_index: int, now: float) -> None:
@@ -319,7 +321,9 @@ class Member:
         self.observed = self.observe()
 
     def observe(self) -> Observed:
-        log, leads, voters = self.log, isinstance(self.role, Leader), self.log.configurations.latest.voters
+        log = self.log
+        leads = isinstance(self.role, Leader)
+        voters = self.log.configurations.latest.voters
         return Observed(self.hard_state, log.committed_index, self.applying_index, log.last_index, leads, voters)
 
     # ---- what drivers may read at any time ---------------------------------------------------------------------------

@@ -37,14 +37,16 @@ def review_priorities(member: Member, leader: Leader) -> None:
         for voter in order
         if priorities[voter] > member.config.priority and _is_healthy(member, leader, voter)
     }
-    leader.review_due, leader.reviewed_index = member.now + member.election_timeout, member.log.committed_index
+    leader.review_due = member.now + member.election_timeout
+    leader.reviewed_index = member.log.committed_index
     if leader.healthy_since and member.is_serving and leader.transfer is None and member.now >= leader.held_until:
         _transfer_to_preferred(member, leader)
 
 
 def _is_healthy(member: Member, leader: Leader, voter: int) -> bool:
     """Whether the voter responds, keeps up with the log, and is not so slow that it would hand over again."""
-    progress, since = leader.progress[voter], member.now - member.election_timeout
+    progress = leader.progress[voter]
+    since = member.now - member.election_timeout
     too_slow = max(member.config.election_timeout / 2, 2 * member.own_delays.longest_ms(member.now) / 1000)
     return (
         leader.rounds.has_responded_since(voter, since)
@@ -65,7 +67,8 @@ def _transfer_to_preferred(member: Member, leader: Leader) -> None:
     if not up_to_date:
         return
     voter = min(up_to_date, key=lambda voter: member.priority_attempts.get(voter, 0))
-    attempts, healthy_for = member.priority_attempts.get(voter, 0), member.now - leader.healthy_since[voter]
+    attempts = member.priority_attempts.get(voter, 0)
+    healthy_for = member.now - leader.healthy_since[voter]
     if healthy_for >= _HEALTHY_TIMEOUTS * member.config.election_timeout * 2 ** min(attempts, _MAX_DOUBLINGS):
         member.note(f"node {voter} has a higher priority, and has been healthy for {healthy_for:.0f} s")
         begin_transfer(member, leader, voter)

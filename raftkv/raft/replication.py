@@ -52,7 +52,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
         catch_up.note_commit(member, request.leader_commit)
     delay_ms = member.own_delays.longest_ms(member.now)
     has_resigned = member.now < member.resigned_until or member.now < member.disk_speed.declines_until
-    priority, backlog_ms = member.config.priority, member.backlog.ms
+    priority = member.config.priority
+    backlog_ms = member.backlog.ms
     sync_us = math.ceil(member.disk_speed.sync_time * 1e6)
     member.send(request.accepted(member.current_term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us))
 
@@ -64,7 +65,8 @@ def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
     snapshot's last entry. `Ready.snapshot` tells the driver whether to install it.
     """
     _follow(member, request)
-    snapshot, log = request.snapshot, member.log
+    snapshot = request.snapshot
+    log = member.log
     if log.holds(snapshot.last):
         # Figure 13: "If existing log entry has same index and term as snapshot's last included entry, retain log
         # entries following it". The snapshot only shows that the entries up to there are committed.
@@ -92,7 +94,8 @@ def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> None:
         if member.now - follower.follows_since >= _LASTING_TIMEOUTS * member.config.election_timeout:
             member.priority_attempts.pop(request.sender, 0)
     else:
-        follower.leader_id, follower.awaits_winner = request.sender, False
+        follower.leader_id = request.sender
+        follower.awaits_winner = False
         follower.follows_since = member.now
         member.found_leader()
         member.note(f"follows {request.sender}, the leader of term {member.current_term}")
@@ -133,7 +136,8 @@ def begin_round(member: Member, leader: Leader, may_send_entries: bool = True) -
     leader.rounds.begin(member.now)
     leader.heartbeat_due = member.now + member.config.heartbeat_interval
     if member.now >= leader.quorum_first.choose_at and leader.transfer is None:
-        voters, last_index = member.configuration.voters, member.log.last_index
+        voters = member.configuration.voters
+        last_index = member.log.last_index
         leader.quorum_first.choose(member.id, voters, leader.progress, last_index, member.now)
         leader.quorum_first.choose_at = leader.heartbeat_due
     leader.forget_removed(member.now)
@@ -170,10 +174,12 @@ def send_new_entries(member: Member, leader: Leader) -> None:
     If reads wait for a new round, begin it once a quorum has acknowledged the current one. So all reads that arrive in
     the meantime share a round.
     """
-    rounds, voters = leader.rounds, member.log.configurations.latest.voters
+    rounds = leader.rounds
+    voters = member.log.configurations.latest.voters
     if leader.needed_round > rounds.current and rounds.acknowledged_by_quorum(voters) >= rounds.current:
         begin_round(member, leader)
-    last_index, quorum_first = member.log.last_index, leader.quorum_first
+    last_index = member.log.last_index
+    quorum_first = leader.quorum_first
     for peer, progress in leader.progress.items():
         is_delayed = peer in quorum_first.delayed and not progress.is_waiting
         if is_delayed and progress.next_index > quorum_first.delayed_after:
@@ -289,7 +295,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
 
 def _observe_round(member: Member, leader: Leader) -> None:
     """If a quorum has just acknowledged a new round, adapt the election timeout to the time that this took."""
-    voters, before = member.configuration.voters, leader.rounds.oldest_began_at
+    voters = member.configuration.voters
+    before = leader.rounds.oldest_began_at
     if leader.rounds.quorum_round_began_at(voters) > before:
         member.timeout.observe(before + member.config.heartbeat_interval, member.now)
 
@@ -310,11 +317,13 @@ def _comes_from_known_incarnation(
     member: Member, leader: Leader, reply: AppendEntriesReply | InstallSnapshotReply
 ) -> bool:
     """Whether the reply comes from the incarnation that the leader replicates to. If not, it has to be ignored."""
-    peer, progress = reply.sender, leader.progress[reply.sender]
+    peer = reply.sender
+    progress = leader.progress[reply.sender]
     if reply.incarnation == progress.incarnation:
         progress.is_replaced = False
         return True
-    configuration, log = member.configuration, member.log
+    configuration = member.configuration
+    log = member.log
     if configuration.is_vacant(peer):
         member.first_heard_at.setdefault(peer, member.now)
         # In a log of an earlier version, the first entries name no incarnation. A new incarnation must not vote by
@@ -350,7 +359,8 @@ def _shows_entries(reply: AppendEntriesReply | InstallSnapshotReply) -> bool:
 
 def _reset_progress(member: Member, leader: Leader, peer: int) -> None:
     """Treat a follower that has lost entries as damaged: it may have forgotten votes, too."""
-    progress, last_index = leader.progress[peer], member.log.last_index
+    progress = leader.progress[peer]
+    last_index = member.log.last_index
     member.note(
         f"node {peer} has lost entries: it had acknowledged entry {progress.match_index}, and lacks it now; its data "
         "directory was damaged or put back to an older copy, so its responses do not count until it is repaired"
@@ -414,7 +424,8 @@ def _send_commit(member: Member, leader: Leader, peer: int) -> None:
     """Send the new commit index to a follower that wants to know it at once. Nothing is sent if the follower is about
     to get entries, because they bring the index along. Nor is anything sent to a nearby follower that has yet to
     respond to requests with entries: the last reply to them calls this function again."""
-    progress, log = leader.progress[peer], member.log
+    progress = leader.progress[peer]
+    log = member.log
     if (
         progress.is_waiting
         and progress.commit_sent < min(log.committed_index, progress.match_index)

@@ -68,7 +68,8 @@ def begin_transfer(
     leader.quorum_first.send_to_all()
     if len(targets) > 1:  # the first may have stopped since its last reply
         begin_round(member, leader)
-        transfer.alternatives, transfer.round = tuple(targets), leader.rounds.current
+        transfer.alternatives = tuple(targets)
+        transfer.round = leader.rounds.current
         transfer.prefers_until = leader.heartbeat_due
     member.note(f"hands leadership of term {member.current_term} over to node {target}")
     member.report("transfer", target)
@@ -77,7 +78,8 @@ def begin_transfer(
 
 def require_log(member: Member, target: int) -> None:
     """Raise TargetBehind if the target lacks more than the leader sends at once: writes would wait while it is sent."""
-    leader, log = member.role, member.log
+    leader = member.role
+    log = member.log
     if isinstance(leader, Leader) and member.is_serving:
         target = choose_targets(member, leader, target)[0]
         match = leader.progress[target].match_index
@@ -140,7 +142,8 @@ def time_out(member: Member, leader: Leader, transfer: Transfer) -> None:
     least = min(backlogs.values(), default=0.0)
     passed_over = tuple(voter for voter, backlog in backlogs.items() if backlog > least)
     if transfer.is_forced and passed_over:
-        transfer.alternatives, transfer.deadline = passed_over, member.now + member.election_timeout
+        transfer.alternatives = passed_over
+        transfer.deadline = member.now + member.election_timeout
         _change_target(member, transfer, passed_over[0])
     else:
         end_transfer(member, leader, transfer)
@@ -201,7 +204,8 @@ def transfer_before_leaving(member: Member, leader: Leader) -> None:
 def transfer_after_stall(member: Member, leader: Leader) -> None:
     """Let another member take over: this leader could not send heartbeats for an election timeout. But stay if
     every quorum of the others has a member that reports such delays too."""
-    voters, stall = member.configuration.voters, member.now - leader.heartbeat_due
+    voters = member.configuration.voters
+    stall = member.now - leader.heartbeat_due
     limit = max(stall / _MUCH_FASTER, member.config.election_timeout / 2)
     slow = {peer for peer, progress in leader.progress.items() if peer in voters and progress.own_delay > limit}
     if leader.transfer is None and (not slow or is_quorum(voters, voters - slow - {member.id})):

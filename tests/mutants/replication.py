@@ -284,8 +284,8 @@ REPLICATION = [
             Patch(
                 _ELECTIONS,
                 "_become_leader",
-                "last, log_time_ms = member.log.last_index, member.log.last_time_ms",
-                ("last, log_time_ms = member.log.last_index, member.log.last_time_ms\nmember.applying_index = last"),
+                "log_time_ms = member.log.last_time_ms",
+                "log_time_ms = member.log.last_time_ms\nmember.applying_index = last",
             ),
         ),
         (

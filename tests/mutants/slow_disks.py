@@ -12,7 +12,7 @@ _SPEED = "raft/tracker/disk_speed.py", "DiskSpeed"
 _OF_DEFERRED_SYNCS = {
     "a follower applies before it syncs": (*_DEFER, " and self.is_serving", ""),
     "a sync is deferred although the hard state has changed": (*_DEFER, " or ready.hard_state is not None", ""),
-    "a reply leaves before a deferred sync": (*_DEFER, "= ready.messages, [], []", "= [], ready.messages, []"),
+    "a reply leaves before a deferred sync": (*_DEFER, "outbox = ready.messages\nready.messages = []", "outbox = []"),
     "a backlog starves a deferred sync": (*_DEFER, "self.now - self._deferred_at", "0"),
     "a reply is processed before a deferred sync": ("raft/core.py", "Raft.step", "self.is_sync_deferred", "False"),
     "a read before a deferred sync ignores the backlog": (

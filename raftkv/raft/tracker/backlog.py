@@ -32,7 +32,8 @@ class Backlog:
 
     def update(self, applying: int, left: int) -> None:
         """Record that a Ready applies `applying` bytes, and leaves `left` bytes to later ones."""
-        self._applying, self.size = applying, left
+        self._applying = applying
+        self.size = left
         if not left:
             self._least_pace = 0.0
         self._estimate()

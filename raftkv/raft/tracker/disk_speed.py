@@ -71,13 +71,16 @@ class DiskSpeed:
     def compared(self, lags: bool, term: int, now: float) -> bool:
         """Record whether this leader's disk is much slower than a quorum's. Returns whether it is time to hand over."""
         if term != self._lag_term:
-            self._lag_term, self._lagged_for, self._compared_at = term, 0.0, now
+            self._lag_term = term
+            self._lagged_for = 0.0
+            self._compared_at = now
         if now - self._resigned_at > _BACKOFF_TIMEOUTS * self._timeout:
             self._doublings = 0
         seconds = min(now - self._compared_at, _LAG_TIMEOUTS * self._timeout / _FEWEST_COMPARISONS)
         lagged_for = self._lagged_for + (seconds if lags else -_RECOVERY_WEIGHT * seconds)
         self._lagged_for = min(max(lagged_for, 0.0), self.tolerated_lag)
-        self._compared_at, self.has_new_sync = now, False
+        self._compared_at = now
+        self.has_new_sync = False
         return lags and lagged_for >= self.tolerated_lag
 
     @property
@@ -88,7 +91,9 @@ class DiskSpeed:
 
     def resigned(self, now: float) -> None:
         """Record that this leader has begun to hand over because of its disk."""
-        self._resigned_at, self._declines_for = now, _RESIGNATION_FACTOR * self.tolerated_lag
-        self._recovered_below, self.declines_until = self.sync_time / 2, math.inf
+        self._resigned_at = now
+        self._declines_for = _RESIGNATION_FACTOR * self.tolerated_lag
+        self._recovered_below = self.sync_time / 2
+        self.declines_until = math.inf
         self._doublings = min(self._doublings + 1, _MAX_DOUBLINGS)
         self._lagged_for = 0.0

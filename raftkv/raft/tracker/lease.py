@@ -47,7 +47,8 @@ class Promises:
         """Promise `duration_ms` from now. A shorter promise does not shorten an earlier one."""
         for expired in [to for to, until in self._until.items() if until <= now]:
             del self._until[expired]
-        to, until = (leader, term), self._end(duration_ms, now)
+        to = (leader, term)
+        until = self._end(duration_ms, now)
         self._until[to] = max(until, self._until.get(to, until))
 
     def are_covered_by(self, duration_ms: int, now: float) -> bool:

@@ -225,5 +225,6 @@ class CatchingUp:
             return False
         if now - self.began <= election_timeout:
             return True
-        self.target, self.began = last_index, now
+        self.target = last_index
+        self.began = now
         return match_index >= last_index

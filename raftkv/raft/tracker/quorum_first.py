@@ -63,7 +63,8 @@ class QuorumFirst:
         needed = quorum_size(voters) - 1
         if all(response_time[peer] < self._timeout for peer in by_speed[:needed]):
             self.delayed = frozenset(by_speed[needed:])
-            self.delayed_after, self._bytes = last_index, 0
+            self.delayed_after = last_index
+            self._bytes = 0
 
     def prefer(self, peer: int, progress: Mapping[int, Progress], voters: Collection[int], now: float) -> None:
         """Stop delaying a follower that gets the entries at once anyway, and delay another one in its place. Does
@@ -76,15 +77,18 @@ class QuorumFirst:
 
     def send_to_all(self) -> None:
         """Delay no follower until the next choice."""
-        self.delayed, self.check_at = frozenset(), math.inf
+        self.delayed = frozenset()
+        self.check_at = math.inf
 
     def appended(self, index: int, size: int, now: float) -> None:
         """Record that the leader has appended an entry with a payload of `size` bytes."""
         self._bytes += size + ENTRY_BYTES
         if self._bytes >= MAX_DELAYED_BYTES:
-            self.delayed_after, self._bytes = index, 0
+            self.delayed_after = index
+            self._bytes = 0
         if self.check_at == math.inf:
-            self._awaited_index, self.check_at = index, now + self._timeout
+            self._awaited_index = index
+            self.check_at = now + self._timeout
 
     def check(self, committed_index: int, last_index: int, now: float) -> None:
         """Call this at `check_at`. If the awaited entry is not committed yet, no follower is delayed any more."""
@@ -92,4 +96,5 @@ class QuorumFirst:
             self.send_to_all()
         else:
             is_waiting = committed_index < last_index
-            self._awaited_index, self.check_at = last_index, now + self._timeout if is_waiting else math.inf
+            self._awaited_index = last_index
+            self.check_at = now + self._timeout if is_waiting else math.inf

@@ -44,7 +44,8 @@ class AdaptiveTimeout:
         if MARGIN * (now - due_at) > self._minimum and due_at >= self._delay_ended_at:
             delay = min(now - due_at, self.seconds)  # a longer one may have been an outage
             repeated = min(delay, self._longest_delay)
-            self._longest_delay, self._delay_ended_at = max(delay, self._longest_delay), now
+            self._longest_delay = max(delay, self._longest_delay)
+            self._delay_ended_at = now
             self._needed = max(self._needed, min(MARGIN * repeated, MAX_GROWTH * self._minimum))
             self.seconds = max(self.seconds, self._needed)
 
