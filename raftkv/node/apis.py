@@ -83,7 +83,9 @@ class Apis:
         from raftkv.api.http.observation import Observation
         from raftkv.api.http.service import HttpApi
 
-        config, server, methods = self._config, self._server, self._listener.methods
+        config = self._config
+        server = self._server
+        methods = self._listener.methods
         observation = Observation(server, lambda: self._findings.report())
         self._close_observation = observation.close
         web_page = observation.pages if config.web_page else {}
@@ -142,8 +144,10 @@ class Apis:
 
     def _follow_schemes(self) -> None:
         """Let members do without TLS for as long as one of them has an http URL."""
-        server, tls = self._server, self._listener.member_tls
-        addresses, recorded = server.host.membership.addresses, server.host.state.schemes
+        server = self._server
+        tls = self._listener.member_tls
+        addresses = server.host.membership.addresses
+        recorded = server.host.state.schemes
         if not (recorded or server.host.status().has_vote):  # its log may end before today's members were added
             addresses = {}
         if tls is None or server.limits.members.has_plain_members(addresses, recorded) == tls.has_plain_members:

@@ -35,11 +35,13 @@ class Capacity:
         self._logged_at = dict.fromkeys(SHORTAGES, -math.inf)
 
     def tick(self) -> None:
-        server, now = self._server, time.monotonic()
+        server = self._server
+        now = time.monotonic()
         counts = {"leases": server.leases.limit.refused, "watches": server.watches.limit.refused}
         for name, count in (counts | self._listener.refusals()).items():
             if count > self._refused[name]:
-                self._refused[name], self._refused_at[name] = count, now
+                self._refused[name] = count
+                self._refused_at[name] = now
                 if now >= self._logged_at[name] + _RECENT_S:
                     self._logged_at[name] = now
                     what, fix = SHORTAGES[name]
@@ -57,7 +59,8 @@ class Capacity:
         yield metric("raftkv_limit_reached", reached)
 
     def _usage(self) -> dict[str, tuple[int, int]]:
-        server, watches = self._server, self._server.watches.limit
+        server = self._server
+        watches = self._server.watches.limit
         return {
             "leases": (server.host.state.leases.counted, server.leases.limit.max_leases),
             "watches": (watches.used, watches.max_watches),

@@ -148,7 +148,8 @@ def _sign(
     critical: Sequence[x509.ExtensionType],
     others: Sequence[x509.ExtensionType] = (),
 ) -> CertifiedKey:
-    key, now = key or ec.generate_private_key(ec.SECP256R1()), datetime.now(timezone.utc)
+    key = key or ec.generate_private_key(ec.SECP256R1())
+    now = datetime.now(timezone.utc)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     end = now + timedelta(days=days)
     others = [*others, x509.SubjectKeyIdentifier.from_public_key(key.public_key())]

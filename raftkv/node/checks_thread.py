@@ -117,7 +117,8 @@ class ChecksThread:
         try:
             while not self._is_closed:
                 self._wake.clear()
-                began, jobs = time.monotonic(), self._hashes or self._file_checks
+                began = time.monotonic()
+                jobs = self._hashes or self._file_checks
                 if began >= tick_at:
                     tick_at = began + TICK
                     self._with_lock(self._tick)

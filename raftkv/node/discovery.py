@@ -24,7 +24,8 @@ def find_id(host_name: str, words: Sequence[str], founders: Mapping[int, str]) -
     if len(found) == 1:
         return found[0]
     if not found and len(words) == 1 and (numbers := RANGE.search(words[0])):
-        before, after = _first_label(words[0][: numbers.start()]), words[0][numbers.end() :].partition(".")[0].lower()
+        before = _first_label(words[0][: numbers.start()])
+        after = words[0][numbers.end() :].partition(".")[0].lower()
         later = re.fullmatch(f"{re.escape(before)}(0|[1-9][0-9]{{0,8}}){re.escape(after.partition(':')[0])}", name)
         if later and int(later[1]) > int(numbers[2]):
             return int(later[1]) - int(numbers[1]) + 1

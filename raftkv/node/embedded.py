@@ -148,7 +148,8 @@ class RaftNode:
 
         if not self._runs_here:
             return NodeStatus(self.id, self.address, "unreachable", error="stopped")
-        runtime, caller = self._node, BlockingCaller()
+        runtime = self._node
+        caller = BlockingCaller()
 
         def read(machine: StateMachine) -> NodeStatus:
             found = runtime.status()
@@ -283,7 +284,8 @@ class RaftNode:
 
     def _report(self, on_leadership: Callable[[bool], object]) -> None:
         """Call `on_leadership` after each change. Its own thread polls, so that a slow callback can't stall Raft."""
-        reported_term, is_stopped = 0, False
+        reported_term = 0
+        is_stopped = False
         while not is_stopped:
             is_stopped = self._stopped.wait(_LEADERSHIP_POLL_S)
             term = self._node.term

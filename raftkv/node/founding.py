@@ -67,7 +67,10 @@ class Founding:
         peers: PeerRegistry,
         delegate: Callable[[Input], None],
     ) -> None:
-        self._config, self._replica, self._peers, self._delegate = config, replica, peers, delegate
+        self._config = config
+        self._replica = replica
+        self._peers = peers
+        self._delegate = delegate
         self.mode = mode
         self._was_empty = not storage.last_index()
         self.saw_founding = False

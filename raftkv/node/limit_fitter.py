@@ -32,7 +32,8 @@ class LimitFitter:
     def update(self, budgets: Mapping[int, Budget | None], voters: Collection[int], is_leader: bool) -> None:
         """Compute `fitted` anew, and log the limits that have changed. For the first two arguments see `fit_limits`."""
         machine = self._machine
-        state_limit, (_, history_limit) = machine.max_state_bytes, machine.history_limits
+        state_limit = machine.max_state_bytes
+        _, history_limit = machine.history_limits
         # Writes that were in the log before a limit was lowered may have exceeded it, which would leave no reserve for
         # locks. So their size counts as in force, up to the previous limit.
         in_force = state_limit and max(state_limit, min(machine.state_bytes, self._last_limit))

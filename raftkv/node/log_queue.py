@@ -34,7 +34,8 @@ class LogQueue(Generic[Line]):
 
     def __init__(self, write: Callable[[Line], object], from_record: Callable[[logging.LogRecord], Line]) -> None:
         """`write` may block. If it raises, the line counts as dropped."""
-        self._write, self._from_record = write, from_record
+        self._write = write
+        self._from_record = from_record
         self._changed = threading.Condition()
         self._lines: deque[Line | _Gap] = deque()
         self._is_writing = False
@@ -53,7 +54,8 @@ class LogQueue(Generic[Line]):
                 self._lines.append(_Gap())
             if self._is_writing:
                 return
-            self._is_writing, self._progress_at = True, time.monotonic()
+            self._progress_at = time.monotonic()
+            self._is_writing = True
         try:
             threading.Thread(target=self._write_all, name="log", daemon=True).start()
         except RuntimeError:  # the process can't start threads, and this line may be the one that says so
@@ -76,7 +78,8 @@ class LogQueue(Generic[Line]):
                     self._is_writing = False
                     self._changed.notify_all()
                     return
-                line, self._progress_at = self._lines.popleft(), time.monotonic()
+                line = self._lines.popleft()
+                self._progress_at = time.monotonic()
             if isinstance(line, _Gap):
                 self._dropped += line.lines
             if self._dropped and self._try_write(self._notice()):
@@ -102,7 +105,8 @@ class QueuedLogger(logging.Filter):
 
     def __init__(self, logger: logging.Logger) -> None:
         super().__init__()
-        self._logger, self._process = logger, os.getpid()
+        self._logger = logger
+        self._process = os.getpid()
         self._queue = LogQueue[logging.LogRecord](self._handle, lambda record: record)
         with _CHANGING_FILTERS:
             logger.filters = [self, *logger.filters]  # a new list, since other threads iterate over the old one

@@ -80,7 +80,8 @@ def of_rivals(cluster: ClusterIdentity) -> Metric:
 
 
 def of_checks(checks: ChecksThread, storage: LogStorage) -> Iterator[Metric]:
-    compared, damage = checks.comparison, storage.damage
+    compared = checks.comparison
+    damage = storage.damage
     yield metric("raftkv_peer_state_differs", {labels(peer=peer): 1 for peer in sorted(compared.differing)})
     yield metric("raftkv_state_disputed", int(compared.disputed_since is not None))
     yield metric("raftkv_state_agreed_index", compared.agreed_index)
@@ -107,7 +108,9 @@ def of_followers(raft: Raft, senders: Mapping[int, PeerSender], is_hung: bool) -
 
     Only the leader knows the state of the other members, so only its metrics page has samples.
     """
-    role, members, last_index = raft.role, raft.configuration.members, raft.log.last_index
+    role = raft.role
+    members = raft.configuration.members
+    last_index = raft.log.last_index
     known = sorted([*role.progress.items()]) if isinstance(role, Leader) and not is_hung else []
     matched = {peer: progress.match_index for peer, progress in known if peer in members}
     yield metric(

@@ -40,7 +40,8 @@ class MemberAddresses:
         self._not_before = 0.0
 
     def addresses(self) -> list[str]:
-        membership, (heard, until) = self._membership(), self._heard
+        membership = self._membership()
+        heard, until = self._heard
         known = [address for member in membership.addresses for address in membership.all_addresses_of(member)]
         return [*known, *heard] if time.monotonic() < until else known
 

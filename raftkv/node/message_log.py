@@ -39,7 +39,8 @@ class MessageLog:
         """Log or count a message that this member sends."""
         has_entries = False
         if isinstance(message, AppendEntries) and message.entries:
-            has_entries, first = True, message.entries[0].index
+            has_entries = True
+            first = message.entries[0].index
             if earlier := self._unacknowledged.get(message.recipient):
                 first = min(first, earlier.start)
             self._unacknowledged[message.recipient] = range(first, message.entries[-1].index + 1)

@@ -64,7 +64,8 @@ class Monitor:
         self._backup_time = 0.0
 
     def collect(self) -> list[Metric]:
-        raft, senders = self.replica.raft, self.peers.senders_in_use
+        raft = self.replica.raft
+        senders = self.peers.senders_in_use
         id_format = "x" if self.server.limits.members.scheme else "d"
         return [
             *measurements.of_rounds(self.delays, self.commit_times),
@@ -87,7 +88,8 @@ class Monitor:
         return wire.Reachability(followers=[peer for peer, sender in senders.items() if sender.is_reachable])
 
     def examine(self) -> wire.Examination:
-        metrics, mode = self.apis.metrics.collect(), self.founding.mode
+        metrics = self.apis.metrics.collect()
+        mode = self.founding.mode
         found = measurements.examine(self.config, self.listener, self.replica.machine, metrics, self.now())
         found.two_clusters.extend(self.founding.identity.errors)
         # The text has paths, which need not be valid UTF-8.

@@ -134,8 +134,12 @@ class NodeRuntime:
         """Recover the state machine from `storage`; for `progress` and `warn` see `recover`. `listener` listens already
         (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return."""
         self.now: Callable[[], float] = clock.now
-        self._config, self._storage, self._listener, self._fail = config, storage, listener, fail
-        self._has_started, self._stopping = False, threading.Event()
+        self._config = config
+        self._storage = storage
+        self._listener = listener
+        self._fail = fail
+        self._has_started = False
+        self._stopping = threading.Event()
         self._round_began_at = self._grace_period_end = self._ping_at = 0.0
         self._pause_at = math.inf
         """The time at which the current round of the replica next pauses for heartbeats."""
@@ -194,14 +198,18 @@ class NodeRuntime:
         self.read_under_lease = partial(self._replica.read_under_lease, clock=self.now)
         self.read_with_revision = partial(self._replica.read_with_revision, clock=self.now)
         self._replica_lock: ReplicaLock[Input] = ReplicaLock(self, self.now, self._fail)
-        self.delegate, self.enqueue = self._replica_lock.delegate, self._replica_lock.enqueue
+        self.delegate = self._replica_lock.delegate
+        self.enqueue = self._replica_lock.enqueue
         self.is_batching = self._replica_lock.is_batching
 
     def _build_server(self, mode: StartMode) -> None:
-        config, storage, listener = self._config, self._storage, self._listener
+        config = self._config
+        storage = self._storage
+        listener = self._listener
         incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
         self._receiver = SnapshotReceiver(self, incoming, log.info, self._replica.snapshots, mode.can_restart)
-        limits, profile = service_limits(config, memory_limit()), own_profile(config)
+        limits = service_limits(config, memory_limit())
+        profile = own_profile(config)
         self.server = Server(
             self,
             limits,
@@ -228,7 +236,9 @@ class NodeRuntime:
         self._settings = SettingsProposer(self, config, storage.identity.cluster_id)
 
     def _build_peers(self, mode: StartMode) -> None:
-        config, storage, raft = self._config, self._storage, self._replica.raft
+        config = self._config
+        storage = self._storage
+        raft = self._replica.raft
         self._snapshots = SnapshotSenders(self, config.peer_timeout, log.info, self._fail)
         self._peers = PeerRegistry(
             storage,
@@ -377,7 +387,8 @@ class NodeRuntime:
         return machine.state_bytes + (machine.history.size if self._config.db_size_with_history else 0)
 
     def propose_settings(self) -> None:
-        raft, own = self._replica.raft, self._budget.budget
+        raft = self._replica.raft
+        own = self._budget.budget
         is_leader = raft.is_serving
         # Only a leader gets replies, so a follower knows no budget but its own.
         budgets = self._peers.reported_budgets() if is_leader else {}
@@ -451,7 +462,9 @@ class NodeRuntime:
     def run_round(self, inputs: list[Input], now: float) -> bool:
         self._round_began_at = now
         self._pause_at = first_pause = now + _LONG_ROUND
-        peers, monitor, raft = self._peers, self.monitor, self._replica.raft
+        peers = self._peers
+        monitor = self.monitor
+        raft = self._replica.raft
         try:
             self.founding.identity.update(now)
         except belonging.Superseded as reason:
@@ -489,15 +502,19 @@ class NodeRuntime:
 
     def _run_replica(self, inputs: list[Input], now: float) -> bool:
         """Let the replica carry out one Ready, send its responses, and notify the watches."""
-        replica, monitor, sync_times = self._replica, self.monitor, self._sync_times
-        applied, total_sync_s = replica.machine.applied_index, sync_times.total_s
+        replica = self._replica
+        monitor = self.monitor
+        sync_times = self._sync_times
+        applied = replica.machine.applied_index
+        total_sync_s = sync_times.total_s
         try:
             with SentTogether():
                 more = replica.run_round(filter(self._accepts, inputs), now)
         except Diverged as error:
             self.server.admission.end_in(State.DIVERGED)
             raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
-        ended, sync_s = self.now(), sync_times.total_s - total_sync_s
+        ended = self.now()
+        sync_s = sync_times.total_s - total_sync_s
         replica.raft.carried_out(ended, sync_s)
         if sync_s >= STALL_S:
             replica.pause_writes(ended)
@@ -511,7 +528,9 @@ class NodeRuntime:
         return more
 
     def _wall_clocks(self) -> dict[int, tuple[float, float]]:
-        before, wall, now = self.now(), time.time(), self.now()
+        before = self.now()
+        wall = time.time()
+        now = self.now()
         clocks = {self.member_id: (wall - now, wall - before)}
         for peer, sender in self._peers.senders_in_use.items():
             if ahead := sender.wall_clock.ahead(self.term, now):

@@ -104,7 +104,8 @@ def build_node(
 ) -> tuple[NodeRuntime, Listener, list[str]]:
     """Return a node that has yet to be started, its listener, and warnings for its log. The last three arguments
     are as for `NodeRuntime`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
-    config, tls = start.config, start.tls
+    config = start.config
+    tls = start.tls
     if len(place.founders or ()) != 1:
         check_own_certificate(tls, place.address)
 

@@ -51,7 +51,8 @@ class _ConditionalCaller:
     """Withdraws a write that was held back for the founders, if its condition has ended meanwhile."""
 
     def __init__(self, caller: BlockingCaller, condition: Callable[[], bool]) -> None:
-        self._caller, self._condition = caller, condition
+        self._caller = caller
+        self._condition = condition
 
     def is_waiting(self) -> bool:
         return self._condition() and self._caller.is_waiting()

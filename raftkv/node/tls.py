@@ -149,7 +149,8 @@ def member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls | 
 
 
 def _members(config: NodeConfig, by_host: bool = False) -> MemberTls:
-    name, is_standard = config.peer_tls_name, bool(config.client_listen)
+    name = config.peer_tls_name
+    is_standard = bool(config.client_listen)
     own = None
     if config.peer_tls_client_cert:
         own = _pair("PEER_TLS_CLIENT", config.peer_tls_client_cert, config.peer_tls_client_key)
@@ -167,7 +168,8 @@ def _members(config: NodeConfig, by_host: bool = False) -> MemberTls:
 def _check_keys_for_grpcio(members: MemberTls) -> None:
     """Raises TlsError if other members could not finish a handshake with these files. `ssl` has accepted them, but
     grpcio has a TLS library of its own, which knows fewer types of keys."""
-    own, ca_certs = members.pair.certificate, members.trust.ca_certs
+    own = members.pair.certificate
+    ca_certs = members.trust.ca_certs
     chain = parse_pem(read(own))
     _require_key_types(own, chain[:1], "the certificate", _HANDSHAKE_KEY_TYPES)
     _require_key_types(own, chain[1:], "each CA", _KEY_TYPES)
