@@ -26,7 +26,9 @@ OLD, NEW = b"o" * 16, b"n" * 16
 
 
 @pytest.mark.parametrize(("incarnation", "role"), [(OLD, "candidate"), (NEW, "pre-candidate")])
-def test_disk_that_an_earlier_version_has_met_has_the_vote_until_the_log_names_one(steady, tmp_path, incarnation, role):
+def test_incarnation_stored_by_an_earlier_version_has_the_vote_until_the_log_names_one(
+    steady, tmp_path, incarnation, role
+):
     with closing(Storage(tmp_path / "1", member_id=1, members=steady.addresses)) as storage:
         storage.change_identity(replace(storage.identity, peers={2: (0, OLD)}))
     node = steady.open(1)

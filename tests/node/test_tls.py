@@ -272,7 +272,7 @@ def test_members_on_grpcio_may_have_other_keys_than_the_default(tmp_path, curve)
     assert tls.needs_proof
 
 
-def test_files_that_are_good_only_for_clients_do_for_a_single_member(tmp_path: Path, own: Files) -> None:
+def test_files_that_are_good_only_for_clients_suffice_for_a_single_member(tmp_path: Path, own: Files) -> None:
     tls = tls_of(tmp_path, TLS_CERT=own.cert, TLS_KEY=own.key, TLS_CA=Authority(tmp_path, "clients").ca)
     assert tls.needs_clients
     with pytest.raises(ConfigError, match="other members would refuse the certificate"):

@@ -68,7 +68,7 @@ def by_library(request: AppendEntries) -> bytes:
 
 
 @given(requests(), st.integers(1, 300))
-def test_rank_stands_before_the_identity(request: AppendEntries, rank: int) -> None:
+def test_rank_is_encoded_before_the_identity(request: AppendEntries, rank: int) -> None:
     data = encode_request(replace(request, rank=rank), FIELD)
     assert wire.AppendEntriesRequest.FromString(data).rank == rank
     assert decode_request(data, 1, 5, LEADER) == replace(request, rank=rank, incarnation=b"d" * 16, joined=70)

@@ -136,7 +136,7 @@ def _through_the_wire(message: Reply) -> Reply:
 @pytest.mark.parametrize(
     "reply", [AppendEntriesReply(2, 1, 3, True, 4, 5), RequestVoteReply(2, 1, 3, granted=True, remaining_lease_ms=7)]
 )
-def test_reply_names_the_disk_of_its_sender(reply: AppendEntriesReply | RequestVoteReply) -> None:
+def test_reply_names_the_incarnation_of_its_sender(reply: AppendEntriesReply | RequestVoteReply) -> None:
     received = reply_from_wire(reply_to_wire(reply, b"n" * 16, 57), sender=2, me=1)
     assert received == replace(reply, incarnation=b"n" * 16, joined=57)
 

@@ -65,7 +65,7 @@ def test_refusal_names_the_list_of_founding_members() -> None:
         grown.admit(request_from(Membership(4, {1: "h:1", 2: "h:2", 4: "h:4"})))
 
 
-def test_peer_of_another_cluster_is_refused_whatever_its_disk() -> None:
+def test_peer_of_another_cluster_is_refused_whatever_its_incarnation() -> None:
     mine = Membership(1, MEMBERS.addresses, ONE)
     theirs = {1: "h:1", 2: "elsewhere:2", 3: "h:3"}
     with pytest.raises(MisdirectedRequest, match="another list of members"):

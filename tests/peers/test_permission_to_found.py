@@ -21,7 +21,7 @@ def member_that_hears(*peers, state=State.NEW):
     return member
 
 
-def test_it_founds_only_while_the_permission_lasts():
+def test_empty_member_founds_a_cluster_only_while_the_permission_lasts():
     member = member_that_hears(2, 3)
     assert member.action(STORED, 1000.0) is Action.WAIT
     member.permit(1000.0)

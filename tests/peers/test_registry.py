@@ -160,7 +160,7 @@ def test_only_the_new_address_is_used_after_a_response_from_there(node: Node) ->
     wait_until(lambda: node.made[0].is_closed, "the sender to its former address is closed")
 
 
-def test_members_are_capable_while_one_responds_at_its_old_address(node: Node) -> None:
+def test_version_is_reported_by_a_member_that_responds_at_its_old_address(node: Node) -> None:
     for peer in (2, 3):
         node.peers.sender(peer).state_version = 7  # type: ignore[union-attr]
     node.move("b:2")

@@ -196,7 +196,7 @@ def test_stopping_leader_prefers_a_voter_with_a_failed_call_to_one_with_a_backlo
 
 
 @pytest.mark.parametrize(("by_operator", "expected"), [(False, {2}), (True, set())])
-def test_only_a_stopping_leader_takes_a_backlog_if_the_better_voter_falls_silent(by_operator, expected):
+def test_only_a_stopping_leader_accepts_a_target_with_a_backlog_if_the_better_voter_falls_silent(by_operator, expected):
     lone, sent = leading({2: LONG, 3: 0}), set()
     lone.raft.transfer(0, lone.now, by_operator)
     for _ in range(7):

@@ -34,7 +34,7 @@ def test_reply_that_commits_an_entry_can_not_wait() -> None:
     assert not lone.raft.can_wait(lone.ack(2))
 
 
-def test_reply_that_lets_more_be_sent_can_not_wait() -> None:
+def test_reply_that_lets_the_leader_send_more_entries_can_not_wait() -> None:
     lone = serving()
     for value in range(DEFAULTS.max_appends_in_flight + 1):
         lone.propose(f"SET k {value}")

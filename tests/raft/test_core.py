@@ -314,7 +314,7 @@ def test_follower_ignores_an_acknowledgement() -> None:
 
 
 @plain_only
-def test_leader_id_can_be_read_without_the_cores_lock() -> None:
+def test_leader_id_can_be_read_without_the_replica_lock() -> None:
     """Another thread may change the role at the same time."""
     lone = LoneMember()
     lone.serve()

@@ -35,7 +35,7 @@ def test_single_member_does_not_need_its_learner():
     assert isinstance(write.outcome, Applied)
 
 
-def test_learner_stays_one_after_a_move_a_new_incarnation_and_a_new_leader():
+def test_held_learner_stays_held_after_a_move_a_new_incarnation_and_a_new_leader():
     cluster = with_held_learner(3)
     assert isinstance(outcome_of(cluster, Add(4, "elsewhere")), Applied)
     cluster.crash(4)
@@ -102,14 +102,14 @@ def test_learner_may_respond_as_slowly_as_the_election_timeout_has_grown():
     assert 4 in lone.raft.configuration.voters
 
 
-def test_member_that_is_added_again_without_the_mark_is_promoted():
+def test_member_that_is_added_again_without_being_held_is_promoted():
     cluster = with_held_learner(3)
     assert isinstance(outcome_of(cluster, Remove(4)), Applied)
     cluster.crash(4)
     assert cluster.add(4).raft.configuration.held == set()
 
 
-def test_mark_is_a_line_that_earlier_versions_accept():
+def test_held_learner_is_encoded_in_a_line_that_earlier_versions_accept():
     data = b"raftkv configuration 1\n1 voter 0 a:1\n4 learner 7/ d:1\n5 learner 8 e:1"
     assert decode_configuration(data).held == {4}
     assert encode_configuration(decode_configuration(data)) == data

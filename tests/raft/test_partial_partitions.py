@@ -148,13 +148,13 @@ def with_deaf_former_leader() -> Cluster:
     return cluster
 
 
-def test_distant_members_do_not_give_way_to_a_deaf_rival_for_ever() -> None:
+def test_distant_members_do_not_yield_for_ever_to_a_pre_candidate_that_receives_nothing() -> None:
     cluster = with_deaf_former_leader()
     cluster.network = lambda message: (0.15,)
     assert cluster.run_until_serving().id != 3
 
 
-def test_deaf_member_does_not_put_off_the_election_after_a_leader_has_stopped() -> None:
+def test_member_that_receives_nothing_does_not_delay_the_election_after_a_leader_has_stopped() -> None:
     cluster = with_deaf_former_leader()
     cluster.run(0.01)
     for id in (1, 2):

@@ -236,7 +236,7 @@ def test_match_and_commit_index_never_decrease() -> None:
         assert lone.raft.committed_index >= committed
 
 
-def test_follower_that_lost_its_log_is_probed_once_a_heartbeat() -> None:
+def test_follower_that_lost_its_log_is_probed_once_per_heartbeat() -> None:
     leader = LoneMember()
     leader.serve(by=(2, 3))
     leader.propose("SET k v")

@@ -179,7 +179,7 @@ def test_follower_with_a_slow_disk_does_not_hold_back_an_election():
     assert reply.granted
 
 
-def test_timeout_after_failed_elections_shrinks_while_the_member_is_cut_off():
+def test_timeout_after_failed_elections_shrinks_while_the_member_is_partitioned():
     lone = LoneMember()
     lone.raft.timeout.back_off(4.0, lone.now)
     lone.wait(120)

@@ -75,7 +75,7 @@ def test_winner_allows_its_first_round_twice_the_time_of_its_election():
     assert lone.raft.election_timeout == pytest.approx(0.9)
 
 
-def test_member_that_is_cut_off_keeps_its_timeout():
+def test_partitioned_member_keeps_its_timeout():
     lone = LoneMember()
     lone.wait(100)
     assert lone.raft.election_timeout == TIMEOUT
@@ -132,7 +132,7 @@ def test_follower_still_hears_its_leader_after_its_own_sync():
     assert not reply.granted
 
 
-def test_time_without_a_sync_is_not_excused():
+def test_time_without_a_sync_counts_towards_the_election_timeout():
     lone = LoneMember(term=1)
     lone.step(lone.append(2))
     sync(lone, 2 * TIMEOUT)
@@ -149,7 +149,7 @@ def test_repeated_slow_syncs_lengthen_the_timeout_and_a_fast_one_shortens_it():
     assert timeouts == [TIMEOUT, 6.0, TIMEOUT]
 
 
-def test_leader_excuses_only_its_latest_sync_when_no_quorum_responds():
+def test_leader_discounts_only_its_latest_sync_when_no_quorum_responds():
     lone = LoneMember()
     lone.serve()
     roles = []
@@ -267,7 +267,7 @@ def serving():
     return lone
 
 
-def test_leader_hands_over_to_the_voter_that_shows_that_it_lives():
+def test_leader_hands_over_to_the_voter_that_responds_during_the_transfer():
     lone = serving()
     assert not only(TimeoutNow, lone.transfer())
     assert [m.recipient for m in only(TimeoutNow, lone.step(lone.ack(3)))] == [3]

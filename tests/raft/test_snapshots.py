@@ -156,7 +156,7 @@ def test_new_leader_sends_its_own_snapshot() -> None:
 
 
 @pytest.mark.parametrize("lost", [InstallSnapshot, InstallSnapshotReply])
-def test_lost_snapshot_is_sent_again_once_a_heartbeat(lost: type[Message]) -> None:
+def test_lost_snapshot_is_sent_again_once_per_heartbeat(lost: type[Message]) -> None:
     """Not more often, because a snapshot is large."""
     cluster = Cluster(3)
     leader, behind = lead_and_cut_off(cluster)

@@ -258,7 +258,7 @@ def test_vote_is_written_again_even_if_no_more_files_can_be_set_aside(make):
     member.assert_restart_loses_nothing()
 
 
-def test_another_directory_in_the_place_of_the_own_one_is_not_written_to(make):
+def test_directory_that_has_replaced_the_members_own_is_not_written_to(make):
     member, other = make(), make()
     member.directory.rename(member.directory.with_name("moved"))
     shutil.copytree(other.directory, member.directory)

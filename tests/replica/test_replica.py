@@ -135,7 +135,7 @@ def test_disk_failure_stops_a_voter_before_it_replies() -> None:
     assert lone.events == []
 
 
-def test_disk_failure_of_a_leader_commits_and_responds_to_nothing() -> None:
+def test_leader_whose_disk_fails_commits_nothing_and_responds_to_no_caller() -> None:
     lone = leading(size=1)
     write, response = lone.write()
     lone.storage.failure = "no space left on device"

@@ -144,7 +144,7 @@ def test_the_reader_hurries_before_writes_are_delayed():
     assert not frozen.throttle.delayed
 
 
-def test_writes_pass_in_order_as_the_reader_advances_and_never_use_up_the_room():
+def test_writes_pass_in_order_as_the_reader_advances_and_never_exhaust_the_free_space():
     for frozen in Frozen(memory=38 * MIB), Frozen(disk=(20 + 18 + 16) * MIB):
         writes = [write() for _ in range(30)]
         admitted = frozen.admitted(writes)

@@ -39,7 +39,7 @@ def test_requested_snapshot_is_saved_at_once() -> None:
     assert wanting.last_index() == lone.machine.applied_index - 2
 
 
-def test_recent_snapshot_responds_to_the_request() -> None:
+def test_recent_snapshot_satisfies_the_request() -> None:
     lone = SavingReplica(policy=NEVER)
     lone.fill(3)
     first = Requested(lone)
@@ -84,7 +84,7 @@ def test_stopped_member_responds_to_snapshot_requests() -> None:
     assert wanting.responses == ["the node is stopping"]
 
 
-def test_save_is_urgent_once_a_request_waits_for_it_and_tells_how_far_it_is() -> None:
+def test_save_is_urgent_and_reports_its_progress_once_a_request_waits_for_it() -> None:
     lone = SavingReplica()
     while not lone.saver.saves:
         lone.fill(1)

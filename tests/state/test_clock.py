@@ -51,7 +51,7 @@ class Site:
 
 
 @pytest.mark.parametrize("behind", [30, 90, HOUR, FAR])
-def test_errors_do_not_add_up_from_boot_to_boot(behind):
+def test_clock_errors_do_not_add_up_from_boot_to_boot(behind):
     site = Site()
     for turn in range(20):
         site.boot(-behind, after=10)

@@ -91,7 +91,7 @@ def test_frozen_and_merged_dict_works_like_a_dict(seed):
     assert dict(records.below.items()) == dict(records.copy().items()) == plain
 
 
-def test_merge_stops_after_so_many_keys():
+def test_merge_stops_after_the_given_number_of_keys():
     records = CopyOnWriteDict(ShardedDict((b"%d" % n, b"old") for n in range(200)))
     records.freeze()
     for n in range(400):

@@ -84,14 +84,14 @@ def test_frozen_keys_never_change(seed):
             assert copy.count(b"", None) == len(expected), f"seed {seed}"
 
 
-def test_reader_sorts_in_only_the_keys_of_its_range():
+def test_reader_inserts_only_the_keys_of_its_range():
     keys = {b"%06d" % n for n in range(10_000)}
     index = KeyIndex(keys, lambda key: b"record" if key in keys else None)
     assert list(index.keys(b"000010", b"000012")) == [b"000010", b"000011"]
     assert len(index.changed) == 10_000
 
 
-def test_merge_sorts_in_so_many_keys():
+def test_merge_inserts_at_most_the_given_number_of_keys():
     keys = {b"%06d" % n for n in range(10_000)}
     index = KeyIndex(keys, lambda key: b"record" if key in keys else None)
     for _ in range(10):

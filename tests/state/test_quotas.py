@@ -58,7 +58,7 @@ def keys(machine):
     ],
     ids=lambda write: write.code.name,
 )
-def test_full_prefix_refuses_growth_by_name_and_all_else_goes_on(write):
+def test_full_prefix_is_named_in_the_refusal_and_other_writes_succeed(write):
     machine = limited(1000)
     _, result = machine.run(sized(b"q/a"), write)
     assert (result, keys(machine)) == (REFUSED, "q/a")
@@ -76,7 +76,7 @@ def test_workers_empty_a_queue_and_take_locks_above_a_lowered_quota():
     assert keys(machine) == "q/8"
 
 
-def test_keys_go_in_the_order_of_their_last_writes_and_then_of_their_names():
+def test_keys_are_evicted_in_the_order_of_their_last_writes_and_then_of_their_names():
     machine = limited(4000, evicts=1)
     machine.run(sized(b"old"), sized(b"q/a"), transaction(sized(b"q/c"), sized(b"q/b")), sized(b"q/d"), sized(b"q/a"))
     for member in machine.restored(), machine:
@@ -95,7 +95,7 @@ def test_write_that_can_never_fit_evicts_nothing():
     assert keys(machine) == "q/b q/c"
 
 
-def test_locks_jobs_marks_and_leased_keys_stay_but_keys_with_a_ttl_go():
+def test_eviction_spares_locks_jobs_markers_and_leased_keys_but_not_keys_with_a_ttl():
     machine = Workplace(8)
     machine.do(Code.SET_WITH_TTL, name=b"q/ttl-of-an-earlier-release", ttl=60)
     machine.cluster_version = 9
@@ -115,7 +115,7 @@ def test_locks_jobs_marks_and_leased_keys_stay_but_keys_with_a_ttl_go():
     assert machine.run(sized(b"q/new")) == [REFUSED]
 
 
-def test_full_store_takes_a_write_that_evicts_as_much_and_its_neighbours_in_the_entry():
+def test_full_store_admits_a_write_that_evicts_its_own_size_and_the_other_writes_of_its_entry():
     machine = limited(1000, evicts=1, max_state_bytes=2000)
     results = machine.run(*map(sized, [b"q/a", b"q/b", b"q/c", b"other", b"q/d", b"too much"]))
     assert (results, keys(machine)) == ([*[DONE] * 5, Result(Status.NO_SPACE)], "other q/d")
@@ -258,7 +258,7 @@ def test_lock_of_an_etcd_client_stays_although_its_lease_was_a_deadline():
     assert keys(machine) == f"q/{lease:x}"
 
 
-def test_tasks_keep_the_data_that_lies_outside_their_queues():
+def test_eviction_spares_the_data_of_tasks_outside_their_queues():
     machine = Workplace(9)
     machine.write(b"django/tasks/results/waiting")
     for key in b"django/tasks/results/finished", b"celery/pieces/queue/id/0", b"celery/results/id":

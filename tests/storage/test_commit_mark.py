@@ -51,7 +51,7 @@ def test_power_cut_loses_only_a_mark_that_no_start_has_seen():
     assert open_storage(disk).commit_index == 5
 
 
-def test_mark_costs_one_write_and_only_if_the_log_does_not_say_as_much():
+def test_mark_costs_one_write_and_none_if_the_log_has_the_commit_index():
     disk = MemoryDisk()
     storage = open_storage(disk)
     append(storage, entries(1, 3), commit_index=2)

@@ -17,7 +17,7 @@ def test_index_takes_a_few_bytes_for_each_batch():
     assert sum(sys.getsizeof(column) for column in vars(index).values() if isinstance(column, array)) < 40_000
 
 
-def test_places_lack_entries_that_were_replaced_or_not_asked_for():
+def test_locations_omit_entries_that_were_replaced_or_not_asked_for():
     index = LogIndex()
     index.append(EntryLocation(1, 0, 10, 1, 9), [1] * 9)
     index.append(EntryLocation(1, 10, 20, 6, 8), [2] * 3)

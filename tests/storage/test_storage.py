@@ -147,7 +147,7 @@ def test_node_starts_again_after_its_unfinished_snapshot_has_filled_the_disk():
     assert log_of(reopen_storage(disk)) == entries(1, 9)
 
 
-def test_failed_read_is_an_error_and_not_a_shorter_response():
+def test_failed_read_is_an_error_and_not_a_shorter_result():
     disk = MemoryDisk()
     storage = open_storage(disk, cache_bytes=0, segment_bytes=1)
     append(storage, entries(1, 3), entries(4, 6), commit_index=6)

@@ -152,7 +152,7 @@ def test_log_of_an_earlier_version_is_padded_from_the_first_start_on(segment_byt
 
 
 @pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
-def test_batch_without_any_set_of_its_sectors_is_cut_off(value):
+def test_batch_that_lacks_any_subset_of_its_sectors_is_cut_off(value):
     for start in STARTS:
         disk, log, end = log_with(value, start)
         whole, sectors = disk.content(LOG), sectors_of(start, end)

@@ -29,7 +29,7 @@ def start(windows, tmp_path):
     return lambda: Storage(tmp_path / "node", member_id=1, members=MEMBERS, disk=windows.disk, segment_bytes=300)
 
 
-def test_vote_and_entries_are_synced_in_the_same_order_as_elsewhere(windows, start):
+def test_vote_and_entries_are_synced_in_the_same_order_as_on_other_systems(windows, start):
     with start() as storage:
         append(storage, entries(1, 1))
         windows.calls.clear()
@@ -133,7 +133,7 @@ def test_only_a_file_server_may_lack_the_sync_of_a_directory(windows, tmp_path, 
         windows.disk.sync_directory(str(tmp_path))
 
 
-def test_files_of_the_explorer_do_not_prevent_a_first_start(start, tmp_path):
+def test_files_of_windows_explorer_do_not_prevent_a_first_start(start, tmp_path):
     (tmp_path / "node").mkdir()
     (tmp_path / "node/desktop.ini").touch()
     with start() as storage:

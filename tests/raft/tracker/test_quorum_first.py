@@ -108,7 +108,7 @@ def test_entry_that_is_not_committed_in_time_is_sent_to_all() -> None:
     assert served(lone.propose("SET k 2")) == {2: 1, 3: 1}
 
 
-def test_entry_after_another_may_take_up_to_twice_the_time() -> None:
+def test_second_entry_may_wait_for_up_to_twice_the_thrifty_timeout() -> None:
     lone = after_heartbeat()
     lone.propose("SET k 1")
     lone.wait(THRIFTY_TIMEOUT / 2)
@@ -159,7 +159,7 @@ def test_failed_call_to_a_delayed_follower_does_not_end_the_delay() -> None:
     assert served(lone.propose("SET k 1")) == {2: 1, 3: 1}
 
 
-def test_rounds_for_reads_choose_again() -> None:
+def test_rounds_for_reads_choose_the_delayed_followers_again() -> None:
     lone = after_heartbeat(config=Config(lease_duration=0.0))
     lone.raft.unreachable(2, lone.now)
     assert served(lone.propose("SET k 1")) == {3: 1}

@@ -5,7 +5,7 @@ import pytest
 from raftkv.raft.tracker.timeout import MAX_GROWTH, AdaptiveTimeout
 
 
-def test_failed_attempts_double_it_up_to_a_limit():
+def test_failed_attempts_double_the_timeout_up_to_a_limit():
     timeout, seen = AdaptiveTimeout(0.5), []
     for _ in range(6):
         timeout.back_off(timeout.seconds, now=0.0)
@@ -27,7 +27,7 @@ def test_messages_that_are_delayed_together_count_as_one():
     assert timeout.seconds == 0.5
 
 
-def test_repeated_delays_raise_it_before_it_expires():
+def test_repeated_delays_raise_the_timeout_before_it_expires():
     timeout = AdaptiveTimeout(0.5)
     timeout.observe(due_at=1.0, now=1.4)
     timeout.observe(due_at=2.0, now=2.3)
@@ -41,7 +41,7 @@ def test_outages_count_as_delays_of_one_timeout():
     assert timeout.seconds == 1.5
 
 
-def test_it_stays_long_while_the_delays_last_and_returns_when_they_end():
+def test_timeout_stays_long_while_the_delays_last_and_shrinks_when_they_end():
     timeout = AdaptiveTimeout(0.5)
     for second in range(100):
         timeout.observe(second, second + 1.0)

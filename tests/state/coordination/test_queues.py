@@ -115,7 +115,7 @@ def test_age_of_a_job_survives_a_snapshot(machine):
     assert age_ms(other.revision_times, create_revision_of(other.jobs.oldest(NAME)[1]), 45_000) == 25_000
 
 
-def test_times_of_revisions_stay_few_and_ages_about_right():
+def test_revision_times_stay_bounded_and_give_approximate_ages():
     times, now = (), 20_000
     for second in range(now):
         times = with_time(times, second, second * 1000)

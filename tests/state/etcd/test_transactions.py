@@ -77,7 +77,7 @@ def test_transaction_takes_one_revision_and_none_if_it_writes_nothing(machine):
 
 
 @pytest.mark.parametrize("is_transaction", [False, True])
-def test_name_of_a_lease_counts_for_the_limit_of_the_state(is_transaction):
+def test_id_of_a_lease_counts_towards_the_limit_of_the_state(is_transaction):
     def put_with_lease(limit):
         machine = Machine(TermSettings(bytes(16), 100, 10**6, 1000, limit, 100, 1 << 20))
         machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=7, TTL=10)))
