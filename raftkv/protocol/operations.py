@@ -1,7 +1,7 @@
 """The table of the clients' operations, and the binary format in which the log holds them.
 
-The state machine, the authorization, the version gate, the client and the dump all read `OPERATIONS`. CONTRIBUTING.md
-shows how to add one.
+The state machine, the authorization, the version gate, the client and the dump all read `OPERATIONS`.
+docs/maintaining/extending.md shows how to add one.
 
 Writes travel as a batch. The client library encodes it, the leader checks it and appends it as one log entry, and every
 member decodes it when it applies the entry. The format is the project's own, so that all members decode the same

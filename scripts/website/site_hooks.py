@@ -69,7 +69,7 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     except BuildError as error:
         raise PluginError(str(error)) from None
     for old_page, targets in read_redirects(Path(config.docs_dir)).items():
-        if old_page not in files.src_uris:
+        if old_page not in files.src_uris and not old_page.startswith(OUTSIDE):  # these pages are added below
             files.append(File.generated(config, f"{folder_of(old_page)}/index.html", content=redirect_page(targets)))
     root = Path(config.docs_dir).parent
     pending = [(f"docs/{page.src_uri}", page) for page in files.documentation_pages()]

@@ -1,4 +1,7 @@
-"""Each operation has all its parts. A test that fails here names the part that is missing (CONTRIBUTING.md)."""
+"""Each operation has all its parts. A test that fails here names the part that is missing.
+
+docs/maintaining/extending.md describes the parts.
+"""
 
 import inspect
 import re

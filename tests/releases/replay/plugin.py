@@ -28,7 +28,7 @@ def replay_logs(request, tmp_path_factory):
 
     def replay(origin=None):
         if difference := comparison.first_difference(recorder.take_logs(origin)):
-            advice = 'A released effect must not change: see "Changing an effect" in CONTRIBUTING.md.'
+            advice = 'A released effect must not change: see "Changing an effect" in docs/maintaining/extending.md.'
             pytest.fail(f"A member of the last release would diverge {difference}\n{advice}", pytrace=False)
 
     with closing(Comparison(unpack_release)) as comparison:
