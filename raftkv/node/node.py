@@ -5,7 +5,7 @@ founding.py finds the member's cluster, and monitor.py measures the node.
 
 No thread owns the replica. A thread with an input takes the replica's lock if it is free, and lets the replica process
 the input. Otherwise it leaves the input to the thread that holds the lock (replica_lock.py). Other shared state has
-locks of its own, or is changed by single atomic operations. docs/maintaining/architecture.md lists all threads.
+locks of its own, or is changed by single atomic operations. __init__.py lists all threads.
 
 An exception in any thread stops the whole node (`fail`), unless a call or a connection has caused it. Without one of
 its threads, or after a failed write to the disk, the node's responses could be wrong.

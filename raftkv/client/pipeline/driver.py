@@ -7,9 +7,35 @@ their calls to an inbox, and the step that reads the response sends them togethe
 
 A call that finds the driver idle takes an *exchange* instead: one short step sends it, and another returns its plain
 response. An exchange handles no failure. Any other step, or any other response, first makes the call an ordinary one
-that has been sent. docs/maintaining/architecture.md has the table of these states.
+that has been sent.
+
+The driver's states, each with its events and the states that follow:
+
+    disconnected
+        a call is queued, and the worker thread connects to the leader
+            -> busy
+    idle
+        a caller sends its call (`_begin_exchange`)
+            -> exchange
+        a future or a renewal begins, or a call first needs a session, a probe or a new status, or another thread waits
+          for the socket
+            -> busy
+    exchange
+        the call's ordinary response arrives within 0.3 s (`_end_exchange`)
+            -> idle; busy if calls were queued meanwhile
+        another message arrives, nothing arrives in time, or another step runs. The general path takes over the call,
+          which has already been sent (`adopt_exchange`)
+            -> busy
+    busy
+        the last response arrives
+            -> idle
+    any
+        the connection ends, or a step is interrupted
+            -> disconnected
 
 While all calls are sent and no response is late, the driver is *quiet*: only a response or a new call causes a step.
+During the first 0.3 s after a request, the calling thread runs an I/O step only when an event occurs. While it waits,
+it periodically returns to the interpreter so that it can receive interrupts.
 
 The worker's thread runs only to find the leader and connect, while responses are late, and for calls that no caller
 waits for. A new stream has a thread until its first response; one of grpcio keeps it.

@@ -7,7 +7,39 @@
     connections, active, needs_search    what the driver has to do after each of these
 
 It reads and updates the search's knowledge of the members. Behind a load balancer, an address identifies no member, so
-only a response on a connection is evidence about that connection. docs/maintaining/architecture.md lists the states.
+only a response on a connection is evidence about that connection. A connection there begins with a ping, the
+*greeting*, whose response has the status of the member that serves it.
+
+The supervisor's states, each with its events and the states that follow:
+
+    disconnected
+        a call waits, and the leader has responded within the last second
+            -> active
+        a call waits, and the last route may pass through a load balancer
+            -> racing
+        a call waits otherwise
+            -> searching
+    searching (discovery/search.py)
+        a member says that it leads
+            -> active; racing behind a load balancer
+        the load balancer's address has been silent for a second
+            -> racing
+    racing (discovery/race.py)
+        no connection has responded in time
+            -> racing, with one more connection
+        the current leader responds on a connection
+            -> active
+        another member responds, or a connection fails
+            -> disconnected. After three failures, or one such response while no leader is known, the client searches
+    active
+        a response is 0.3 s late
+            -> active. The client pings, and asks which member leads
+        a response is late, and another member leads
+            -> disconnected
+        a ping is unanswered for 2 s while other connections work, or nothing is served for a whole timeout
+            -> disconnected, and these times double until the next response
+        the stream ends, or there is a better route
+            -> disconnected
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 asyncio cancels a task once for each call of `cancel`. A cancel scope of anyio, which Starlette uses, cancels every
 further `await` too, unless a shielded scope protects it.
+
+After an interrupt or a cancellation, a holder waits only briefly for its release (`LeaseRenewer.release_timeout`), and
+the background thread does the rest. This module recognizes that state, and has the waits that a cancellation must not
+cut short.
 """
 
 from __future__ import annotations
