@@ -6,6 +6,13 @@
 #
 # It needs root and micromamba, on Debian for x86-64. The first run installs Wine with apt, and puts that Python and its
 # packages into .venv-windows. Wine runs in namespaces of its own, so it reaches only loopback and leaves no process.
+#
+# Treat a crash of Wine's server in `sock_poll_event` as a bug in raftkv: one thread has closed a socket while another
+# shut it down, which Winsock forbids too (see `shutdown_deferring_close` in `raftkv/rpc/sockets/system.py`).
+#
+# Wine 8 can leak the sockets of a killed process, so that the node's restart fails with `another process uses it`. If
+# Wine's server lists `Socket fd=..., state=0` after the tests, repeat the run on an idle machine. Otherwise, treat the
+# failure as a bug in raftkv.
 
 # shellcheck source=scripts/internal/lib.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
@@ -120,7 +127,7 @@ if [ -n "${WINE_SCRATCH:-}" ]; then # the last line has started this script agai
     trap 'exit 130' INT TERM
     start_wine
     # Without its server, Wine's programs hang.
-    { "$wineserver" --wait && die "Wine's server has crashed, so the tests have no result: see docs/maintaining/testing.md"; } &
+    { "$wineserver" --wait && die "Wine's server has crashed, so the tests have no result: see --help"; } &
     watchdog=$!
     run_tests "$@" &
     status=0

@@ -1,5 +1,21 @@
 """Faults on the real processes of a cluster, under the load of real clients.
 
+The nemesis starts nodes, clients of both APIs, and programs that share a lock, an election and a work queue. It kills
+and pauses nodes and programs, changes the membership and the leader, fills and stalls disks, corrupts data directories,
+and partitions and delays the network. Clients can still reach a node that is isolated from its peers, because that is
+where stale reads would occur.
+
+Whenever a majority is connected, the cluster has to make progress. At the end, the nemesis reads all data, kills and
+restarts all nodes, and reads the data again. The final checks require a linearizable history and the same state on all
+members. The guarantees of watches, leases, locks, queues and backups must have held. A call that waits without a
+timeout must not have raised an exception.
+
+With `--secured`, the nemesis runs `raftkv setup`, each machine's `install.sh`, `raftkv init` and `raftkv app add`. It
+starts the nodes with the variables of the installed unit, and changes only its paths. The clients have the
+application's profile, and no other permissions. The nemesis runs its usual clients and checks, while a second
+application tries to read the first one's keys. It also renews the certificates, replaces a machine, and kills all nodes
+while 200 workers hold a job each. This last test needs an otherwise idle machine.
+
     nemesis.py       the run and its command line: faults for a while, then repair, then the verdict
     faults.py        the faults, each a small generator; those of the network are in network_faults.py
     data_faults.py   wiped, rolled back, cloned and damaged data directories
