@@ -16,9 +16,9 @@ The number of clients' calls is limited. Some are processed at the same time, so
 refused before they have any effect. Calls with snapshots and backups are limited too, since each may need some
 megabytes of memory.
 
-A connection may have a limited number of calls in progress: by default 90% of MAX_WAITING_CALLS. Its client queues
-further calls. Watches and waits for a lock stay open indefinitely. When they take half of that capacity, the node
-raises the connection's limit, for up to 10,000 such calls (`keep_open` in rpc/http2.py).
+A connection may have a limited number of calls in progress: 90% of MAX_WAITING_CALLS. Its client queues further calls.
+Watches and waits for a lock stay open indefinitely. When they take half of that capacity, the node raises the
+connection's limit, for up to 10,000 such calls (`keep_open` in rpc/http2.py).
 """
 
 from __future__ import annotations

@@ -29,7 +29,8 @@ These threads take the lock only to hand over a request or a result:
     snapshot          saves snapshots, deletes old files
     budget            measures the memory and the disk; returns freed memory to the system
     checks            hashes the state, and checks the files
-    transfer, install sends a snapshot (at most 2 at a time), or receives one
+    transfer          sends a snapshot: at most 2 at a time
+    install           receives a snapshot
     backup            sends backups, two at a time
 
 These threads never take the lock:
@@ -46,8 +47,8 @@ These threads never take the lock:
     resolve           looks up a member's host name, 1 for each lookup
     observer, and unnamed ones
                       ask the members for their views and `DOCTOR`'s data, while a browser shows the cluster
-    signals, watchdog *signals* waits for the signals that stop the node. *watchdog* tells systemd that the node is
-                      alive
+    signals           waits for the signals that stop the node
+    watchdog          tells systemd that the node is alive
     ready, removal    in `raftkv-etcd`, log the lines for which etcd's launchers wait. *removal* also stops a removed
                       member
     log               writes log messages: 1 for each output, while messages are queued
