@@ -228,8 +228,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
         """Delete the key and return its value. This is atomic, and takes at most two writes however busy the key is.
 
         A value that cannot be decoded stays, and raises `WrongValue`. If another client writes such a value during the
-        call, it may be deleted. It is then put back unless the key exists again, but without its time to live. The
-        error says what happened.
+        call, it may be deleted. It is then put back unless the key exists again or has expired. It keeps its time to
+        live if the cluster's history still has the key. The error says what happened.
         """
         whole = self._prefix.key(key)
         entry = self._client.entry(whole)
@@ -378,8 +378,8 @@ class AsyncView(Generic[V]):
         """Delete the key and return its value. This is atomic, and takes at most two writes however busy the key is.
 
         A value that cannot be decoded stays, and raises `WrongValue`. If another client writes such a value during the
-        call, it may be deleted. It is then put back unless the key exists again, but without its time to live. The
-        error says what happened.
+        call, it may be deleted. It is then put back unless the key exists again or has expired. It keeps its time to
+        live if the cluster's history still has the key. The error says what happened.
         """
         whole = self._prefix.key(key)
         entry = await self._client.entry(whole)
