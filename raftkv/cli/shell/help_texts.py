@@ -150,7 +150,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "LOCK": [
         "Example: raftkv LOCK nightly -- ./backup.sh",
         "Without a program, the command prints the lock's key and holds the lock until Ctrl-C. It uses the same locks "
-        "as the Python library.",
+        "as the Python library. On Windows, it cannot run a program.",
         {
             "--ttl SECONDS": "how long the cluster may be unreachable before the lock is lost (default: 10)",
             "--timeout SECONDS": "how long to wait for the lock; 0 tries only once. By default, the command waits "
@@ -159,13 +159,16 @@ DETAILS: Final[Mapping[str, Details]] = {
         "When the lock is lost, raftkv terminates the program. It sends SIGTERM when the lock has not been renewed for "
         "two thirds of --ttl. It sends SIGKILL when the TTL runs out, before another client can acquire the lock. "
         "After either signal, the exit status is 125, regardless of the program's. The program also receives SIGKILL "
-        "if raftkv is killed. It can keep running without the lock only if raftkv is paused. If that would do harm, "
-        "use the fencing token.",
+        "if raftkv is killed.",
+        "The program can still run beside the next holder if raftkv is paused. If the lock is taken away, by RELEASE, "
+        "LEASE REVOKE or a deletion of its key, the next holder may begin before the program receives SIGKILL. If "
+        "that would do harm, use the fencing token.",
         "raftkv forwards SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 to the program, and waits for the "
         "program to exit. Without a terminal, as in a cron job, these signals and SIGKILL reach all processes that the "
         "program has started. At a terminal, they reach only the program itself.",
         "The program inherits standard input, unless raftkv reads its own commands from there. With --json, the "
-        "program's output goes to stderr, and the response holds its exit status. It gets these environment variables:",
+        "program's output goes to stderr, and the response holds its exit status. The program gets these environment "
+        "variables:",
         {
             "RAFTKV_LOCK": "the name of the lock",
             "RAFTKV_LOCK_TOKEN": "the fencing token",
@@ -313,7 +316,8 @@ DETAILS: Final[Mapping[str, Details]] = {
             "--evict": "when the quota is reached, delete the keys that were written longest ago, instead of refusing "
             "writes. Locks and jobs are never evicted",
         },
-        "The prefixes of two quotas must not overlap.",
+        "The prefixes of two quotas must not overlap. To resize a quota that evicts, give --evict again, or it stops "
+        "evicting.",
         "If a quota with --evict deletes keys at once, the command prints the revision before the deletion on stderr. "
         + _ASKS,
     ],
@@ -389,7 +393,7 @@ DETAILS: Final[Mapping[str, Details]] = {
         "not exported; a backup has them. Each line is an object with these fields:",
         {
             "key, value": "the key and its value as text. One that is not UTF-8 is in key_base64 or value_base64",
-            "ttl": "the seconds that the key had left, if it expires. The countdown resumes at the import",
+            "ttl": "the seconds that the key or its lease had left, if it expires. The countdown resumes at the import",
         },
         "These options recover keys that were deleted or overwritten:",
         {
