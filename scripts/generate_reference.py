@@ -58,7 +58,7 @@ def members(body: list[ast.stmt], module: str) -> Iterator[tuple[str, str, str]]
 def section(found: re.Match[str]) -> str:
     path, *only = found[1].removesuffix(" --own").split()
     kind = pkgutil.resolve_name(path.removesuffix("()"))
-    bases = [kind] if issubclass(kind, Exception) or found[1].endswith(" --own") else kind.__mro__
+    bases = [kind] if found[1].endswith(" --own") else kind.__mro__
     described: dict[str, tuple[str, str]] = {}
     for base in bases:
         if base.__module__.startswith("raftkv."):
