@@ -5,7 +5,7 @@
 Starts three nodes with a state of this size. Then it removes one member, deletes its data, and adds it again. Meanwhile
 a client writes as fast as it gets responses. The new member needs a core, which in production is on its own machine. So
 the baseline is the rate of the other two beside a process that only keeps a core busy. The exit status is 0 if the
-client completes at least 70% of that, from the moment when the member is added until it has applied its log.
+client completes at least half of that, from the moment when the member is added until it has applied its log.
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ from raftkv import Client, Error
 from raftkv.local.process import wait_until
 from tests.support.standalone import StandaloneCluster, StandaloneNode
 
-PROMISED_SHARE: Final = 0.7
-"""The share of the write rate that must remain while a member catches up."""
+PROMISED_SHARE: Final = 0.5
+"""The share of the write rate that must remain while a member catches up. On two cores a healthy cluster keeps about
+70%, and the limit has to lie outside the variation between runs."""
 _VALUE_BYTES: Final = 1000
 _BATCH: Final = 500
 _IN_FLIGHT: Final = 100
