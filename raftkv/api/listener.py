@@ -84,7 +84,7 @@ class ListenerLimits:
     """The most client calls that are in progress, so that their clients wait for the responses. For each of them,
     `_WAITING_FOR_EACH` others may wait for their turn."""
     max_streams: int
-    """The most streams of clients."""
+    """The setting MAX_CLIENT_STREAMS: how many clients may have a stream open at the same time."""
     max_message_bytes: int
     """The largest request."""
     max_connections_per_address: int

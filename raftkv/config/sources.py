@@ -28,7 +28,7 @@ OTHER_VARIABLES: Final = re.compile(
     "|URL"  # the manual's examples for frameworks
     "|(LOCK|ELECTION)(_KEY|_TOKEN)?|LEASE"  # set for the programs that its commands LOCK, ELECT and LEASE run
     "|MACHINE_(TIMEOUT|RESTARTS)"  # what `raftkv apply` tells install.sh
-    "|COMPILE|OPTIMIZE|BASE_PORT|START_SECONDS|LONG_TESTS|SEED|INTERRUPTS|NEMESIS_.+"  # setup.py, scripts and tests
+    "|COMPILE|OPTIMIZE|BASE_PORT|START_SECONDS|LONG_TESTS|SEED|INTERRUPTS|NEMESIS_.+"  # for builds, scripts and tests
 )
 """The variables of other programs than the node, without the prefix."""
 ARGUMENTS: Final = frozenset({"ID", "MEMBERS", "JOIN", "CONFIG", "DATA_DIR", "LOG_LEVEL"})

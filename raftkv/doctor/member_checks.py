@@ -16,7 +16,7 @@ from raftkv.protocol.shortages import describe_shortage, shortage_fix
 from raftkv.protocol.units import show_bytes
 
 _LEADER_CHANGES: Final = 5
-"""The average number of leader changes per hour that is reported. A rolling restart may cause fewer."""
+"""The lowest average number of leader changes per hour that is reported. A rolling restart may cause fewer."""
 _GIB: Final = 1 << 30
 
 

@@ -58,7 +58,7 @@ class ExaminedMember:
     failure: MemberFailure = NO_FAILURE
     """Why the member does not respond."""
     clocks: Sequence[ClockReading] = ()
-    """Two readings, if it responds."""
+    """Two readings of the member's clocks, `PAUSE_S` apart; empty if the member does not respond."""
     relayed_by: str = ""
     """The address of the member through which this leader has responded, if it cannot be reached directly."""
 

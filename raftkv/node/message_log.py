@@ -32,8 +32,9 @@ class MessageLog:
         self._calls_with_entries: set[int] = set()
         """The call numbers of the requests with entries that this member has yet to reply to."""
         self._unacknowledged: dict[int, range] = {}
-        """Follower -> the indexes of the entries that were sent to it. A reply does not say whether its request had
-        entries, so one that acknowledges none of these counts as a heartbeat's."""
+        """Follower -> the indexes of the entries that were sent to it and are not acknowledged yet. A reply does not
+        say whether its request had entries, so a reply that acknowledges none of these indexes counts as a reply to a
+        heartbeat."""
 
     def sent(self, message: Envelope) -> None:
         """Log or count a message that this member sends."""

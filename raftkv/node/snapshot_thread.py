@@ -52,7 +52,8 @@ class SnapshotThread:
         self._stopped = threading.Event()
         self._sleep = sleep or self._stopped.wait
         self._unfinished: Save | None = None
-        """The latest save until it has ended. If it is urgent, so are the jobs before it."""
+        """The most recently requested save; None once it has ended. While it `is_urgent`, the jobs that are queued
+        ahead of it also run without pauses."""
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="snapshot", daemon=True)
 

@@ -22,7 +22,8 @@ log = logging.getLogger("raftkv")
 _TRANSFER_PAUSE: Final = 0.05
 """Seconds between two attempts to transfer the leadership."""
 _REPAIR_WAIT: Final = 1.5
-"""For how many seconds a new member's start waits for its vote, after the leader must have tried to reach it."""
+"""How many seconds a voter with an empty directory waits at its start for the leader to let it vote. The wait also
+includes `peer_backoff`, by the end of which the leader must have tried to reach the member."""
 
 
 def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterIdentity) -> None:

@@ -190,8 +190,8 @@ class Membership:
         )
 
     def _advice_on_kin(self, header: wire.Identity) -> str:
-        """Return advice to append to a refusal if the request is from another cluster with the same origin, or else
-        ""."""
+        """Return advice to append to a refusal. It is empty unless the request is from another cluster with the same
+        origin."""
         ours, theirs = self.cluster_id, header.cluster_id
         if ours == theirs or origin_of(ours) != origin_of(theirs):
             return ""

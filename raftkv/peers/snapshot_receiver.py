@@ -43,7 +43,7 @@ from raftkv.wire import raft_pb2 as wire
 _INSTALL_TIMEOUT: Final = 60.0
 """Seconds that the replica may take to install a snapshot that is durable."""
 _SPACE_TIMEOUT: Final = 4.0
-"""Seconds for which an offer waits for disk space. The leader's timeout is a little longer, and then tries again."""
+"""Seconds for which an offer waits for disk space. The leader waits a little longer, and then tries again."""
 _SPACE_POLL: Final = 0.05
 
 

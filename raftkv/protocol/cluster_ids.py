@@ -27,7 +27,8 @@ TWO_CLUSTERS_ADVICE: Final = (
 
 
 def origin_of(cluster_id: bytes) -> bytes:
-    """Return the four bytes of the id's origin; empty for an empty id."""
+    """Return the four bytes of the id that a restored or forced cluster inherits from the original cluster; empty for
+    an empty id."""
     return cluster_id[_ORIGIN]
 
 

@@ -26,7 +26,7 @@ FAILURE_RECORDS: Final = TAKEN + b".failed/"
 MAX_PRIORITY: Final = 255
 """The highest priority of a job. The lowest is the negative of this."""
 MAX_GROUP: Final = 1000
-"""The most queues of one take."""
+"""The largest number of queues that one request for a job may name."""
 IN_QUEUES: Final = b"/."
 """All keys of queues contain this."""
 _HEAD: Final = struct.Struct("<Q?I")

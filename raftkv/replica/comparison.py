@@ -158,8 +158,8 @@ class Comparison:
         self._index = 0
         self._is_open = False
         self._covers = 0, 0
-        """The term and the leader when the comparison began, if its index covers the whole log of that moment; else (0,
-        0)."""
+        """The term and the leader when the comparison began, if its index covers the whole log of that moment.
+        Otherwise both are 0."""
         self._ends_at = 0.0
         self._job: HashJob | None = None
         self._hash = b""

@@ -338,8 +338,8 @@ class Replica:
         self._writers[position.index] = (position.term, write.caller)
 
     def _may_group(self) -> bool:
-        """Whether writes may be joined into groups now. They may not while writes are held, since their callers may
-        give up meanwhile."""
+        """Whether writes may be joined into groups now. They may not while writes are held or new ones would be, since
+        their callers may give up meanwhile."""
         machine = self.machine
         is_holding = self._held or self._paused_until
         return machine.cluster_version >= GROUPS_VERSION and machine.revision > 0 and not is_holding

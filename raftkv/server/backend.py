@@ -383,8 +383,9 @@ class _PendingRead:
         keys: Sequence[bytes] = (),
         is_local: bool = False,
     ) -> None:
-        """`read` is given if the read may be repeated through a new leader. `is_local`: the read is a local query,
-        which fails only if this member stops, and so is not repeated after a failure."""
+        """`read` is the function that reads the state. Pass it only if the read may be repeated through a new leader.
+        `is_local` marks a query of this member's own state, which fails only if this member stops, and so is not
+        repeated after a failure."""
         self._backend = backend
         self._number = number
         self._read = read

@@ -177,7 +177,7 @@ class Space:
         user = caller.renewed()
         total, parts = measure(items_of(prefix, user.rights), prefix)
         if caller.renewed().auth.restricted_at != user.auth.restricted_at:
-            # A right was revoked during the scan, which may have seen keys that were written after that. So scan again.
+            # Scan again: a right may have been revoked meanwhile, and the scan may have seen keys written after that.
             return self._add_parts(response, prefix, caller, items_of)
         response.keys = total.keys
         response.size = total.size

@@ -21,8 +21,8 @@ from raftkv.protocol.operations import Malformed
 class TermSettings:
     cluster_id: bytes
     """16 bytes. The first `cluster_id` in the log is the cluster's id; later ones have no effect on the state. In a
-    NO-OP they are random for each process, so that the NO-OPs of two leaders of one term differ (term_starts.py). A
-    field of its own would need a new format."""
+    NO-OP, each process puts random bytes here, so that the NO-OPs of two leaders of one term differ (term_starts.py). A
+    separate field for these bytes would need a new version of the format."""
     max_sessions: int
     session_timeout_ms: int
     """A session expires if it has no batch of writes for this long, by the time in the log (`Entry.time_ms`)."""

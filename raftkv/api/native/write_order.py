@@ -48,8 +48,8 @@ class WriteOrder:
         self._session_ids = SessionIds(caller.auth.token_key, caller.name) if caller.name else None
 
     def admit(self, batch: bytes, caller: Caller) -> tuple[bytes, bool]:
-        """Return the batch with the real id of its session, and whether it opens the session of a user. Raises RpcError
-        if it might overtake an earlier one."""
+        """Return the batch with its session id decrypted (session_ids.py), and whether the batch opens a user's
+        session. Raises RpcError if the batch might overtake an earlier write of this stream."""
         session_ids = self._session_ids
         opens_session = False
         if session_ids is not None:

@@ -61,7 +61,7 @@ def cancel_by_force(client: Client, name: bytes, id: bytes) -> bool:
         request = TxnRequest(
             compare=[is_same_job, Absent(failed_key).compare()],
             success=[*deletions, Put(failed_key, job.value).operation()],
-            reserve=FOR_PINGS,  # the move needs no space, but the quota counts only its put
+            reserve=FOR_PINGS,  # the move needs no space, but only its put counts towards the limits
         )
         if run_on_store(client, RemoteStore.intervene, request, CANCELLED_BY_OPERATOR):
             if failed_id != id:

@@ -63,7 +63,8 @@ class AsyncHolding(AsyncReleasing):
     _is_reentrant = False
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
-        self._renewer = renewer  # set first, so that pickling fails with the renewer's error
+        # Set first, so that an attempt to pickle this object fails with the clear error of `RemoteStore.__reduce__`.
+        self._renewer = renewer
         self._wait_queue = WaitQueue(1)
         self._epoch = renewer.epoch
         self.lost = cast(asyncio.Event, renewer.new_loss(self._wait_queue.has_run_out))

@@ -84,8 +84,8 @@ class Jobs(Generic[V]):
         self.turns: Iterator[int] = itertools.repeat(0) if ordered else itertools.count(1)
         self.codec: Codec[V] = Codec(codec)
         self.seems_empty = False
-        """Whether the queue was empty at the last attempt. If so, a worker asks the leader before it tries to take a
-        job, so that an idle worker adds nothing to the log."""
+        """Whether the last attempt found no job, or took the last one. If so, a worker asks the leader before it tries
+        to take a job, so that an idle worker adds nothing to the log."""
 
     @property
     def tolerant_codec(self) -> Functions[Any]:
@@ -351,7 +351,8 @@ class AsyncJob(AsyncHolding, Generic[V]):
         return self._ticket
 
     def _own_tickets(self) -> list[Ticket]:
-        """Return the job's ticket whatever thread asks, since any thread may finish a job."""
+        """Return the `Ticket` by which the job is held. Unlike a lock, a job may be finished by any thread, so it does
+        not matter which thread calls this."""
         return self._wait_queue.front()
 
 

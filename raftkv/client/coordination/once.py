@@ -42,7 +42,8 @@ class Once:
                 self._store.outage.end()
                 return
             except Error as error:
-                # NOT_FOUND: in old_nodes.py, the key's lease has expired during a stall.
+                # NOT_FOUND comes from the fallback in old_nodes.py: the lease for `<name>/done` has expired during a
+                # stall, before the key was written.
                 may_pass = error.code in ("NOT_FOUND", "PERMISSION_DENIED", "UNAUTHENTICATED")
                 if not (may_pass or self._store.outage.is_transient(error)) or self._lock.is_lost():
                     raise

@@ -224,7 +224,7 @@ class WorkLoop(Generic[V]):
             await write_record(self._store, job.queue, job._job, job._ticket.revision, failure)
 
     def _should_take_next(self) -> bool:
-        # Old_nodes.py then needs several requests for a take.
+        # For an older cluster, old_nodes.py emulates taking a job with several requests.
         is_emulated = self._store.state_version < DEADLINES_VERSION
         return not (self._jobs.seems_empty or is_emulated or self._is_stopped())
 

@@ -12,8 +12,8 @@ from raftkv.wire import raft_pb2 as wire
 
 
 def describe_rival(membership: Membership, has_leader: bool, peer: int, address: str, status: wire.StatusReply) -> str:
-    """Return a line about a rival, for the log and for DOCTOR. It is empty unless this peer or former peer is in
-    one."""
+    """Return a line about a rival cluster, for the log and for DOCTOR. The line is empty unless this peer or former
+    peer belongs to a rival."""
     if not _is_rival(membership, peer, address, status):
         return ""
     ours, theirs = membership.cluster_id.hex()[:8], status.cluster_id.hex()[:8]

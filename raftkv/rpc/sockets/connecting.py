@@ -158,7 +158,7 @@ class _Names:
         try:
             return _look_up(host, port, socket.AI_NUMERICHOST)
         except socket.gaierror:
-            key = host, port  # it is a name
+            key = host, port  # `host` is a host name, not an IP address
         places = self.by_place.setdefault(key, _Name(host, port)).resolve(seconds)
         hosts = [place[4][0] for place in places]
         latest, is_right = self.latest.get(key, ("", False))

@@ -54,8 +54,8 @@ class Leases(dict[int, LeaseRecord]):
         super().__init__(leases or {})
         self._owner = object()
         self.emptied: list[int] = []
-        """The leases that have lost their last key, for `drop_emptied`. They can't end at once, since a write may
-        detach a key and attach it again."""
+        """The leases with `ends_with_keys` that have lost their last key, for `drop_emptied`. They can't end at once,
+        since a write may detach a key and attach it again."""
         self.replaced: list[int] = []
         """The leases whose keys have got a deadline in place of the lease. `drop_emptied` ends these too."""
         self.deadlines = DeadlineIndex()
@@ -84,7 +84,7 @@ class Leases(dict[int, LeaseRecord]):
 
     def grant(self, id: int, ttl: int, time_ms: int, process: bytes, ends_with_keys: bool = False) -> None:
         self[id] = LeaseRecord(ttl, set(), time_ms, ends_with_keys, object(), self._owner, process)
-        if (granted := self.granted) is not None:  # the lessor's thread may take the list away
+        if (granted := self.granted) is not None:  # read once: the lessor's thread may replace the attribute
             granted.append(id)
 
     def is_in_use(self, id: int) -> bool:

@@ -51,7 +51,8 @@ def measure(items: Iterable[tuple[bytes, bytes]], prefix: bytes) -> tuple[Share,
 
 
 def _drain(tables: dict[int, dict[bytes, int]]) -> Iterator[tuple[int, bytes, int]]:
-    """Yield the negated size, the name and the number of keys of each part, and free the tables one by one."""
+    """Yield (-size, name, number of keys) for each sub-prefix that `measure` has summed, and free the tables one by
+    one."""
     names = 0
     while tables:
         _, sums = tables.popitem()
