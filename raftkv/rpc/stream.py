@@ -506,7 +506,8 @@ class Stream(Channel):
             raise ConnectionLost(describe(error) or "no response in time") from None
         self.socket = connected  # from now on `close` closes it
         try:
-            self._peer, self._connected_at = connected.getpeername()[0], monotonic()
+            self._peer = connected.getpeername()[0]
+            self._connected_at = monotonic()
             if not is_green(connected):
                 connecting.close_after_fork(connected)
             if needs_polling(connected):

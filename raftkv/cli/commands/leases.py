@@ -73,12 +73,14 @@ def _keep_alive(client: Client, id: int) -> Iterator[Value]:
 async def _renew_until_it_ends(store: RemoteStore, id: int, seconds: int) -> None:
     """Renew a lease with a TTL of `seconds` until the cluster has ended it. A renewal that fails is repeated for as
     long as the lease may last."""
-    ends_at, pause = now() + seconds, seconds / 3
+    ends_at = now() + seconds
+    pause = seconds / 3
     while seconds:
         await sleep(pause)
         try:
             seconds = await store.keep_alive(id)
-            ends_at, pause = now() + seconds, seconds / 3
+            ends_at = now() + seconds
+            pause = seconds / 3
         except Error:
             if now() >= ends_at:
                 raise
