@@ -169,7 +169,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--version", action="version", version=version())
     add_access(parser)
     add_ssh(parser)
-    # This abbreviation was unambiguous before --ssh existed.
+    # --s abbreviates --stop-at-error, as it did before --ssh made it ambiguous.
     parser.add_argument("--s", dest="stop_at_error", action="store_true", help=argparse.SUPPRESS)
     options, command = _split(parser, argv)
     arguments, unexpected = parser.parse_known_args(options)
@@ -188,7 +188,8 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         if command and not known:
             parser.error(unknown(command[0]))
         if known and is_option(unexpected[0], known.options) and (reordered := split_freely(argv)[1]):
-            parse(_line(reordered))  # the option is valid there, so parsing raises the real error
+            # The option is valid after the command's name, so parsing the reordered line raises the real error.
+            parse(_line(reordered))
         hint = advice(known, [*command, *unexpected]) if known else ""
         parser.error(f"unrecognized arguments: {' '.join(unexpected)}{hint}")
     return arguments
@@ -197,7 +198,8 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
 def _split(parser: Parser, argv: Sequence[str]) -> tuple[list[str], list[str]]:
     """Split the arguments into the client's own and the command.
 
-    If neither way to split them is valid, this returns the literal one, whose error the user then sees.
+    This tries `split_literally`, and then `split_freely`. If neither result is valid, it returns that of
+    `split_literally`, whose error the user then sees.
     """
     for split in (split_literally, split_freely):
         with suppress(WrongUsage, words.UsageError):

@@ -175,8 +175,10 @@ def _value(data: bytes, is_quoted: Callable[[str], bool], full: bool) -> str:
 
 
 def _quoted(text: str, is_quoted: Callable[[str], bool]) -> str:
-    """Put the text in quotes if necessary. `printable` has doubled its backslashes, and the client reads two as one
-    only within double quotes."""
+    """Put the text in quotes if `is_quoted` says so, or if it has a doubled backslash.
+
+    `printable` doubles each backslash, and the client reads two backslashes as one only within double quotes.
+    """
     if not is_quoted(text) and "\\\\" not in text:
         return text
     return '"' + text.replace('"', '\\"') + '"' if "\\" in text else quoted(text)

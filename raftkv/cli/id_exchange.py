@@ -1,10 +1,10 @@
 """Passes the id of a restored cluster from the restore of its first member to those of the others (--together).
 
-The first member's command listens at that member's address. Each other one sends a line with its member's id, gets the
-cluster's id, and confirms when it has written its directory. Each member gets the id once, so no later restore can have
-it.
+The first member's command listens at that member's address. Each of the other commands sends a line with its member's
+id, gets the cluster's id, and confirms when it has written its directory. Each member gets the cluster's id only once,
+so a later restore cannot obtain the same id.
 
-The connection needs no TLS: the id is no secret, and its checksum can't be made without the file (restore.py).
+The connection needs no TLS: the id is no secret, and its checksum can't be made without the backup file (restore.py).
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def hand_out(listener: socket.socket, cluster_id: bytes, members: Collection[int
             connection.settimeout(_RESPONSE_S)
             question = lines.readline(_LINE_BYTES)
             connection.sendall(cluster_id.hex().encode() + b"\n" if question in waiting else _REFUSAL)
-            # The member writes its directory meanwhile.
+            # Allow a long time for the confirmation, since the member first writes its directory.
             connection.settimeout(EXCHANGE_TIMEOUT_S if question in waiting else _RESPONSE_S)
             if question in waiting and lines.readline(_LINE_BYTES) == _CONFIRMATION:
                 del waiting[question]
@@ -80,14 +80,18 @@ def fetch(address: str, member: int, use: Callable[[bytes], None]) -> bytes:
             connection.makefile("rb") as lines,
         ):
             if connection.getsockname() == connection.getpeername():
-                continue  # while nothing listens at a local port, a socket may get it and connect to itself
-            connection.settimeout(EXCHANGE_TIMEOUT_S)  # the other command responds when it has written its directory
+                # While nothing listens at a local port, the system may give that port to this socket, which then
+                # connects to itself.
+                continue
+            # The first member's command responds only after it has written its own directory.
+            connection.settimeout(EXCHANGE_TIMEOUT_S)
             connection.sendall(_QUESTION % member)
             response = lines.readline(_LINE_BYTES)
             if response == _REFUSAL:
                 advice = "give all the same addresses; to restore a member again, use --cluster-id"
                 raise Failed(f"the restore at {address} does not wait for member {member}; {advice}")
-            if re.fullmatch(rb"[0-9a-f]{32}\n", response):  # otherwise the old server still listens there
+            # Any other response means that the old cluster's server still listens at this address.
+            if re.fullmatch(rb"[0-9a-f]{32}\n", response):
                 use(cluster_id := bytes.fromhex(response.decode()))
                 with suppress(OSError):
                     connection.sendall(_CONFIRMATION)

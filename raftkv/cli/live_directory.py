@@ -78,8 +78,11 @@ def _read_once(path: str) -> Reading:
 
 
 def read_entries(path: str, log: SegmentedLog) -> Iterator[Entry | range]:
-    """Yield the entries of a reading's log. The caller may be as slow as a pager: in place of entries that a snapshot
-    has replaced meanwhile, it gets the range of their indexes. Raises StorageError."""
+    """Yield the entries of the log that `read_directory` has returned. Raises StorageError.
+
+    The caller may be as slow as a pager, so the node may compact entries before they are read. In place of such
+    entries, this yields the range of their indexes.
+    """
     done = log.index.previous.index
     last = log.index.last_index
     while done < last:

@@ -66,8 +66,8 @@ REDIRECT_S: Final = 0.5
 """After it has transferred its leadership, a node redirects its clients to the new leader for this many seconds. Then
 it stops."""
 _RESTART_PAUSE_S: Final = 0.5
-"""The pause before a misplaced empty node restarts. The peer that has given it another id may be out of
-date, and do so again."""
+"""The pause before an empty node restarts because a peer has reported another id for its address (`Misplaced`). That
+peer may be out of date, and report the same again after the restart."""
 _QUIET_SEARCH_S: Final = 3.0
 """A node that takes longer than this to find its cluster says so."""
 _CATCH_UP_S: Final = 1.0
@@ -129,7 +129,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         if not (arguments.health or arguments.live or is_check):
             complete_replacement(directory)
         found = identity_at_start(directory) if is_check else read_identity(directory)
-        # `locate` refuses another member's directory.
+        # Ignore the identity of another member here. `locate` refuses such a directory later.
         known = found if found and found.member_id == arguments.id else None
         if arguments.health or arguments.live:
             return _probe(arguments, config, known, is_auto)
@@ -180,7 +180,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         node_log.refuse(program.name, f"{error}{advice}")
         return _exit_status(1, node_log)
     except NotAMember as error:
-        # A position in the list after --join identifies a member only if that list is a former list of founders.
+        # Trust the address at this id's position in the list only if it is the list of founders. The list after --join
+        # qualifies only if it equals a former list of founders.
         is_listed = arguments.id in given and (members or digest_of(given) in error.status.former_lists)
         address = find_address(arguments.id, words, given) if is_auto or is_listed else ""
         node_log.refuse(program.name, _refusal(program, NotAMember(arguments.id, error.status, address)))
@@ -267,8 +268,10 @@ def _refusal(program: NodeProgram, error: Exception) -> str:
 
 
 def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | None, is_auto: bool) -> int:
-    """Handle --health or --live. This asks no other member, and needs no valid TLS files: the node runs on without
-    either. Raises WrongUsage or AddressError."""
+    """Handle --health or --live. Raises WrongUsage or AddressError.
+
+    This asks no other member, and needs no valid TLS files, since a running node keeps running without either.
+    """
     from raftkv.cli.daemon.health import check_health  # here, because importing an HTTP client takes 10 ms
 
     may_join = arguments.addresses and (is_auto or (known and not known.members))
@@ -307,7 +310,8 @@ def _as_known(members: dict[int, str], known: Identity | None, directory: Path) 
     if are_same(members, known.members):
         return dict(known.members)
     then, now = (" ".join(f"{m}={address}" for m, address in sorted(some.items())) for some in (known.members, members))
-    if members.keys() != known.members.keys():  # set-addresses would not help: it keeps the founding members' ids
+    # This error does not suggest `raftkv set-addresses`, which cannot change the founding members' ids.
+    if members.keys() != known.members.keys():
         raise StorageError(
             f"{directory}: belongs to a cluster with other addresses and members ({then}): to start a new, empty "
             "cluster, give each node another --data-dir and the same list of all nodes, itself included; to keep the "

@@ -161,7 +161,8 @@ def _run(argv: Sequence[str]) -> list[str]:
     arguments = with_environment(_parser().parse_intermixed_args(argv), os.environ)
     node = _node_in(arguments)
     if arguments.backup and os.path.realpath(files_of(str(arguments.backup))) == os.path.realpath(node.directory):
-        # The backup is the node's own directory, where this command's own lock would look like a running node.
+        # The backup is the node's own directory, so recover from that directory in place. If it were read as a backup,
+        # this command's own lock would look like a running node.
         arguments.backup = None
     try:
         with disk_errors(str(node.directory)):
@@ -218,7 +219,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
     if arguments.set_aside and not has_files:
         return [*old.report, "there is nothing to set aside"]
     if arguments.backup:
-        old = replace(old, state=None)  # the node's memory need not hold both states
+        # Drop the directory's state, so that it is not in memory together with the backup's state.
+        old = replace(old, state=None)
     if arguments.set_aside:
         plan = _plan_setting_aside(node, old, peers)
     else:
@@ -261,7 +263,8 @@ def _usable_tls(config: NodeConfig) -> tuple[MemberTls | None, str]:
     try:
         tls = server_tls(config)
     except ConfigError as error:
-        with suppress(ConfigError, TlsError):  # the members may have a certificate of their own
+        # The files for clients are unusable, but the connections between members may have their own certificate.
+        with suppress(ConfigError, TlsError):
             return member_tls(config, None), str(error)
         return None, str(error)
     return tls.members if tls else None, ""
@@ -436,7 +439,8 @@ def _advice_on_new_address(address: str) -> str:
 def _likely_address(config: NodeConfig) -> str:
     """Guess the node's peer address, for an error's advice.
 
-    It is only a suggestion: behind NAT, or with a separate network for members, they use another address.
+    The guess may be wrong: behind NAT, or with a separate network for members, the peers reach the node at another
+    address.
     """
     advertised = [each.address for each in parse_endpoints(config.client_advertise) if not each.is_unix]
     for own in parse_endpoints(config.listen):
@@ -460,18 +464,20 @@ def _lineage(
     listed = node.listed
     if all(source.is_copy for source in sources) and overlap(listed.values(), originals):
         if overlap(listed.values(), members.values()):
-            # Only this member has a new address: its settings make it a peer of the original's members.
+            # The node's settings list both its new address and members of the original cluster. So only this member has
+            # moved, and the new cluster is not a copy.
             return replace(lineage_in_place(sources, members, listed), is_copy=False)
-        listed = {}  # these are the original's settings, and a copy never contacts it
+        # The settings list the original cluster's members, which a copy must never contact.
+        listed = {}
     return lineage_in_place(sources, members, listed)
 
 
 def _unused_revision(highest_known: int) -> int:
     """Return a revision above any that the old cluster, or another recovery of it, can have used.
 
-    It follows the clock in microseconds, since a fixed step would give two recoveries from one backup the same
-    revisions. No cluster uses a revision per microsecond, so the clock stays ahead of them all. It is capped because
-    JSON's numbers are exact only up to 2**53.
+    The revision is derived from the time in microseconds, since a fixed step would give two recoveries from one backup
+    the same revisions. No cluster uses as many as one revision per microsecond, so the clock stays ahead of every
+    cluster. The clock's value is capped because JSON's numbers are exact only up to 2**53.
     """
     return max(highest_known + _MIN_BUMP, min(int((time.time() - _REVISION_EPOCH_S) * 1e6), 2**52))
 

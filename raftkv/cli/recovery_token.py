@@ -2,8 +2,9 @@
 
     2-9f3c01ab-3.4711-5e77d0      member, directory, term and index of its last entry, hash of the plan
 
-A report gives the directory a random name, as that of an empty hidden file. A confirmation deletes the file before it
-does anything else. So a token counts once, also on a full disk, and fits no volume that later takes this one's place.
+A report gives the directory a random name, which it stores in the name of an empty hidden file. A confirmation deletes
+that file before it does anything else. So a token can be used only once, even on a full disk, and is not valid for
+another volume that is later mounted at the same path.
 """
 
 from __future__ import annotations

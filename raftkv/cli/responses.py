@@ -50,8 +50,8 @@ class HeldLock(NamedTuple):
     holder: str = ""
     """The holder's host, process and program, as far as they are known."""
     held: float | None = None
-    """How long the lock has been held, in seconds; None if that is not known, or if the ticket only waits for a
-    semaphore."""
+    """How long the lock has been held, in seconds; None if that is not known, or if this row's client is only waiting
+    for a semaphore."""
     is_lower_bound: bool = False
     """Whether the hold may be longer than `held`."""
     is_election_or_schedule: bool = False
@@ -110,7 +110,8 @@ class ClientList(NamedTuple):
     """The result of CLIENTS."""
 
     clients: list[ClientRow]
-    """The busiest processes of all programs, and denied ones. Only the JSON output has this list."""
+    """The busiest processes of all programs, and the processes that were denied access. Only the JSON output has this
+    list."""
     more_clients: int
     keys: list[BusyKey]
     missing: list[str]
@@ -346,8 +347,10 @@ _CONTROL: Final = re.compile(r"[\0-\x08\n-\x1f\x7f-\x9f\u2028\u2029]")
 def _words(*given: bytes) -> bytes:
     """Format a key as it is typed after DEL, or a key and its value as they are typed after SET.
 
-    Control characters are escaped, because a line end would begin another command if the line is run as one. SET and
-    DEL would take the escapes literally, so an escaped line ends in one word too many, which makes them refuse it."""
+    Control characters are escaped, because a newline would begin a second command if the output is run as a command.
+    SET and DEL would take the escapes literally. So a line with escapes ends in the extra word "(escaped)", which makes
+    both commands refuse the line.
+    """
     is_escaped = any(_CONTROL.search(to_text(data)) for data in given)
     key, *value = map(printable if is_escaped else to_text, given)
     words = [quoted(key) if needs_quotes(key) else key]
@@ -464,6 +467,6 @@ def has_reader(out: TextIO) -> bool:
 
 
 def _awaited(rows: list[NodeStatus]) -> str:
-    """What a cluster without a leader waits for, if members have no vote."""
+    """Say which unreachable members a cluster without a leader waits for, while some members have no vote."""
     silent = " or ".join(f"member {row.id} ({row.address})" for row in rows if row.role == "unreachable")
     return f"the cluster waits for {silent}: start it" if silent else "DOCTOR says what to do"

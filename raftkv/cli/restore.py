@@ -286,7 +286,7 @@ def _readable_log(node: DataDirectory, identity: Identity, metadata: Metadata) -
 def _continues(log: SegmentedLog, metadata: Metadata) -> bool:
     """Return whether the log reaches the snapshot's last entry.
 
-    A shorter part may have entries that were replaced later.
+    A log that ends before that entry may have entries that a leader has later overwritten.
     """
     last = metadata.snapshot.last if metadata.snapshot else ORIGIN
     index = log.index
@@ -329,9 +329,12 @@ def bumped(state: FrozenState, bump: int) -> FrozenState:
 def new_cluster_id(
     fingerprint: bytes, members: Mapping[int, str], former_id: bytes = b"", is_copy: bool = False
 ) -> bytes:
-    """Return a new id for a cluster of these members. `fingerprint` identifies the state that they begin with: it
-    consists of the backup's fingerprint and the number given with --bump-revision. b"": there is no backup.
-    `former_id` is that of the cluster whose data they get, if it is known."""
+    """Return a new id for a cluster of these members.
+
+    `fingerprint` identifies the state that the members begin with. It consists of the backup's fingerprint and the
+    number given with --bump-revision, and is empty if there is no backup. `former_id` is the id of the cluster whose
+    data the members get, if it is known.
+    """
     contents = _contents(fingerprint, members)
     return successor_id(former_id, os.urandom(16), int(time.time()), contents, is_copy)
 
@@ -339,7 +342,8 @@ def new_cluster_id(
 def check_cluster_id(cluster_id: bytes, fingerprint: bytes, members: Mapping[int, str]) -> None:
     """Raise Failed unless `new_cluster_id` returned this id for the same fingerprint and members."""
     contents = _contents(fingerprint, members)
-    is_earlier_form = cluster_id[8:] == blake2b(cluster_id[:8] + contents, digest_size=8).digest()  # up to 1.0.0
+    # Releases up to 1.0.0 made ids of this form.
+    is_earlier_form = cluster_id[8:] == blake2b(cluster_id[:8] + contents, digest_size=8).digest()
     if not (is_made_for(cluster_id, contents) or is_earlier_form):
         raise Failed(
             f"the cluster id {cluster_id.hex()} was made for another backup or for another list of members; "

@@ -180,7 +180,7 @@ def _discard_output() -> None:
 
 def prepare(program: str) -> None:
     """Set up the handling of errors and signals for the program at this path, if it belongs to this package."""
-    # On Windows, an installed command is an archive with this module in it.
+    # On Windows, an installed command is an .exe archive, and `program` is the path of the `__main__.py` inside it.
     name = os.path.basename(program.removesuffix(f".exe{os.sep}__main__.py")).removesuffix(".exe")
     if program not in (*SCRIPTS, ADMIN, MAIN) and name not in INSTALLED_COMMANDS:
         return
@@ -194,7 +194,8 @@ def prepare(program: str) -> None:
     if is_node:
         gc.set_threshold(200_000)  # imports leave little garbage; a node that has started sets its own threshold
     for number in STOP_SIGNALS if is_node else signals("SIGINT"):
-        if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):  # not if the shell ignores it
+        # A signal that the shell has set to be ignored stays ignored.
+        if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
             signal.signal(number, _end_node if is_node else _end)
 
 

@@ -58,7 +58,8 @@ def read_typed_line() -> bytes:
     """Read a line from the terminal. Raises KeyboardInterrupt."""
     import select
 
-    # Python handles a Ctrl-C that arrives just before a blocking read only after it. Windows selects only sockets.
+    # Poll before reading: if Ctrl-C arrives just before a blocking read, Python handles it only after the read returns.
+    # On Windows, `select` works only for sockets.
     while not IS_WINDOWS and not select.select([sys.stdin], [], [], 0.1)[0]:
         pass
     return sys.stdin.buffer.readline()

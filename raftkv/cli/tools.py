@@ -84,11 +84,13 @@ TOOLS: Final = {tool.usage.split()[0]: tool for tools in TOOLS_BY_TASK.values() 
 
 def run_tool(name: str, arguments: Sequence[str]) -> int:
     """Import and run a tool, and return its exit status."""
-    if name in ("setup", "apply", "init", "app"):  # their folder has secrets, which file modes protect
+    # These tools keep secrets in their folder, and rely on POSIX file modes to protect them.
+    if name in ("setup", "apply", "init", "app"):
         require_posix(name)
     if name not in ("cert", "lab"):
         startup.require_packages_of_node()
-    if name == "serve":  # its nodes do not start through raft_node.py, so they cannot use fallbacks
+    # The nodes of `serve` do not start through raft_node.py, so they cannot use the fallbacks for missing packages.
+    if name == "serve":
         refuse_fallbacks()
     module = TOOLS[name].module
     status: int = import_module(module).main([name, *arguments] if module == _ADMIN else arguments)

@@ -73,8 +73,8 @@ class Machine:
     monitoring_address: str
     admin_address: str
     """The address of its client port for the administrator's commands, such as `init`. In Kubernetes this is a
-    forwarded port, and elsewhere `client_address`. A removed machine loses it once a remaining machine is known to be a
-    voter."""
+    forwarded port, and elsewhere `client_address`. For a removed machine, this field is cleared once a remaining
+    machine is known to be a voter."""
     is_founder: bool
     moving_from: tuple[str, ...] = ()
     """Its earlier client addresses, until its move is complete."""
@@ -100,7 +100,8 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A certificate that the folder has, or has had. If only a revocation list has named it, it has no holder."""
+    """A certificate that the folder has, or has had. `holder` is empty if the certificate is known only from a
+    revocation list."""
 
     serial: str
     """In hexadecimal."""
@@ -156,7 +157,10 @@ class Description:
 
     @property
     def founders(self) -> list[Machine]:
-        """The founding machines, including removed ones: a data directory accepts only its original list."""
+        """The founding machines, including removed ones.
+
+        A node's data directory accepts only the list of founders with which it was created.
+        """
         return sorted((each for each in (*self.members, *self.removed) if each.is_founder), key=lambda each: each.id)
 
     @property
@@ -292,9 +296,10 @@ def known_cas(cluster: Description, kind: str) -> list[x509.Certificate]:
 
 
 def other_owner(folder: Path, cluster: Description) -> str:
-    """Return the owner of a foreign profile that was copied or moved to this application's folder, or an empty text.
+    """Describe the owner of the profile in this application's folder; return an empty text if it is the application.
 
-    A new certificate for that profile's key would give the application's rights to everyone who has the key.
+    The profile of another user or cluster may have been copied or moved there. A new certificate for that profile's key
+    would give the application's rights to everyone who has the key.
     """
     trusted = folder / PROFILE_CA
     own = folder / PROFILE_CERT

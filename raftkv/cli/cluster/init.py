@@ -317,15 +317,16 @@ class _Founding:
 def _has_data(status: wire.StatusReply) -> bool:
     """Return whether the member has the data of a founded cluster.
 
-    A member with entries but no cluster id has only those of a first leader that has failed. It must not block `init`:
-    it may have no vote, and the other members then need a new permission to found the cluster.
+    A member with entries but no cluster id got those entries from a first leader that has failed. Such a member must
+    not block `init`: it may have no vote, and the other members then need a new permission to found the cluster.
     """
     return bool(status.last_log_index and status.cluster_id)
 
 
 def _is_successor(cluster_id: bytes, recorded: bytes) -> bool:
-    """Return whether a recovery has derived the cluster from the same origin as the recorded one.
+    """Return whether the cluster was made by a recovery, and its data go back to the same founded cluster as those of
+    the cluster `recorded`.
 
-    The recorded cluster need not be its ancestor: a second recovery may have used a backup of the first cluster.
+    `recorded` need not be an ancestor of the cluster: a second recovery may have used a backup of the founded cluster.
     """
     return share_origin(cluster_id, recorded) and is_derived(cluster_id) and not is_marked_as_copy(cluster_id)

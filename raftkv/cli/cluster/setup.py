@@ -243,7 +243,8 @@ def _narrowed(
         cluster = with_revoked(cluster, {each.holder for each, reason in reasons.items() if not reason})
         is_led = safety.STILL_A_MEMBER in reasons.values()
         if is_led and (former := cluster.predecessors) and members.has_voter_among(cluster.members):
-            # Clients find the cluster through that voter, so the profiles no longer need the removed machines.
+            # A remaining machine is a voter, through which clients find the cluster. So the profiles no longer need the
+            # addresses of the removed machines.
             removed = (replace(each, admin_address="") if each in former else each for each in cluster.removed)
             cluster = replace(cluster, removed=tuple(removed))
         return cluster, [f"The certificates of {each.name} stay valid: {why}." for each, why in reasons.items() if why]
@@ -257,7 +258,10 @@ def _narrowed(
 
 
 def _require_single_cas(admin: Path) -> None:
-    """Refuse a repeated `drop` if a CA was added by hand: the command would not drop that CA, but would claim to."""
+    """Refuse a repeated `--replace-cas drop` if the operator has added a CA by hand.
+
+    The command would keep that CA, but report that the old CAs are dropped.
+    """
     for kind in KINDS:
         if len(read_certificates(file := admin / f"{kind}.pem")) > 1:
             raise WrongUsage(f"{file} has a CA of your own: delete it there, or the next step is --replace-cas trust")
@@ -276,7 +280,7 @@ def _described_in(directory: Path) -> Description | None:
         return with_inventory(admin, read_description(admin))
     if (directory / DESCRIPTION).exists():
         raise WrongUsage(f"{directory} is the administrator's folder; name the one above it")
-    # A run that was interrupted at once leaves only the administrator's folder and a hidden file.
+    # Ignore the administrator's folder and hidden files, which a run leaves behind if it is interrupted at its start.
     found = [each for folder in (directory, admin) if folder.exists() for each in folder.iterdir()]
     if any(each != admin and not each.name.startswith(".") for each in found):
         raise WrongUsage(f"{directory} has files, but no {ADMIN}/{DESCRIPTION}; name a new or empty folder")

@@ -41,8 +41,9 @@ s."""
 def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[Path]:
     """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough disk space.
 
-    With `keep`, this returns the old backups that must be deleted to free that space. They stay until the new backup is
-    complete, since it may still fail. Meanwhile it may take half of the space that is reserved for the nodes.
+    With `keep`, this returns the old backups that must be deleted to free that space. They are deleted only once the
+    new backup is complete, since that backup may still fail. Until then, the new backup may take half of the space that
+    is reserved for the nodes.
     """
     reserve = _LOG_BYTES + _STATES * size
     try:
@@ -57,7 +58,8 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[
         if address is None:
             return []
         earlier = _earlier(cluster, directory) if keep else []
-        candidates = earlier[min(keep - 1, 1) :]  # spare the latest, unless --keep 1 deletes it anyway
+        # Never delete the latest old backup for space, unless --keep 1 deletes it anyway.
+        candidates = earlier[min(keep - 1, 1) :]
         larger = {path for path in earlier[: keep - 1] if path.lstat().st_size > _MAX_SHRINKAGE * size}
         old = _oldest([path for path in candidates if path not in larger], missing)
         if old and missing <= reserve // 2:

@@ -17,7 +17,8 @@ CLIENTS_SHOWN: Final = 20
 PROCESSES_SHOWN: Final = 3
 _KEYS_SHOWN: Final = 10
 _MAX_ASKED: Final = 1 << 20
-"""The totals of a program need all its processes, so each member is asked for as many as it will list."""
+"""How many processes each member is asked to list. The number is huge, since a program's totals need all its
+processes."""
 _TOO_OLD: Final = MemberFailure(Cause.OTHER, "too old for CLIENTS: upgrade it")
 _ATTEMPTS: Final = 3
 """How often the members are asked while the leader is missing. An overloaded leader responds late, and it has most of

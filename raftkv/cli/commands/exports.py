@@ -69,7 +69,8 @@ def _export_current(client: Client, prefix: bytes, progress: Callable[[int], Non
         revision = revision or page.revision
         if leases := [*{entry.lease for entry in page if entry.lease not in seconds_left}]:
             seconds_left.update(zip(leases, run_on_store(client, RemoteStore.times_to_live, leases), strict=True))
-        # A key that has been overwritten or deleted since the revision has lost its lease without having expired.
+        # A key's lease may be gone because the key was overwritten or deleted after the exported revision, although it
+        # had not expired. The history has the time to live of such keys.
         unknown = [entry.key for entry in page if seconds_left[entry.lease] is None]
         former_ttls = live_ttls(client, unknown[0], unknown[-1], revision) if unknown else {}
         lines = []
@@ -77,7 +78,9 @@ def _export_current(client: Client, prefix: bytes, progress: Callable[[int], Non
             if (seconds := seconds_left[entry.lease]) is not None:
                 lines.append(_line(entry.key, entry.value, max(seconds, 1) if entry.lease else 0))
             elif entry.key in former_ttls:
-                seconds = former_ttls[entry.key] - 1  # the history rounds up, whereas a lease's time is rounded down
+                # Subtract a second, since times to live from the history are rounded up, and those of leases are
+                # rounded down.
+                seconds = former_ttls[entry.key] - 1
                 lines.append(_line(entry.key, entry.value, max(seconds, 1)))
         if lines:
             yield JsonLines(b"\n".join(lines))

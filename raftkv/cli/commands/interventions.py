@@ -1,6 +1,6 @@
 """The commands CANCEL --force and RELEASE, with which an operator takes a job or a lock from its holder.
 
-Each is one conditional transaction, which carries a mark so that the leader logs it.
+Each is one conditional transaction, which is marked as an operator's intervention so that the leader logs it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def cancel_by_force(client: Client, name: bytes, id: bytes) -> bool:
     deadline = monotonic() + cluster_of(client).timeout
     while job := _find_job(client, name, id):
         current_id = job.key.removeprefix(name + JOBS)
-        # A Celery task is stored under its original id, so that its attempts count from zero after RETRY.
+        # Among the failed jobs, a Celery task gets its original id, so that its attempts count from zero after RETRY.
         failed_id = (original_id(name, id) if is_message(job.value) else None) or id
         while client.exists(name + FAILED + failed_id):
             failed_id = with_revision(failed_id, job.created_revision)
@@ -61,7 +61,9 @@ def cancel_by_force(client: Client, name: bytes, id: bytes) -> bool:
         request = TxnRequest(
             compare=[is_same_job, Absent(failed_key).compare()],
             success=[*deletions, Put(failed_key, job.value).operation()],
-            reserve=FOR_PINGS,  # the move needs no space, but only its put counts towards the limits
+            # Use the reserve of a full store. Moving the job needs no extra space, but the limits count the put and
+            # ignore the deletions.
+            reserve=FOR_PINGS,
         )
         if run_on_store(client, RemoteStore.intervene, request, CANCELLED_BY_OPERATOR):
             if failed_id != id:

@@ -51,8 +51,11 @@ def _read_old_keys(client: Client, request: OldKeysRequest) -> Iterator[OldKey]:
 
 
 def live_ttls(client: Client, first: bytes, last: bytes, revision: int) -> dict[bytes, int]:
-    """The seconds that the keys from `first` to `last` would have left if they had not changed since the revision.
-    Locks and expired keys are omitted, and so are all keys if the leader runs 1.2.0 or earlier."""
+    """Return the remaining time to live, in seconds, of the keys from `first` to `last` as they were at the revision.
+
+    Later changes of the keys are ignored. Locks and expired keys are omitted. The result is empty if the leader runs
+    1.2.0 or earlier.
+    """
     try:
         keys = _read_old_keys(client, OldKeysRequest(key=first, range_end=last + b"\0", revision=revision))
         return {each.key: each.ttl for each in keys if each.ttl}

@@ -137,7 +137,7 @@ def run_program(held: Held, stdin: int | None, stdout: int | None) -> tuple[int,
     # If the client's password came from a file, an inherited RAFTKV_PASSWORD would have priority over that file.
     left_out = {*_PASSWORDS} if _PASSWORDS & held.environment.keys() else set()
     if "RAFTKV_PROFILE" in held.environment:
-        left_out.add("RAFTKV_USER")  # --profile has overridden it
+        left_out.add("RAFTKV_USER")  # --profile has overridden this variable
     inherited = {name: value for name, value in os.environ.items() if name not in left_out}
     # The helper starts before the program: if it can't start, the program has done nothing yet.
     with caught(_PASSED_ON) as received, _helper() as its_input:
@@ -185,7 +185,9 @@ def _watch_over(
         is_warned = is_warned or remaining < held.ttl / 3
         with suppress(TimeoutExpired):
             process.wait(min(CHECK_INTERVAL_S, remaining or CHECK_INTERVAL_S))
-    if is_warned:  # also if the lease was renewed later: the signal may have kept the program from finishing its work
+    # Fail even if the lease was renewed after the signal, since the signal may have kept the program from finishing its
+    # work.
+    if is_warned:
         raise NotHeld(
             "the program got a signal to end, because the lease was not renewed in time or was revoked, or the key of "
             "the lock or election was deleted"

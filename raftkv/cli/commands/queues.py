@@ -106,7 +106,8 @@ def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry
     if not jobs:
         with suppress(Error):  # a hint must not make the command fail
             _suggest_queues(client, name)
-    if not (jobs and is_terminal(sys.stdout)):  # programs rely on a line for each job
+    # Add the reasons only at a terminal, since programs rely on exactly one line for each job.
+    if not (jobs and is_terminal(sys.stdout)):
         return jobs
     explained = FailedJobs(jobs)
     try:

@@ -106,7 +106,7 @@ def _ask_before_deletion(client: Client, prefix: bytes) -> BeforeDeletionRespons
 def _size_of(client: Client, prefix: bytes) -> int | None:
     """Return the size of the keys with this prefix, or None if the leader is too old or too busy to scan them.
 
-    That is no error, since it must not prevent the user from freeing space.
+    A failed scan raises no error, since it must not prevent the user from freeing space.
     """
     try:
         return client.usage(prefix).size

@@ -74,7 +74,8 @@ def id_by_host_name(arguments: argparse.Namespace) -> int:
 
 def _single_node_advice(arguments: argparse.Namespace, member: int, address: str) -> str:
     if arguments.health or arguments.live or arguments.check:
-        return ""  # a probe needs the values of an existing node
+        # --health, --live and --check need the id and the address of an existing node, not those of a new one.
+        return ""
     return f"; to start a single node, set RAFTKV_ID={member} and RAFTKV_MEMBERS={address}"
 
 

@@ -64,8 +64,8 @@ def _check_certificate(start: Start, address: str) -> None:
     try:
         check_own_certificate(start.tls, address)
     except ConfigError:
-        # A joining node that has moved learns its new address from the leader. This check asks no leader, so it accepts
-        # a certificate for the advertised client address too.
+        # A joining node that has moved learns its new address from the leader. `--check` asks no leader, so it also
+        # accepts a certificate for the advertised client address.
         advertised = parse_endpoints(start.config.client_advertise)
         if start.founders is not None or not advertised:
             raise

@@ -17,9 +17,9 @@ _M_ARENA_MAX: Final = -8
 def share_freed_memory() -> None:
     """Let all threads allocate from one arena of glibc.
 
-    By default each thread has its own arena, and reuses only memory that was allocated there. Values that one thread
-    has loaded from a snapshot and another overwrites would then take their memory twice. Python's threads take turns
-    anyway.
+    By default each thread has its own arena, and reuses only memory that was allocated there. If one thread loads
+    values from a snapshot and another overwrites them, the values would take twice their memory. Separate arenas gain
+    little, since Python's threads take turns anyway.
     """
     if sys.platform != "win32":
         with suppress(AttributeError, OSError):  # another C library

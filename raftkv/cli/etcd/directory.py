@@ -6,8 +6,8 @@
     replaced-<n>/   what an import or --force-new-cluster has replaced; never deleted
     forced          exists if the previous start had --force-new-cluster
 
-New files are written to `next.tmp`. Its renaming to `next` decides the replacement, and after a crash the next start
-completes it.
+New files are written to `next.tmp`. Renaming that folder to `next` commits the replacement: after a crash from then on,
+the next start completes the replacement.
 """
 
 from __future__ import annotations
@@ -105,9 +105,9 @@ class MemberDirectory:
     def _guard_against_etcdbrctl(self) -> None:
         """Keep Gardener's `etcdbrctl initialize` from deleting the directory.
 
-        That tool deletes a directory in which etcd's files are missing or invalid, but stops if it can't tell. So `wal`
-        becomes a link to itself if the directory has Gardener's name, or that tool's file beside it. Elsewhere `wal`
-        has to stay a folder, since RKE2 requires one.
+        That tool deletes a directory in which etcd's files are missing or invalid, but stops if it can't examine them.
+        So `wal` becomes a symbolic link to itself if the directory is Gardener's: if it is named `new.etcd`, or has the
+        file `safe_guard` beside it. Elsewhere `wal` has to stay a folder, since RKE2 requires one.
         """
         path = self.path.absolute()
         if (path.name == "new.etcd" or os.path.exists(path.parent / "safe_guard")) and not self.wal.is_symlink():
@@ -164,7 +164,8 @@ class MemberDirectory:
     def _earlier_files(self) -> list[str]:
         """Return the files that release 9add7d6282dd kept in the directory itself, in the order in which to move them.
 
-        The last one is recognizable as a node's file by its content, since installers' files may have any name.
+        An installer's files may have any name, so only a file's content proves that a node wrote it. A file with such
+        content is moved last, so that an interrupted move is still recognized.
         """
         names = [name for name in _names(self.path) if is_data(name) or is_quarantine(name) or name in _MARKS]
         certain = {name for name in names if _begins_with(self.path / name, *_TITLES)}

@@ -50,7 +50,7 @@ class EtcdLog(JsonLog):
         self._outputs = outputs
 
     def ready(self, text: str) -> None:
-        # Containers merge both streams, and collectors expect JSON in each line.
+        # Write this line as JSON too: containers merge stdout and stderr, and log collectors expect JSON in each line.
         super().ready(self._line(logging.INFO, text))
 
     def _write(self, level: int, text: str, error: BaseException | None = None) -> None:

@@ -94,7 +94,8 @@ def _set_process_title(words: Sequence[str]) -> None:
     with suppress(OSError, ValueError), open("/proc/self/mem", "r+b", buffering=0) as memory:
         start, end = map(int, Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[45:47])
         if len(title := b"\0".join(map(os.fsencode, words))) < end - start:
-            os.pwrite(memory.fileno(), title.ljust(end - start, b"\0"), start)  # Python has copied the arguments
+            # Overwriting the arguments is safe, since Python has its own copy of them.
+            os.pwrite(memory.fileno(), title.ljust(end - start, b"\0"), start)
 
 
 def _translate(flags: Flags) -> tuple[argparse.Namespace, NodeConfig]:

@@ -44,7 +44,7 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
         # The members can't agree on a random id before they start. As in etcd, a new token makes another cluster.
         cluster_id = blake2b(restored.fingerprint, digest_size=16, person=b"cluster id").digest()
     else:
-        # Most runbooks leave etcdutl its default address, which is localhost.
+        # Prefer the address in the flags: most runbooks run etcdutl with its default address, which is localhost.
         members = {cluster.own_id: own_address or cluster.own.address}
         # etcd's snapshots have no cluster id, so the new cluster descends from the one whose files it replaces.
         replaces = read_identity(directory.files)
@@ -116,8 +116,8 @@ def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str
     try:
         check_force(survivor.identity, survivor.configuration, peers)
     except Stop as reason:
-        # Ignore the flag from now on. A service manager would otherwise retry until the other members happen not to
-        # respond.
+        # Make later starts ignore --force-new-cluster. A service manager would otherwise restart the member until the
+        # other members happen not to respond, and the flag would take effect.
         directory.mark(is_forced=True)
         advice = f"remove {flag}, which further starts ignore; to force a new cluster all the same"
         refusal = Superseded if isinstance(reason, Superseded) else Failed

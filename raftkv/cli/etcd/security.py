@@ -98,7 +98,8 @@ def _self_signed(flags: Flags, side: str, urls: Sequence[str]) -> tuple[str, str
     folder = flags.directory / "fixtures" / side
     cert, key = folder / "cert.pem", folder / "key.pem"
     with suppress(TlsError):
-        # Keep a certificate that is not valid yet: if the clock is behind, a new one might have expired once it is set.
+        # Keep a certificate that is not valid yet. The clock may be behind, and a certificate made now might turn out
+        # to have expired once the clock is corrected.
         with suppress(NotYetValid):
             own_certificate(Pair(PemFile("", cert), PemFile("", key)))
         return str(cert), str(key)

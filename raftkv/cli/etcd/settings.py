@@ -64,7 +64,8 @@ def choose_free_ports(flags: Flags) -> None:
     with ExitStack() as reserved:
         for names in _URLS_OF_A_PORT:
             given = [name for name in names if _PORT_0.search(flags.get(name))]
-            # The listen URL alone keeps port 0: it is not advertised, and the node binds it without a race.
+            # If only --listen-peer-urls has port 0, leave it: that URL is not advertised, and the node then chooses its
+            # port without a race.
             if given and given != ["listen-peer-urls"]:
                 probe = reserved.enter_context(bind_everywhere(0))
                 for name in given:
@@ -98,7 +99,8 @@ def node_config(flags: Flags, peers: Sequence[Peer], environment: Mapping[str, s
 def reported_version(environment: Mapping[str, str]) -> str:
     """Return the setting ETCD_VERSION, for --version.
 
-    Errors in other settings are ignored: launchers pass no other flags here, and those settings may need them.
+    Errors in other settings are ignored: launchers pass no other flags with --version, and some settings are valid only
+    together with such flags.
     """
     with suppress(ConfigError):
         return load_config(_settings_file(environment), environment).etcd_version
@@ -166,10 +168,10 @@ def _for_members(flags: Flags, peers: Sequence[Peer]) -> dict[str, str]:
 
 
 def _schemes(flags: Flags, listening: Sequence[str], peers: Sequence[Peer]) -> dict[str, str]:
-    """Return PEER_SCHEME, and in PEER_URLS the members that use the other scheme.
+    """Return the settings PEER_SCHEME (http or https) and PEER_URLS, which lists the members with the other scheme.
 
-    The member's scheme is that of its advertised URL. An additional http listen URL, often on loopback, must not open
-    the https one to members without TLS.
+    The member's scheme is that of its advertised URL. An additional http listen URL, often on loopback, must not let
+    members connect to the https URL without TLS.
     """
     offered = {_scheme(url) for url in listening}
     advertised = flags.get("initial-advertise-peer-urls")
@@ -208,7 +210,7 @@ def _for_history(flags: Flags) -> dict[str, str]:
 def _lower_limits(flags: Flags, settings: dict[str, str]) -> None:
     for key in _LIMITS:
         largest, unit = (FIELDS[key.lower()].metadata[each] for each in ("high", "unit"))
-        with suppress(ValueError):  # reported when the settings are read
+        with suppress(ValueError):  # an invalid number is reported when the settings are read
             if float(settings.get(key, "")) > largest:
                 settings[key] = str(largest)
                 flags.warnings.append(in_etcds_terms(flags, f"{key} is lowered to its largest value, {largest} {unit}"))

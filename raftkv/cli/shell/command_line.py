@@ -141,7 +141,8 @@ def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:
                 break
     words += after
     if command.options and len(words) <= command.words[0] and any(word.startswith("--") for word in words):
-        return [*argv], []  # `parse` would take the option for a required word
+        # Report no command, since `parse` would take the option for a word that the command requires.
+        return [*argv], []
     return options, [argv[start], *words]
 
 

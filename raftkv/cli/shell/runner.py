@@ -39,7 +39,8 @@ _NOT_WAITING: Final = ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")
 _WITH_PROGRESS: Final = ("BACKUP", "DELPREFIX", "DISCARD", "IMPORT", "RETRY")
 """Commands that show their own progress before they respond."""
 _WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s.*--stdout)", re.IGNORECASE)
-"""Matches a line whose output the user saves as data, so that its errors go to stderr even if it is not valid."""
+"""Matches a command whose output the user saves as data. It lets the errors go to stderr even if the line cannot be
+parsed."""
 _INTERRUPTED_S: Final = 1.0
 """How long to wait until an interrupted call fails with its own error, which says whether the write may have been
 applied. Nearly always it fails at once, because its client is being closed."""
@@ -70,9 +71,11 @@ class Shell:
         """Run a line, and write the response. Returns the request, or None if the line is blank or not a valid command.
         Raises KeyboardInterrupt for Ctrl-C, after a response that says whether a write may have been applied.
 
-        `learn` gets the request and its response (None after a failure), if there is a single one. `program_input` is
-        the standard input of a program that the command runs; None: that of this program. `confirm` asks the user
-        before a command deletes a prefix, a part of it or all failed jobs, or ADD moves a member."""
+        `learn` gets the request and its response (None after a failure), unless the command streams its responses.
+        `program_input` is the standard input of a program that the command runs; with None, the program inherits ours.
+        `confirm` asks the user before a command deletes all or some keys of a prefix, deletes all failed jobs, or moves
+        a member.
+        """
         request: ParsedCommand | None = None
         value: Value | Iterator[Value] | Held | ObservedCluster = None
         try:
@@ -106,7 +109,8 @@ class Shell:
         except KeyboardInterrupt as interruption:
             if isinstance(value, Iterator) and request is not None and request.command.name == "EXPORT":
                 notify("warning: the export was interrupted, so its output is incomplete")
-            elif not isinstance(value, Iterator | Held):  # otherwise Ctrl-C is the usual way to end the command
+            # A command that streams responses or runs a program is normally ended by Ctrl-C, so that is no error.
+            elif not isinstance(value, Iterator | Held):
                 by = "a signal" if interruption.args and interruption.args != (INTERRUPTED,) else "Ctrl-C"
                 self._fail(_interrupted(request, interruption.__cause__, by), line, request)
             raise
@@ -186,7 +190,8 @@ class Shell:
             while not (outcome.done() or received):
                 wait([outcome], 0.1)
                 meanwhile()
-            if received:  # within `caught`: a second Ctrl-C must not interrupt this
+            # This stays inside `caught`, so that a second Ctrl-C cannot interrupt the cleanup.
+            if received:
                 self._replace_client()
                 wait([outcome], _INTERRUPTED_S)
                 error = outcome.exception() if outcome.done() else None
@@ -257,8 +262,11 @@ class _WaitNotice:
     if no program listens at any member's address. A node that is just starting listens within that second."""
 
     def __init__(self, client: Client | None, shows_progress: bool, reason: str, note: Callable[[str], object]) -> None:
-        """Without a client, it shows nothing. `shows_progress`: the command itself shows its progress once there is a
-        leader. `reason` is the text to show if the call waits although there is a leader. `note` prints a hint."""
+        """If `client` is None, the notice shows nothing.
+
+        `shows_progress` says that the command shows its own progress once there is a leader. `reason` is the text to
+        show if the call waits although there is a leader. `note` prints a hint.
+        """
         self._reason = reason
         self._line = TransientLine(sys.stderr)
         self._client = client

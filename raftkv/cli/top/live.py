@@ -83,15 +83,17 @@ class ObservedCluster:
     def _ask(self, member: int, address: str, request: StatusRequest, done: Done) -> Callable[[], object]:
         places = self._places.get(address, [address])
         place = RelayAddress(self._entry) if member == self._leader and member in self._hidden else places[0]
-        # Unless this call succeeds, the next one goes to the other address. Don't leave this to `ended`: if this call
-        # hangs, it is cancelled, and `ended` may run only after the next one has begun.
+        # Switch to the member's other address for the next call; `ended` switches back if this call succeeds. Switching
+        # in `ended` would be too late: a call that hangs is cancelled, and its `ended` may run only after the next call
+        # has begun.
         places.reverse()
 
         def ended(message: bytes, status: RpcError) -> None:
             if status.code is StatusCode.OK:
                 places.sort(key=lambda each: each != place)
                 self._follow_members(reply := StatusReply.FromString(message))
-                if reply.id != member and place == self._entry:  # it may be a load balancer
+                # Another member has responded. The address may be a load balancer's, so try it again.
+                if reply.id != member and place == self._entry:
                     if len(calls) < ATTEMPTS_PER_MEMBER * len(self._addresses) and not isinstance(place, RelayAddress):
                         begin()
                         return

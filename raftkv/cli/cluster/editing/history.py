@@ -54,8 +54,8 @@ class History:
     def add_folder(self, cluster: Description, generated: Mapping[str, str]) -> None:
         """Record the settings files that the folder has now.
 
-        `generated` has the same files without the operator's edits. A folder of 1.4.0 has no history, so these texts
-        are recorded too: the edits may not be installed on the machines yet.
+        `generated` has the same files without the operator's edits. If the folder has no history yet, like one of
+        1.4.0, the unedited files are recorded too, since the machines may still have them.
         """
         generated = {} if self._path.exists() else generated
         for machine in cluster.members:

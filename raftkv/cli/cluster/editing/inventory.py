@@ -166,7 +166,7 @@ def _days_in(admin: Path, cluster: Description) -> int:
 def _domain_in(folder: Path, cluster: Description) -> str:
     """Infer the DNS domain of Kubernetes from the pods' server certificate.
 
-    A certificate that was made by hand may fit several domains. Then the one that the manifest uses is chosen.
+    A certificate that was made by hand may fit several domains. In that case, the domain in the manifest is chosen.
     """
     prefix = f"*.kv.{cluster.namespace}.svc."
     manifest = folder / "nodes.yaml"
@@ -177,7 +177,7 @@ def _domain_in(folder: Path, cluster: Description) -> str:
 
 
 def _names_in(leaves: Sequence[Leaf], names: Sequence[str], cluster: Description) -> tuple[str, ...]:
-    """Return `names`, followed by the extra host names in certificates that the description has not recorded yet.
+    """Return `names`, followed by the extra host names of those certificates that the description does not list yet.
 
     A recorded certificate is skipped, since it may still have a name that has just been dropped.
     """

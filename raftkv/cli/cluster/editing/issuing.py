@@ -76,8 +76,8 @@ def prepare_cas(admin: Path, step: str, former_step: str) -> None:
 def write_cas(admin: Path, step: str) -> None:
     """Write the CAs that are trusted at this step of their replacement."""
     for kind in KINDS if step else ():
-        # AT_ONCE is used after a leak, which also exposes the next CAs of an unfinished replacement. So it creates new
-        # ones.
+        # AT_ONCE creates fresh CAs. It is used after a leak, which also exposes the next CAs of an unfinished
+        # replacement.
         path = admin / f"{kind}.pem"
         new = _new_ca(kind) if step == AT_ONCE else read_next_ca(admin, kind)
         if step in _WITH_BOTH:
@@ -173,7 +173,8 @@ class Issuer:
     def _is_retired(self, key: PrivateKey, leaf: Leaf) -> bool:
         """Return whether the key must be replaced: it is revoked, or belongs to a removed machine or a replaced CA.
 
-        Certificates are public, so a new certificate for a key that may have leaked would serve the thief as well.
+        Such a key may have leaked. Certificates are public, so whoever has stolen the key could use a new certificate
+        for it too.
         """
         id = key_id(key)
         removed = {each.holder for each in self._cluster.removed}
@@ -188,7 +189,8 @@ class Issuer:
     def write_revocation_lists(self) -> None:
         """Write the revocation lists whose contents have changed.
 
-        The present CA also lists the certificates of earlier ones, so a later list never lacks a serial number.
+        The present CA's list also has the revoked certificates of earlier CAs, so that no serial number ever drops out
+        of the lists.
         """
         for kind, name in REVOCATION_LISTS.items():
             cas = {key_id(ca.key): ca for ca in (self._present[kind], self._next[kind])}

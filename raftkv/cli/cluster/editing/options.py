@@ -149,7 +149,7 @@ def _with_moves(cluster: Description, moves: Sequence[Sequence[str]]) -> Descrip
         if machine:
             moved = _moved(cluster, machine, new)
             cluster = replace(cluster, members=tuple(moved if each == machine else each for each in cluster.members))
-        # If the condition is false, an earlier run has already made this move.
+        # No machine has the old name. That is an error, unless an earlier run has already made this move.
         elif not (target and (target.first_name or cluster.cluster_id is None)):
             raise WrongUsage(f"{old!r} is not one of the machines: {_names(cluster)}")
     return cluster

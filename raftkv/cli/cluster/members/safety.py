@@ -34,7 +34,7 @@ class Members:
     """Asks the running members whether a change of the folder is safe."""
 
     def __init__(self, admin: Path, cluster: Description, timeout: float) -> None:
-        """`timeout`: how long to wait for an election, or for the nodes to read files that were just installed."""
+        """`timeout` is how long to wait for an election, or for the nodes to read files that were just installed."""
         self._admin = admin
         self._cluster = cluster
         self._deadline = time.monotonic() + timeout
@@ -139,7 +139,8 @@ def missing_for(
 ) -> Iterator[str]:
     """Describe each member or client that is not ready for this step of the CAs' replacement.
 
-    `cas` maps each kind to its new CA, or before the first step to its present CAs.
+    `cas` maps CLIENT_CA and PEER_CA each to the new CA of that kind. Before the first step, it has the present CAs
+    instead.
     """
     names = {each.id: f"member {each.id} ({each.name})" for each in cluster.members}
     for member in members:
@@ -151,7 +152,8 @@ def missing_for(
     if step in ("servers", "drop"):
         revoked = {int(each.serial, 16) for each in cluster.issued if each.revoked_at}
         for client in recent_clients(members):
-            # A machine's profile for backups is installed with its node's files.
+            # The backup user gets its new certificate together with its machine's node, so it needs checking only while
+            # it is connected.
             is_covered = client.name == BACKUP_USER and not client.is_connected
             is_new = any(is_issued_by(client.certificate, ca) for ca in cas[CLIENT_CA])
             if not (is_new or is_covered or client.certificate.serial_number in revoked):

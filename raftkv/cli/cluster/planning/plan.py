@@ -228,8 +228,8 @@ def _why_no_removal(observed: ObservedState, machine: Machine) -> str:
         if not observed.is_member(other) or other.id not in observed.voters:
             return f"{other.name} is not a voter yet"
     remaining = observed.voters - {machine.id}
-    # A voter that refuses this computer's requests also seems down. If the other voters are no majority, the leader
-    # must have its vote, so it is not treated as down.
+    # A voter that is down can be removed at once. But a voter that refuses this computer's requests also seems down. So
+    # it counts as down only if the voters that are up are a majority of the remaining ones.
     if machine.id not in observed.voting and len(observed.voting) > len(remaining) // 2:
         return ""
     for id in sorted(remaining):

@@ -39,7 +39,7 @@ def merge(base: str, preferred: str, other: str, accepts: Callable[[str], bool] 
 def is_sound_yaml(merged: str, *sources: str) -> bool:
     """Whether merged YAML is valid, and has each key only at a place where one of its sources has it.
 
-    A line can end up in another mapping if one source was indented anew.
+    If the indentation of one source was changed, merging by lines can move a key into another mapping.
     """
     paths = _key_paths(merged)
     return bool(paths) and paths <= {path for each in sources for path in _key_paths(each)}

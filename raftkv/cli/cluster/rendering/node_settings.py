@@ -57,7 +57,8 @@ def common_settings(memory: int) -> dict[str, str]:
         **{key: f"{INSTALLED}/{name}" for key, name in TLS_FILES.items()},
         "MAX_STATE_BYTES": f"{limits.state >> 20}MiB",
         "MAX_HISTORY_BYTES": f"{limits.history >> 20}MiB",
-        # This is the default. It is explicit because MAX_HISTORY_BYTES alone would keep the history full.
+        # 10min is the default retention. It is set explicitly because, with only MAX_HISTORY_BYTES set, a node keeps
+        # all revisions that fit into that limit.
         "HISTORY_RETENTION": "10min",
         "MAX_UNSENT_BYTES": f"{limits.unsent >> 20}MiB",
     }

@@ -70,7 +70,8 @@ class Texts:
         """
         written = read_record(self._directory) or self._first
         for key in {_key(name, self._cluster) for name in self._new}.intersection(written).difference(self._former):
-            # A removal is being undone. The machine's folder has the texts of the last machine with this name.
+            # The removal of this machine is being undone. Its folder has the texts that were generated for the last
+            # machine with the same name, which may have had another id.
             id, _, file = key.partition("/")
             name = next(each.name for each in self._cluster.members if str(each.id) == id)
             last = max([int(id), *(each.id for each in self._cluster.removed if each.name == name)])
@@ -91,7 +92,8 @@ class Texts:
             is_script = text.startswith("#!")
             base = written.get(key, "")
             if not base and path.exists() and (found := read_text(path)) in written.values():
-                base = found  # the unedited text of a removed machine with this name
+                # The file is still the unedited text that was generated for a removed machine with the same name.
+                base = found
             former = self._former.get(key, base)
             if machines.COMMON_SETTINGS in text and base and path.exists():
                 own = _edited_keys(path, base + former + text)
@@ -229,7 +231,7 @@ def _without_keys(text: str, keys: set[str]) -> str:
 def _edited_keys(path: Path, generated: str) -> set[str]:
     """Return the names of the settings that the operator has added or changed in the generated part of node.env.
 
-    A setting from common.env would override them there.
+    The settings from common.env come later in the file, and so would override these edits.
     """
     found = assignments(read_text(path).partition(machines.OWN_SETTINGS)[0])
     return {key for key, _ in found - assignments(generated)}

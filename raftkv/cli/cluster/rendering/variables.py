@@ -95,7 +95,7 @@ def mistaken_settings(
 def missing_settings(directory: Path, cluster: Description, machine: Machine) -> Iterator[str]:
     """Describe each setting that all earlier machines have, but this one lacks.
 
-    A setting that overrides a generated line counts too.
+    This includes a setting that the other machines assign a second time, to override a generated line.
     """
 
     def counted(each: Machine) -> set[tuple[str, int]]:

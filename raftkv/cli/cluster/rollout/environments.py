@@ -56,8 +56,8 @@ class Environment(NamedTuple):
         if self.python is None or self.version != package.version:
             return False
         usable = package.for_python(self.python)
-        # An environment that was built from exactly these wheels always counts. It can differ from them only because a
-        # requirement made pip choose an older wheel.
+        # An environment that was built from exactly these wheels always provides them. Its contents can differ from the
+        # preferred wheels only because a requirement made pip choose an older wheel.
         is_built_from_them = self.name.partition("_")[0] == usable.name
         return RAFTKV in usable.preferred_wheels() and (is_built_from_them or not self.differences(usable))
 
@@ -96,8 +96,8 @@ def choose_environment(package: Package, facts: Mapping[str, str]) -> Target:
     try:
         python = _best_python(package, pythons, facts.get("installer", ""))
     except Failed:
-        # The wheels may have been built to repair another machine. If this one already runs the same raftkv, it keeps
-        # its installation, and the command does not fail.
+        # The wheels fit no Python here, but they may have been built to repair another machine. If this machine already
+        # runs the same raftkv, it keeps its installation, and the command does not fail.
         if current is None or current.python is None or current.version != package.version:
             raise
         if RAFTKV in current.differences(package.for_python(current.python)):

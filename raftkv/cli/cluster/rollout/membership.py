@@ -39,7 +39,8 @@ def with_members(observed: ObservedState, admin: Path) -> ObservedState:
         )
     if (leader := view.leader) is None:
         return observed
-    # For a moment, the leader still counts a member that has stopped as reachable.
+    # A member that refuses connections is down, even though the leader still counts it as reachable for a moment after
+    # it has stopped.
     up = {each.id for each in view.out_of_reach if each.failure.kind is not Cause.CONNECTION_REFUSED}
     up |= {each.id for each in view.responding if each.reply.leader_id == leader.id}
     up -= {id for id, state in observed.machines.items() if not state.is_running}
@@ -51,7 +52,7 @@ def with_members(observed: ObservedState, admin: Path) -> ObservedState:
             is_learner=each.is_learner,
             is_up=each.id in up,
             has_vote=not each.is_wiped and each.id not in wiped,
-            # `committed` was read at least a second before these responses.
+            # A member has a backlog if it has not applied what was committed at least a second before its response.
             has_backlog=each.id not in replies or replies[each.id].applied_index < committed,
             version=replies[each.id].version if each.id in replies else "",
         )
@@ -59,7 +60,8 @@ def with_members(observed: ObservedState, admin: Path) -> ObservedState:
     }
     lease_s = max(each.setting("LEASE_DURATION") for each in view.responding)
     observed = replace(observed, leader=leader.id, members=members, leaders_cluster_id=leader.reply.cluster_id.hex())
-    for machine, state in observed.reached:  # an upgrade by hand leaves the old version running
+    # A node whose program was upgraded by hand still runs the old version, and needs a restart.
+    for machine, state in observed.reached:
         if state.version and machine.id in replies and replies[machine.id].version != state.version:
             observed = observed.with_machine(machine.id, is_outdated=True, changes_program=True)
     return replace(observed, lease_s=lease_s)
@@ -78,7 +80,8 @@ def lockouts(
     # The machines' own certificates need no warning, since the same step installs their new files.
     holders = {each.holder for each in cluster.members}
     of_machines = {int(each.serial, 16) for each in cluster.issued if each.holder in holders}
-    # A removed machine is meant to lose its access, but a copy of its profile elsewhere may have been forgotten.
+    # A removed machine is meant to lose its access, so its own host gets no warning. Its certificate on another host
+    # does get one, since that may be a forgotten copy of its profile.
     hosts = {each.holder: each.host for each in cluster.removed}
     leaving = {(int(each.serial, 16), hosts[each.holder]) for each in cluster.issued if each.holder in hosts}
     sides = [each.for_clients for each in members if each.for_clients]

@@ -309,8 +309,10 @@ class SshSite:
             self._files[each] = {**self._files[each], **{name: files[name] for name in edited}}
 
     def finish(self) -> None:
-        """Save the history: the settings, which may have been installed by hand, and the removed machines that need no
-        further step."""
+        """Mark the removed machines that need no further step as retired, and save the history.
+
+        The history of settings is saved even if no step was taken, since they may have been installed by hand.
+        """
         observed = self._latest
         for each in self._cluster.removed:
             if (

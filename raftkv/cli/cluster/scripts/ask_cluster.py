@@ -95,7 +95,8 @@ def _ask(command: str) -> list[Row]:
 def refusing_address(environment: Mapping[str, str]) -> str:
     """Return an advertised address for clients that refuses connections, or an empty text.
 
-    A node that listens on all addresses at the right port is not tried: behind NAT, it may not reach itself.
+    An address is not tried if the node listens on it, or on all addresses at its port: behind NAT, a machine may not
+    reach its own address.
     """
     advertised, listened = (
         [word.rpartition("://")[2] for word in environment.get(f"RAFTKV_CLIENT_{key}", "").replace(",", " ").split()]

@@ -103,7 +103,8 @@ class Connection:
         cause = cause_in(self.log(), status)
         is_final_failure = status != 0 and not _REFUSED_LOGIN.search(cause)
         for line in not_shown.splitlines():
-            # The exception carries only the line with the cause. Show the others too: they may say how to log in.
+            # The exception carries only the line with the cause. Show ssh's other lines too, since they may say how to
+            # log in.
             report = show if is_final_failure and cause not in line and not _FOLLOW_UP.search(line) else trace
             report(f"{self.host}| {line}")
         if status == 0:
@@ -180,7 +181,8 @@ class Connections:
         if self._user:
             return [self._user]
         configured = self._settings([host]).get("user", "root")
-        # `ssh -G` prints the local name if the configuration names no user.
+        # Prefer a user that the configuration names, and otherwise root. `ssh -G` prints the local user's name if the
+        # configuration names none.
         return [*dict.fromkeys(["root", configured] if configured == _local_user() else [configured, "root"])]
 
     def connect(self, host: str, user: str) -> Connection:

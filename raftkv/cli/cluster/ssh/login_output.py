@@ -27,8 +27,9 @@ def wait_and_show(process: subprocess.Popen[bytes], output: IO[bytes], host: str
         while True:
             with suppress(subprocess.TimeoutExpired):
                 return process.communicate(timeout=_POLL_S)[0] or b"", pending + output.read()
-            # Text is printed one round after it was read, which leaves out the error of a process that then exits. A
-            # line without an end is printed once it has stopped growing, so that a link is not cut in two.
+            # Text is printed one poll after it was read, so the error that a process writes just before it exits is not
+            # printed. A line without a newline is printed once it has stopped growing, so that a link is not cut in
+            # two.
             new = output.read()
             end = pending.rfind(b"\n") + 1 if new else len(pending)
             for line in pending[:end].decode(errors="replace").splitlines():

@@ -90,7 +90,8 @@ class RootShell:
             except SshFailed as error:
                 if not refusals:
                     raise
-                refusals.append(error)  # the first refusal may have caused this, as with fail2ban
+                # The first refused login may have caused this failure, for example through fail2ban.
+                refusals.append(error)
         not_root = next((each for each in refusals if isinstance(each, NotRoot)), None)
         raise not_root or LoginRefused(f"{'. '.join(map(str, refusals))}, or give another --ssh-user")
 

@@ -97,8 +97,8 @@ class Tunnels:
     def _note_prohibition(self, connection: Connection, place: Place) -> None:
         is_new = (connection, place) not in self._forbidden
         self._forbidden.add((connection, place))
-        # Warn only about a machine's own client port. The client also tries a new member's peer address, until that
-        # member has advertised its client address.
+        # Warn only if the forbidden destination is the machine's own client port. Other destinations may be forbidden
+        # too: the client tries a new member's peer address until that member has advertised its client address.
         if is_new and connection is self._machines.get(place) and place not in self._direct:
             self._warn(
                 f"the ssh server of {connection.host} forbids TCP forwarding; allow it (AllowTcpForwarding, "
