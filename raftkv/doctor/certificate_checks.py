@@ -67,7 +67,7 @@ def _check_recent_clients(view: ExaminedCluster) -> Iterator[Finding]:
     advice = "Run DOCTOR as an administrator to see which client uses it."
     if any(member.reply.certificates.clients for member in view.responding):
         if not (near := _expiring_clients(view)):
-            return  # another member has seen the renewed certificate
+            return  # the client has since shown its renewed certificate to another member
         days = near[0][0]
         problem = f"clients' certificates: {some([f'{client} {_expires(left)}' for left, client in near])}"
         advice = (

@@ -117,5 +117,8 @@ def _replaces(new: SeenClient, old: SeenClient) -> bool:
 
 
 def is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
-    """Return whether the CA has signed the certificate. Names prove nothing: a CA's successor may have the same."""
+    """Return whether the CA has signed the certificate.
+
+    This checks the signature, since a CA's successor may have the same name.
+    """
     return is_signed_by(certificate.public_bytes(Encoding.DER), ca.public_bytes(Encoding.DER))

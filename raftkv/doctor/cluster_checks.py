@@ -69,7 +69,8 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         else:
             yield Finding.of("no_majority", f"no member responds: {tried}", advice)
         return
-    # That leader has a majority, and only it knows which members are down.
+    # A leader that is known only through a follower still has a majority, and only that leader knows which members are
+    # down.
     if view.hidden_leader is not None:
         return
     voters = view.voters
@@ -132,7 +133,8 @@ def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
             "That is normal behind a port-forward or a load balancer. Otherwise check the firewall and the addresses "
             "that the members advertise (CLIENT_ADVERTISE)."
         )
-        level = WARNING if fix or view.client is None else NOTICE  # without a client, a node runs these checks
+        # `view.client` is None when a node runs these checks for its web page.
+        level = WARNING if fix or view.client is None else NOTICE
         ids = sorted(member.id for member in (*relayed, *hidden))
         yield Finding.of("out_of_reach", f"this program {', and '.join(facts)}", fix or advice, ids, level=level)
 
@@ -231,8 +233,8 @@ def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
 def _correct_port(view: ExaminedCluster, member: ExaminedMember) -> str:
     """Return the port that the member's peer address should have, or an empty text if the address is right.
 
-    A member of 1.4.0 does not report `Deployment.correct_port`. Its address counts as wrong if it equals its client
-    address, while other members have a separate peer address with another port.
+    A member of 1.4.0 does not report `Deployment.correct_port`. The peer address of such a member counts as wrong if it
+    equals the member's client address, while other members have a separate peer address with another port.
     """
     own = member.reply.examination.deployment
     if own.HasField("correct_port") or not own.has_member_port or own.member_address != member.address:

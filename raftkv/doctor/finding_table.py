@@ -22,7 +22,8 @@ class Exit(IntEnum):
     """The exit status that a finding causes. With `--production`, every notice passes."""
 
     PASSES = 0
-    """Use it for findings about applications: a long task must not stop a script that restarts the members."""
+    """The finding does not make DOCTOR fail. Use this for findings about applications: a long task must not stop a
+    script that restarts the members."""
     FAILS = 1
 
 

@@ -129,8 +129,8 @@ def check_history(view: ExaminedCluster) -> Iterator[Finding]:
 def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
     """Report members that have too little free disk space.
 
-    A member needs space for the growing log, for a new snapshot, and for one that the leader sends. Each of them may be
-    as large as the state with its history. A member that derives its limits from its disk needs less.
+    A member needs space for the growing log, for a new snapshot, and for a snapshot that the leader sends. Each of the
+    three may be as large as the state with its history. A member that derives its limits from its disk needs less.
     """
     for member in view.responding:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")

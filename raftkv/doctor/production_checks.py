@@ -171,7 +171,8 @@ def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
     if not has_users:
         advice = 'Run `raftkv init`; or, without `raftkv setup`, see "Users and roles" in the manual.'
         yield Finding.of("no_users", "authentication is off, so every client may read and write all keys", advice)
-    # Do not even try: the next DOCTOR would report this one as a denied client.
+    # Do not try to read the contents without permission: the next run of DOCTOR would report this run as a denied
+    # client.
     elif view.newest.reply.certificates.is_denied:
         yield _contents_not_checked("permission denied")
         return

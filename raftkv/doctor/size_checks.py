@@ -53,7 +53,10 @@ def _check_set_limits(member: ExaminedMember) -> Iterator[Finding]:
 
 
 def check_capacities(view: ExaminedCluster) -> Iterator[Finding]:
-    """For `DOCTOR --production`: whether a full store would fit, and how much fits if the limit was lowered."""
+    """Report a store whose limits would not fit into a member's memory or disk, or that has no limit or a lowered one.
+
+    Only `DOCTOR --production` runs this check.
+    """
     leader = view.leader
     if leader is not None and not leader.reply.quota_bytes:
         problem = "the store has no limit, so it can grow until the nodes run out of memory"

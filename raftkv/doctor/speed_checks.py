@@ -20,8 +20,8 @@ _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds"
 _HEARTBEATS: Final = "etcd_network_peer_round_trip_time_seconds"
 _DELAYS: Final = "raftkv_scheduling_delay_seconds"
 _MIN_DURATIONS: Final = 100
-"""From this many samples on, 1% of them may be slow. With fewer, one slow sample would exceed 1%, so half may be
-slow."""
+"""The number of samples from which a histogram counts as slow if more than 1% of them are slow. With fewer samples, a
+single slow one would exceed 1%, so the threshold is 50%."""
 _FEW_DURATIONS: Final = 8
 """A histogram with fewer samples than this is not judged at all."""
 _STARVED_S: Final = 0.025
@@ -143,7 +143,7 @@ def check_response_times(view: ExaminedCluster) -> Iterator[Finding]:
 def check_lease(view: ExaminedCluster) -> Iterator[Finding]:
     """Report a leader lease that is too short for the round-trip time to a majority.
 
-    A lease begins when heartbeats are sent, and has to last until a majority has responded to the next ones.
+    A lease begins when heartbeats are sent, and has to last until a majority has responded to the next heartbeats.
     """
     leader = view.leader
     if leader is None or leader.settings.get("LEASES") == "off":

@@ -90,13 +90,19 @@ class ExaminedMember:
         return {found[1]: value for key, value in self.metrics.items() if value and (found := pattern.fullmatch(key))}
 
     def shortage(self, name: str) -> dict[int, str]:
-        """Return the scarce resource by member id, from a metric's labels. Raises LookupError like `metric`."""
+        """Return, by member id, which resource (memory or disk) the labels of the metric `name` report as scarce.
+
+        Raises LookupError like `metric`.
+        """
         check_declared(name, ["member", "resource"])
         pattern = re.compile(rf'{name}{{member="(\d+)",resource="(\w+)"}}')
         return {int(found[1]): found[2] for key in self.metrics if (found := pattern.fullmatch(key))}
 
     def derives(self, key: str) -> bool:
-        """Return whether this size limit is unset, and so derived from the machines' sizes. Never true up to 1.7.0."""
+        """Return whether this size limit is unset, and so derived from the machines' sizes.
+
+        This is always false for a member of 1.7.0 or earlier.
+        """
         return key in self.reply.examination.deployment.derived_settings
 
     @property
