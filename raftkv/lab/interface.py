@@ -85,12 +85,12 @@ class Server:
         """The ids of the other nodes."""
         self.current_term = saved[0]
         self.voted_for = saved[1]
-        """An id, or None."""
+        """The id of the candidate that this node has voted for in the current term, or None."""
         self.log = list(saved[2])
         """`log[0]` is a placeholder of term 0, so indexes are those of the paper."""
         self.role: str = FOLLOWER
         self.commit_index = 0
-        """Raising it applies the entries, which can't be undone."""
+        """The index of the last committed entry. Raising it applies the entries, which can't be undone."""
         self._lab_effects = Effects(saved)
 
     def start(self) -> None:

@@ -68,7 +68,8 @@ class _CountIterations(ast.NodeTransformer):
 
     def visit(self, node: ast.AST) -> ast.AST:
         self.generic_visit(node)
-        # A `while` reaches its limit first, so that a finite `for` inside it is not blamed.
+        # A `while` has half the limit of a `for`, so that an endless `while` is blamed, and not a finite `for` inside
+        # it.
         limit = ast.Constant(self._limit * (1 if isinstance(node, ast.While) else 2))
         count = ast.Call(ast.Name("__count__", ast.Load()), [limit], [])
         if isinstance(node, ast.While | ast.For):
@@ -181,7 +182,7 @@ class Program:
         module, watch = self._modules.get(id, (None, None))
         if module and watch and watch.is_unchanged():
             return module
-        module = sys.modules[_MODULE] = ModuleType(_MODULE)  # dataclasses look it up there
+        module = sys.modules[_MODULE] = ModuleType(_MODULE)  # `dataclasses` looks the module up in sys.modules
         vars(module).update(self._hooks, __package__="")
         exec(self._code, vars(module))
         self._loads += 1

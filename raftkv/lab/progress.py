@@ -83,7 +83,8 @@ class _HealedCluster:
         cluster = self._cluster
         cluster.dropped_stale_request.clear()
         has_ended = self._settle(kind, self._leader)
-        # A node of a later term need not reply to this leader, which then learns of that term from its next request.
+        # A node of a later term need not reply to this leader. Make each such node send a request, from which the
+        # leader learns of the later term.
         for id in sorted(cluster.dropped_stale_request):
             if cluster.states[self._leader].leads(self._term):
                 self._settle("heartbeat_timeout" if id in cluster.leaders() else "election_timeout", id)

@@ -205,7 +205,8 @@ class Promises:
                 self.hint(
                     "Followers 2", "A refused vote resets the timer, so a node that can't win delays one that can."
                 )
-        elif peer not in (vote, winner):  # a repeated vote, or one for the winner, decides nothing
+        # A repeated vote, or a vote for the node that has already won the term, cannot change the election.
+        elif peer not in (vote, winner):
             if (id, term) in self._candidacies and vote is None:
                 self.hint("RequestVote 2", "A node asks for votes, and votes for another in the same term.")
             if vote is not None:

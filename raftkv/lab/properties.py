@@ -15,7 +15,8 @@ class Violation(Exception):
         self.text = text
 
     def caused_by(self, rule: str) -> Violation:
-        """Return a violation of the rule of figure 2 that should have prevented this broken property of figure 3."""
+        """Return this violation of a property of figure 3 as a violation of `rule`, the rule of figure 2 that should
+        have prevented it."""
         return Violation(rule, f"{self.text} That breaks {self.rule}.")
 
 

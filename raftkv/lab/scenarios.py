@@ -127,7 +127,8 @@ class Scenarios:
     def second_term(self) -> Steps:
         """S1 reaches a minority, and a rival leads the others. Then S1 leads again, and gets old messages.
 
-        If the rival has reached nobody, this is figure 8. Otherwise S1's log is no longer the one that it had sent.
+        If the rival has reached nobody, this is figure 8. Otherwise the rival has overwritten entries that S1 had sent
+        in its first term.
         """
         ids = self._cluster.ids
         minority = ids[: (len(ids) - 1) // 2]
@@ -213,7 +214,8 @@ class Scenarios:
         yield from (Step("request_vote", 1, 3), Step("vote_reply", 3, 1))
 
     def reads_across_terms(self) -> Steps:
-        """S1 gets reads while S2 has replaced it. It leads again before it knows what S2 has committed."""
+        """S1 gets reads after S2 has replaced it as the leader. S1 then leads again before it knows what S2 has
+        committed."""
         cluster = self._cluster
         ids = self._cluster.ids
         yield from self._elect(1, ids)

@@ -212,7 +212,10 @@ class Story(Cluster):
         yield ""
 
     def _losses(self, scene: Scene) -> list[str]:
-        """Describe the scene's lost AppendEntries and replies. A stall often begins with one that is never repeated."""
+        """Describe the scene's lost AppendEntries and replies.
+
+        A stall often begins with a lost message that is never sent again.
+        """
         lost: dict[str, set[int]] = {}
         for each in scene.sent:
             if "append" in each.kind and each[:4] not in self._delivered:

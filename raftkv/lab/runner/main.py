@@ -103,7 +103,10 @@ def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
 
 
 def _solution(word: str) -> Path:
-    """Parse the argument FILE. If the user has left it out, this gets the id or an address, and says so."""
+    """Parse the argument FILE.
+
+    If the user has left FILE out, `word` is the id or an address, and the error says that FILE is missing.
+    """
     if (word.isdigit() or LIKE_AN_ADDRESS.fullmatch(word)) and not os.path.isfile(word):
         raise argparse.ArgumentTypeError("missing; name your solution first, as in `lab run my_raft.py ID ADDRESS...`")
     return path(word)
