@@ -100,7 +100,8 @@ class Playground:
         )
 
     def _note_of_algorithm(self, node: PlayNode, kind: str, peer: int, details: dict[str, Any]) -> None:
-        # Without the rule of 5.4.2, the algorithm reports "serving" for any first commit, even of an earlier term.
+        # Drop a premature "serving" event. With the rule of 5.4.2 switched off, the algorithm reports it for any first
+        # commit, even of an entry of an earlier term.
         if kind != "serving" or node.raft.is_serving:
             self._note(node.id, kind, peer, **details)
 
@@ -146,7 +147,8 @@ class Playground:
             self._run(node, node.input_for(message, flight.snapshot))
         elif isinstance(message, AppendEntries | InstallSnapshot):
             self._run(self[message.sender], Unreachable(node.id))
-        elif isinstance(message, InstallSnapshotReply):  # only a failed call makes a leader send a snapshot again
+        # Report the lost reply to the leader as a failed call, since only that makes it send the snapshot again.
+        elif isinstance(message, InstallSnapshotReply):
             self._run(node, Unreachable(message.sender))
 
     def _run(self, node: PlayNode, *inputs: Input) -> None:

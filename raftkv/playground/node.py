@@ -35,9 +35,9 @@ _KEYS_SHOWN: Final = 50
 @dataclass
 class ElectionSettings:
     has_timers: bool = True
-    """False: a follower's timer runs out only when the learner says so."""
+    """Whether election timers run. If not, a follower's timer runs out only when the learner says so."""
     asks_first: bool = True
-    """False: elections begin without pre-votes, as in section 5 of the Raft paper."""
+    """Whether candidates ask for pre-votes first. If not, elections run as in section 5 of the Raft paper."""
 
 
 class PlayNode:
@@ -52,7 +52,8 @@ class PlayNode:
         self.disk = disk
         self.id = disk.identity.member_id
         self.state = "up"
-        """up, paused or stopped. A stopped node is only shown; a new object takes its place when it starts."""
+        """One of up, paused and stopped. A stopped node is kept only for display, and a new PlayNode replaces it at a
+        restart."""
         self.error = ""
         """Why the node has stopped itself; empty if it has not."""
         self.inbox: list[Input] = []

@@ -27,8 +27,8 @@ class SafetyChecks:
         self._report = report
         self._leaders: dict[int, int] = {}
         self._stored: dict[LogPosition, _Sighting] = {}
-        """Every entry seen in a log, with the term of the entry before it. If these terms agree, whole logs do, by
-        induction."""
+        """Every entry seen in a log, with the term of the entry before it. If all logs agree on that previous term for
+        each entry, then Log Matching holds by induction."""
         self._applied: dict[int, _Sighting] = {}
         """The applied entries by index, each with the term in which it was first applied."""
         self._checked: dict[int, tuple[LogPosition, int]] = {}
