@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Final, TypedDict
 
 EVENT_KINDS: Final = {
-    # of the algorithm
+    # Events that the algorithm reports
     "timeout": "hears no leader, and asks for pre-votes",
     "candidate": "begins an election: a new term, and a vote for itself",
     "vote": "votes for `peer`",
@@ -25,7 +25,7 @@ EVENT_KINDS: Final = {
     "snapshot installed": "replaces its log by the snapshot of `peer`",
     "transfer": "asks `peer` to take over the leadership",
     "configuration": "uses a new configuration",
-    # from outside the algorithm; of these, a node itself reports only `start`
+    # Events from outside the algorithm. Of these, a node itself reports only `start`.
     "start": "starts, with what its disk has",
     "crash": "crashes",
     "stop": "is stopped",
@@ -100,8 +100,8 @@ class ObservedMember(TypedDict):
     lease_wait: float
     """How long this new leader still waits for the end of an earlier leader's lease before it commits and serves."""
     election: float | None
-    """When this follower or candidate starts an election, in seconds from now, unless it hears a leader; None: it
-    leads, or this is not known."""
+    """The seconds until this follower or candidate starts an election, unless it hears from a leader. None if the
+    member leads, or if the time is not known."""
     election_timeout: float
     """The longest that a follower waits for its leader."""
     peers: dict[str, FollowerProgress]

@@ -66,7 +66,7 @@ class _MemberRecord:
     """How long the last call took. After a timeout it is an estimate, since the member may only be far away."""
     cancel: Callable[[], object] = lambda: None
     is_settled: bool = False
-    """Whether it has responded, or failed to, since the observer began to ask."""
+    """Whether a call to the member has succeeded or failed since the observer began to ask."""
 
 
 class Observer:
@@ -198,7 +198,8 @@ class Observer:
         if view["run"] != known.run or error < known.offset_error + _DRIFT * (now - known.offset_at):
             offset = now - error - view["time"]
             if abs(offset) <= error:
-                offset = error = 0.0  # it is the same clock: the member runs on this machine
+                # The offset is within the error, so assume that the member runs on this machine and has the same clock.
+                offset = error = 0.0
             known.offset, known.offset_error, known.offset_at = offset, error, now
         known.member = {**view["member"], "address": address}
         known.seen_at = view["time"] + known.offset
@@ -215,7 +216,7 @@ class Observer:
 
     def _add_traffic(self, known: _MemberRecord, view: MemberView, now: float) -> None:
         sent = {(recipient, kind, refuses): (n, entries) for recipient, kind, refuses, n, entries in view["sent"]}
-        # The first view of a member's process is skipped, since it may count messages that were sent long ago.
+        # Skip the first response of a member's process, since its counts may include messages that were sent long ago.
         if view["run"] == known.run:
             before = known.sent if view["counted_since"] == known.counted_since else {}
             for (recipient, kind, refuses), (count, entries) in sent.items():
