@@ -42,8 +42,8 @@ _BOOT: Final = (
     "import json, runpy, sys; _, path, module, *words = sys.argv; sys.path += json.loads(path); "
     "sys.argv[1:] = words; runpy.run_module(module, run_name='__main__', alter_sys=True)"
 )
-"""Runs a module with the `sys.path` of this process added, so that it can import the same modules. It is added at the
-end, so that the standard library is found first."""
+"""Python code that runs a module in a new interpreter. It adds this process's `sys.path`, so that the module can import
+the same modules. That path is appended, so that the standard library is found first."""
 
 
 def can_fork() -> bool:
@@ -119,7 +119,7 @@ class Program:
         self.pid = self._read()
 
     def _read(self) -> int:
-        """The next number from the launching process: the program's pid, then its exit status."""
+        """Read the next number that the launching process sends: first the program's pid, and later its exit status."""
         data = os.read(self._status, _NUMBER.size)
         if not data:
             raise RuntimeError("the process that starts nodes has ended")
@@ -129,8 +129,10 @@ class Program:
         return self._poll(0.0)
 
     def _poll(self, seconds: float | None) -> int | None:
-        """Return the exit status, or None if the program still runs after `seconds`. While another thread waits for its
-        end, it counts as running."""
+        """Return the exit status, or None if the program still runs after `seconds`.
+
+        While another thread is waiting for the program to end, the program counts as running.
+        """
         if not self._lock.acquire(timeout=-1 if seconds is None else seconds):
             return self.returncode
         try:

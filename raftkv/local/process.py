@@ -45,7 +45,8 @@ def process_state(pid: int) -> str:
     """Return a process's state as ps shows it: T if paused, Z if it has ended. Empty if there is no such process."""
     if Path("/proc/self/stat").exists():  # not every Linux system has ps
         try:
-            # The name before the state is in parentheses, and may contain anything.
+            # Split at the last ")": the state follows the program's name, which is in parentheses and may contain
+            # anything.
             return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
         except OSError:
             return ""
