@@ -62,7 +62,7 @@ class Budget(NamedTuple):
     def state_limit(self, kept_history: int = 0) -> int:
         """Return the largest MAX_STATE_BYTES that fits into this budget.
 
-        It leaves space for a short history, and for the reserve that workers may use above the limit
+        The limit leaves space for a short history, and for the reserve that workers may use above the limit
         (state/quotas/admission.py). `kept_history` is the part of the history that a setting protects. That part may
         take up to half of the budget.
         """
@@ -73,9 +73,9 @@ class Budget(NamedTuple):
     def history_limit(self, state_bytes: int, in_force: int) -> tuple[int, Resource]:
         """Return the largest MAX_HISTORY_BYTES that fits beside keys of this size, and the resource that bounds it.
 
-        Users need the history to undo mistakes. So a lack of disk space shortens it only if the lack has lasted for
-        minutes, or as far as the next snapshot needs. If that snapshot would not fit even without the history, the
-        current limit, `in_force`, stays.
+        Users need the history to undo mistakes. So a lack of disk space shortens the history only once the lack has
+        lasted for minutes. Before that, the history is shortened only as far as is needed for the next snapshot to fit.
+        If that snapshot would not fit even without the history, the current limit, `in_force`, stays.
         """
         of_memory = _share_of_history(self.memory, state_bytes)
         beside_keys = int((self.snapshot - state_bytes) / _HISTORY_SLACK)

@@ -34,7 +34,7 @@ class StoreUsage(NamedTuple):
 class FittedLimits:
     state: int = 0
     history: int = 0
-    """The limits that should be in force."""
+    """`state` and `history` are the limits of the keys and of the history that should be in force."""
     state_shortage: Mapping[int, Resource] = field(default_factory=dict)
     history_shortage: Mapping[int, Resource] = field(default_factory=dict)
     """For each of the two limits, the voters that keep it from being higher, each with its scarce resource. Empty if a
@@ -42,8 +42,8 @@ class FittedLimits:
     too_small: Mapping[int, Resource] = field(default_factory=dict)
     """The members that can't hold the present data."""
     state_of_memory: int = 0
-    """What the limit of the keys would be if only memory counted; 0 if no disk lowers it. The limit on leases is
-    derived from this, since a lack of disk space must not make locks fail."""
+    """What the limit of the keys would be if only memory counted; 0 if no voter's disk is scarcer than its memory. The
+    limit on leases is derived from this value, since a lack of disk space must not make locks fail."""
 
 
 def fit_limits(
@@ -52,8 +52,8 @@ def fit_limits(
     """Return the limits that a majority of the voters can hold, and the members that constrain them.
 
     `budgets` has the latest report of each member that has made one. None stands for a member of 1.7.0 or earlier.
-    While there is such a member, no limit is lowered: as the leader it would undo the change, and a lowered limit would
-    make it raise etcd's alarm NOSPACE.
+    While there is such a member, no limit is lowered. That member would undo the change if it became the leader, and a
+    lowered limit would make it raise etcd's alarm NOSPACE.
     """
     reported = {id: budget or Budget() for id, budget in budgets.items()}
     known = {id: budget for id, budget in reported.items() if id in voters}
@@ -68,7 +68,8 @@ def fit_limits(
     state_of_memory = 0
     if is_derived(config.max_state_bytes):
         in_force = min(usage.state_limit or state, state)
-        # The reserve for locks and results lies just above the limit, so the limit stays at the keys' present size.
+        # Never lower the limit below the keys' present size. The reserve for locks and results lies just above the
+        # limit, and the keys would otherwise fill that reserve.
         lowest = min(usage.state_bytes, in_force)
         state = majority.choose(of_state, in_force, lowest, highest=state)
         if any(resource == "disk" for _, resource in of_state.values()):

@@ -43,7 +43,7 @@ def describe_excess(memory: int, value_of: Callable[[str], float], is_set: Calla
             0 if is_set("MAX_HISTORY_BYTES") else min(value_of("MIN_HISTORY_BYTES"), value_of("MAX_HISTORY_BYTES"))
         )
     if not is_set("MAX_STATE_BYTES") and limits.keys() & {"MAX_HISTORY_BYTES", "MIN_HISTORY_BYTES"}:
-        # The keys may fill the store before the history grows.
+        # Count the keys at their derived limit, since they may fill the store before the history grows.
         needed += min(Budget(memory_budget(memory)).state_limit(), value_of("MAX_STATE_BYTES"))
     if not memory or (needed <= memory_capacity(memory) and limits.get("MAX_STATE_BYTES") != 0):
         return ""

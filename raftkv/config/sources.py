@@ -24,9 +24,9 @@ DEFAULT_FILE: Final = Path("config.ini")
 """The file in the current directory that is read if the user names none."""
 PREFIX: Final = "RAFTKV_"
 OTHER_VARIABLES: Final = re.compile(
-    "PROFILE|ADDRESSES|CACERT|CERT|KEY|USER|PASSWORD(_FILE)?"  # the client, `raftkv`
+    "PROFILE|ADDRESSES|CACERT|CERT|KEY|USER|PASSWORD(_FILE)?"  # read by the client, `raftkv`
     "|URL"  # the manual's examples for frameworks
-    "|(LOCK|ELECTION)(_KEY|_TOKEN)?|LEASE"  # set for the programs that its commands LOCK, ELECT and LEASE run
+    "|(LOCK|ELECTION)(_KEY|_TOKEN)?|LEASE"  # set for programs that LOCK, ELECT and LEASE run
     "|MACHINE_(TIMEOUT|RESTARTS)"  # what `raftkv apply` tells install.sh
     "|COMPILE|OPTIMIZE|BASE_PORT|START_SECONDS|LONG_TESTS|SEED|INTERRUPTS|NEMESIS_.+"  # for builds, scripts and tests
 )
