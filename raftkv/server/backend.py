@@ -3,7 +3,8 @@
 * The leader collects writes into batches. A follower forwards them to the leader (leader_link.py), and responds once it
   has applied the write itself, so that its client can read its own writes there.
 * For a linearizable read, a follower asks for the leader's applied index, and reads its own state once it has applied
-  the entry at this index. It names the deadlines of the read's keys, since only the leader can tell which have passed.
+  the entry at this index. The follower's request lists the deadlines of the keys to read, since only the leader can
+  tell which deadlines have passed.
 """
 
 from __future__ import annotations
@@ -45,8 +46,8 @@ _MAX_OPERATIONS: Final = 500
 _ENTRY_BYTES: Final = 1 << 18
 """The most bytes of keys and values in an entry, unless it holds a single large write."""
 _BYTES_PER_TIMEOUT: Final = 1 << 19
-"""A write's timeout is extended by one period for each multiple of this size. Otherwise, over a slow link, each attempt
-would time out while its entry is still being sent."""
+"""A write's timeout is extended by the normal timeout for each multiple of this size in the write. Otherwise, over a
+slow link, each attempt would time out while its entry is still being sent."""
 _REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
 """The tag of the field `revision` in an encoded header."""
 _ASK_AGAIN: Final = object()
@@ -78,12 +79,12 @@ class Backend:
         """Calls without an outcome. The thread that removes a call responds to it. Removing is atomic, so no call gets
         a response twice."""
         self._deadlines: deque[tuple[float, int, int]] = deque()
-        """The pending timeouts, earliest first: when one ends, the number of its call, and the bytes of the write that
-        still earn it extensions (`_BYTES_PER_TIMEOUT`)."""
+        """The pending timeouts, earliest first, as (end of the timeout, number of the call, size of the write). Each
+        extension of a timeout deducts `_BYTES_PER_TIMEOUT` from the size."""
         self._extended_from = 0
-        """Calls with a higher number than this do not time out (`extend_timeouts`); 0: all calls do."""
+        """Calls with a higher number than this do not time out (`extend_timeouts`); 0: any call may time out."""
         self._last_read = 0
-        """The number of the latest read that had a caller."""
+        """The call number of the latest read that was made for a `Caller` (see `wants_commits`)."""
         self._early: deque[PendingWrite] = deque()
         """Writes that arrived before `host.etcd_api_enabled` was true."""
         self._collected: deque[PendingWrite] = deque()
@@ -167,10 +168,10 @@ class Backend:
         serializable: bool = False,
         keys: Sequence[bytes] = (),
     ) -> None:
-        """Call `done` with what `read` returns. The state that `read` gets has every write that was acknowledged before
-        this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock, and may
-        raise RpcError. The read fails if the caller is unchecked and authentication is enabled in that state. `caller`
-        is None if anyone may see the result. `keys` is as in `Query`."""
+        """Apply the function `read` to the state, and pass its result to `done`. The state includes every write that
+        was acknowledged before this call; with `serializable`, this member's current state is used instead. `read` runs
+        under the replica's lock, and may raise RpcError. The read fails if the caller is unchecked and authentication
+        is enabled in that state. `caller` is None if anyone may see the result. `keys` is as in `Query`."""
         number = self._begin(done)
         if caller is not None:
             self._last_read = number
@@ -269,8 +270,8 @@ class Backend:
         deadlines = _deadlines_of(self.host.state, keys) if keys else set()
 
         def read_unless_behind(machine: StateMachine) -> Any:
-            # Ask the leader again if a key has a deadline that the request did not name. Once is enough: a deadline
-            # that is new at the second attempt was set during this read.
+            # Ask the leader again if a key has a deadline that the request for the read index did not list. Once is
+            # enough: a deadline that is new at the second attempt was set during this read.
             return read(machine) if is_repeated or _deadlines_of(machine, keys) <= deadlines else _ASK_AGAIN
 
         def go_on(index: int | RpcError) -> None:

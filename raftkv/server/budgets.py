@@ -6,7 +6,8 @@ counts a response from before its values are copied until the socket has accepte
 Clients that do not read their responses must not affect the others:
 
 * Half of the budget for responses is reserved for small ones. A single large response may exceed the other half,
-  because otherwise the largest responses could never be sent. It may not exceed the memory that the data leaves.
+  because otherwise the largest responses could never be sent. But it must fit into the memory that the stored data
+  leaves free.
 * When half of the budget is used, it is *short*. Then a stream with SMALL_RESPONSE_BYTES or more of unsent responses
   processes no further request.
 * Responses of etcd's API that are sent in pieces may use a further eighth. Otherwise a single large response that is
@@ -92,14 +93,15 @@ class ResponseBudget:
 
     def __init__(self, limit: int, share: float = 1.0, spare_memory: Callable[[], float] = lambda: math.inf) -> None:
         """`share` is the part of the budget for large responses that one address may use. `spare_memory` returns how
-        many bytes of memory the data leaves."""
+        many bytes of memory the stored data leaves free."""
         self._spare_memory = spare_memory
         self._limit = limit
         self._half = limit // 2
         self._share = int(self._half * share)
         self.spare_bytes = limit // 8
         self.is_spare_used_up = False
-        """Whether responses of etcd's API wait because `spare_bytes` are in use. Their sender sets this."""
+        """Whether responses of etcd's API wait because the extra budget `spare_bytes` is used up. `LargeResponseSender`
+        sets this flag."""
         self._used = [0, 0]
         """The bytes used by small responses, and by large ones."""
         self._lock = threading.Lock()  # guards the above

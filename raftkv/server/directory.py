@@ -1,8 +1,9 @@
 """Knows the members' names and where they serve clients, and announces those of this member.
 
-A member introduces itself to all others until the log has its profile (state/profiles.py). The leader appends it, so
-that it is also known while the member is down. The others use it meanwhile, so that clients get the right addresses
-even before there is a leader. Members that all have the default settings make no call and append no entry.
+A member introduces itself to all others until the log has its profile (state/profiles.py). The leader appends the
+profile to the log, so that it is also known while the member is down. Until then, the other members use the profile
+from the introduction, so that clients get the right addresses even before there is a leader. Members that all have the
+default settings make no call and append no entry.
 """
 
 from __future__ import annotations
@@ -82,9 +83,9 @@ class Directory:
         return {member: self.client_address(member) for member in self._host.membership.addresses}
 
     def advertiser_of(self, address: str, moved: int) -> int:
-        """Return the member that advertises `address` to clients while it has a different address for members; 0: none.
-        `moved` is the member that is about to get `address`, so its client URLs without a host count as being on that
-        host."""
+        """Return the member for which `address` is an address for clients only; 0 if there is none. `moved` is the
+        member that is about to get `address` as its address for members. If a client URL of that member has no host,
+        the host of `address` is assumed."""
         for member, own in self._host.membership.addresses.items():
             present = self.endpoints_of(member)
             future = self.endpoints_of(member, address) if member == moved else present
@@ -172,7 +173,7 @@ class Directory:
 
     def _record(self, member: int, profile: Profile) -> None:
         """On the leader, propose the profile if it is new and no proposal for the member is pending. The member
-        introduces itself again until the log has it."""
+        introduces itself again until the log has its profile."""
         host = self._host
         with self._proposals_lock:
             if member in self._proposals and self._proposals[member].wait(0) is None:

@@ -138,7 +138,7 @@ class Host(Protocol):
         or for the next heartbeat."""
 
     def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
-        """Report a peer's ping. To a member without data, even a ping that it refuses shows that a cluster exists."""
+        """Report a peer's ping. Even a refused ping tells a member without data that a cluster exists."""
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
         """Log the refusal of a peer's request. `claimed_id` is the sender's id according to the request, `where` its

@@ -51,7 +51,7 @@ class KV:
     ) -> None:
         """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
         `max_request_bytes` is the size of the largest write. For `lacks_budget` see `RangeReads`. `raise_nospace`
-        raises that alarm after a write has exceeded the quota, and calls its argument when it has finished."""
+        raises the alarm NOSPACE after a write has exceeded the quota, and calls its argument when it has finished."""
         self._raise_nospace = raise_nospace
         self._backend = backend
         self.ranges = RangeReads(backend, sorter, run_in_background, lacks_budget)
@@ -131,13 +131,15 @@ class KV:
     # ---- what the other services use too -----------------------------------------------------------------------------
 
     def write(self, operation: Operation, auth_revision: int, respond: Respond, deleter: Caller | None = None) -> None:
-        """Apply an operation and respond with its response. `deleter` is its caller if it may delete a range."""
+        """Apply an operation, and pass its response to `respond`. If the operation may delete a range, `deleter` is its
+        caller, for the log of large deletions."""
         size = len(operation.key) + len(operation.value)
         if size > self._max_request_bytes:
             largest = self._max_request_bytes + _GRPC_BYTES
             respond(TOO_LARGE if size <= largest else too_large_message(size, largest))
             return
-        # A write that an alarm has refused must not raise it again: an operator may have disarmed it meanwhile.
+        # If the alarm NOSPACE is raised already, this write's failure must not raise it again: an operator may disarm
+        # the alarm while the write is pending.
         raise_nospace = None if self._raise_nospace is None or self._has_nospace() else self._raise_nospace
 
         def on_outcome(outcome: Result | RpcError) -> None:

@@ -35,11 +35,12 @@ MAX_PENDING_WRITES: Final = 1000
 _MAX_BATCH_BYTES: Final = 2 << 20
 """The most bytes of keys and values in a batch. A larger write is sent alone."""
 _MAX_BYTES_IN_FLIGHT: Final = 8 << 20
-"""No further write is sent while the leader has yet to respond to this many bytes of batches. If they filled its budget
-for waiting requests (MAX_WAITING_BYTES), it would refuse one, and all of them would be sent again."""
+"""No further write is sent while the leader has yet to respond to this many bytes of batches. If the batches filled the
+leader's budget for waiting requests (MAX_WAITING_BYTES), the leader would refuse one, and all batches would be sent
+again."""
 MAX_WAITING: Final = 5000
-"""The most writes without an outcome. A further write fails, as in etcd when this many committed entries are not
-applied yet."""
+"""The most writes without an outcome. Further writes fail. etcd likewise refuses writes when this many committed
+entries are not applied yet."""
 _OPEN_SESSION: Final = encode_operations([Operation(Code.OPEN_SESSION)], 0, 0)
 
 Connect = Callable[[str, Callable[[bytes], None], Callable[[RpcError], None]], OpenedStream]
@@ -47,7 +48,8 @@ Connect = Callable[[str, Callable[[bytes], None], Callable[[RpcError], None]], O
 
 
 class _PendingRequest(NamedTuple):
-    """Any request but a batch of writes. It is idempotent, so each new stream carries it again."""
+    """A request to the leader that awaits its reply, other than a batch of writes. These requests are idempotent, so
+    they are sent again on each new stream."""
 
     encoded: bytes
     done: list[Done]
@@ -86,7 +88,7 @@ class LeaderLink:
         self._address = ""
         """The address to which the stream is connected. If there is no stream, the address that was tried last."""
         self._has_responded = False
-        """Whether a reply has arrived on that stream, and the latest one was no refusal."""
+        """Whether a reply has arrived from `_address`, and the latest reply was not a refusal."""
         self._generation = 0
         """The number of the current stream. Messages from earlier ones are ignored."""
         self._not_before = 0.0
@@ -197,8 +199,8 @@ class LeaderLink:
         """Move the pending writes to a new session, because the old one ended before the write with the number `first`.
 
         The log has writes in the order in which they were sent. So from `first` on, the writes that were never repeated
-        were not applied, and only they move. Returns the `done` functions of the others, whose outcome is unknown: this
-        member may have received their effects in a snapshot."""
+        were not applied, and only these writes are moved. Returns the `done` functions of the other writes, whose
+        outcome is unknown: this member may have received their effects in a snapshot."""
         writes = self._writes
         first = max(first, self._repeated_below)
         self._writes = {}
@@ -267,7 +269,7 @@ class LeaderLink:
         self.missed()
         generation = self._generation
         stream = self._connect(address, partial(self._received, generation), lambda _: self._drop_stream(generation))
-        if generation == self._generation:  # else it has ended already, because the system can't start its thread
+        if generation == self._generation:  # else the stream has ended already: its thread could not be started
             self._stream = stream
             for pending in self._requests.values():
                 stream.send(pending.encoded)

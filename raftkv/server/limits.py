@@ -66,8 +66,8 @@ class ServiceLimits(SizeLimits):
     """The most bytes of values in one response to a read of several keys. The client asks again for the rest."""
     default_state_bytes: int = 0
     default_history_bytes: int = 0
-    """The defaults of MAX_STATE_BYTES and MAX_HISTORY_BYTES, or 0 for one that is set. A limit in force below such a
-    default was lowered to fit the machines."""
+    """The default values of MAX_STATE_BYTES and MAX_HISTORY_BYTES; 0 if the setting was given explicitly. If the
+    current limit is below its default, the limit has been lowered to fit the members' machines."""
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises

@@ -76,7 +76,7 @@ class _Cancellable(Pending):
             self._suspended.append(resume)
             self._change = NextChange(self._service.hub, key, end, revision, self._resume, no_puts)
             if self._is_given_up:
-                self.give_up()  # again, for the new watcher
+                self.give_up()  # cancel the `NextChange` that has just been created, too
 
         return step
 
@@ -119,8 +119,9 @@ class LockWaiter(_Cancellable):
                 break
             yield self._wait_for(ahead.kvs[0].key, b"", ahead.header.revision, no_puts=True)
             self._checked(None)
-        # The caller is the first, unless its lease has expired meanwhile. Then a client may have granted the lease
-        # again, and created the key again, at the end of the queue.
+        # No key is ahead, so the caller is the first, unless its lease has expired meanwhile. Compare the key's
+        # revision too: after an expiry, a client may have granted the lease again, and created the same key at the end
+        # of the queue.
         own = self._checked((yield self._request(kv.range, rpc.RangeRequest(key=key))))
         if not own.kvs or own.kvs[0].create_revision != revision:
             return failures.SESSION_EXPIRED
@@ -162,8 +163,9 @@ class LockWaiter(_Cancellable):
                 yield self._request(self._service.kv.txn, request)
                 return
             except RpcError as error:
-                # While the key exists, all later callers wait, so a failed deletion is retried. But a removed member
-                # can't delete the key any more. If the deletion is too large, so was the write: there is no key.
+                # While the key exists, all later callers wait, so a failed deletion is retried. There are two
+                # exceptions. A removed member can't delete the key any more. And if the deletion is too large, the
+                # write was too large as well, so the key does not exist.
                 if error.kind in (failures.SERVER_STOPPED, failures.TOO_LARGE):
                     return
             yield self._service.retries.append  # wait for a tick: an overloaded member refuses a retry at once
@@ -210,7 +212,7 @@ class ElectionObserver(_Cancellable):
                 yield partial(send, elections.LeaderResponse(header=found.header, kv=found.kvs[0]))
             start, end = bounds(self._name)
             yield self._wait_for(start, end, found.header.revision)
-            request.serializable = True  # the change is in this member's state
+            request.serializable = True  # a local read suffices: this member has applied the change
 
 
 class Locks:
@@ -233,7 +235,8 @@ class Locks:
 
     def tick(self) -> None:
         """Renew the leases of waiting callers, and retry failed deletions. Called several times a second."""
-        if self.retries and not self._is_corrupt():  # during the alarm, deletions fail, but fill the Raft log
+        # During the alarm CORRUPT, the deletions would fail, and only fill the Raft log.
+        if self.retries and not self._is_corrupt():
             for _ in range(len(self.retries)):  # those that fail again are left for the next time
                 self.retries.popleft()(None)
         now = time.monotonic()

@@ -105,9 +105,9 @@ class MemberChanges:
         return failures.TOO_MANY_LEARNERS if is_full else None
 
     def _responding(self, check: Callable[[set[int]], object]) -> set[int]:
-        """Return this member, and the other members that respond to it now. It has to ask them, since only a leader
-        would know. While `check` would refuse the change without the silent members, they get twice the time: they may
-        only be distant."""
+        """Return this member, and the other members that respond to it now. Only a leader would know this without
+        asking, so the others are called. If `check` would refuse the change with the responses so far, the silent
+        members get twice the time: they may only be far away."""
         membership = self._host.membership
         responses = SimpleQueue[int]()
 
@@ -138,7 +138,8 @@ class MemberChanges:
         """Make the change, and wait until this member has it in its log. Returns None if it succeeded. `is_update`: the
         `Add` only changes a member's address, and the caller has just made sure that this member knows all earlier
         changes."""
-        # Check this here: the leader's refusal would be turned into one of etcd's errors, and lose its reason.
+        # Check the address at this member too: the leader's refusal would be turned into one of etcd's errors, and lose
+        # its reason.
         if reason := self._wrong_address(change):
             return RpcError(StatusCode.FAILED_PRECONDITION, reason)
         deadline = time.monotonic() + self._timeout
@@ -148,7 +149,8 @@ class MemberChanges:
         attempts = 0
         while (seconds := deadline - time.monotonic()) > 0:
             if is_update and isinstance(change, Add):
-                # If another client has removed the member meanwhile, the leader would add it again.
+                # Catch up before a retry. If another client has removed the member meanwhile, the leader would take the
+                # update for a request to add the member again.
                 if attempts and not self._learn_changes(seconds):
                     break
                 if change.member not in self._host.status().configuration.members:
@@ -171,7 +173,8 @@ class MemberChanges:
         return failures.TIMED_OUT if may_be_done else failure
 
     def _final_failure(self, change: MemberChange, reason: str, may_be_done: bool) -> RpcError | None:
-        """etcd's error for the leader's refusal; None if the cause is that an earlier attempt has succeeded."""
+        """Convert the leader's refusal to etcd's error. Returns None if the change was refused only because an earlier
+        attempt has succeeded."""
         if isinstance(change, Remove):
             # Only the leader's reason shows whether the member is gone: this node may not have received the entry that
             # removed it.
@@ -226,7 +229,8 @@ class MemberChanges:
         return outcome or Unknown("no response in time")
 
     def _knows_of(self, change: MemberChange) -> bool:
-        """Whether this member has the change in its own log. It may never receive its own removal."""
+        """Whether this member has the change in its own log. Always true for this member's own removal, since it may
+        never receive that entry."""
         membership = self._host.membership
         match change:
             case Add(member, address):

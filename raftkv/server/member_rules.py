@@ -24,7 +24,8 @@ class MemberRules:
     scheme: str = ""
     """The scheme of this member's peer URL; empty: members have no schemes of their own."""
     listed_schemes: Mapping[str, str] = field(default_factory=dict)
-    """Canonical address -> the scheme in the settings, which counts until the log has one."""
+    """Canonical address -> the member's scheme according to the settings. It applies until the log records a scheme for
+    the member."""
 
     def is_learner(self, member: int, configuration: Configuration) -> bool:
         """Whether etcd's clients are told that this member is a learner."""

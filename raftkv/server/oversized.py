@@ -57,7 +57,8 @@ def refusal_if_oversized(store: Store, request: rpc.TxnRequest) -> RpcError | No
 
 
 def _of_transaction(store: Store, request: rpc.TxnRequest) -> Counter[PrefixQuota]:
-    """For each evicting quota, the evictable bytes of the branch that writes more of them."""
+    """Return, for each quota that evicts keys, how many bytes of evictable keys the transaction may write. Of the two
+    branches, the one with more such bytes counts."""
     return _of_branch(store, request.success) | _of_branch(store, request.failure)
 
 
@@ -76,7 +77,8 @@ def _evictable_bytes(store: Store, put: rpc.PutRequest) -> int:
     old = store.find(put.key)
     value = value_of(old) if old and put.ignore_value else put.value
     id = lease_of(old) if old and put.ignore_lease else put.lease
-    # The id may be a deadline's. The lease is looked up only once, since another thread may end it.
+    # The id may belong to a key's deadline instead of a lease. The lease is looked up only once, since another thread
+    # may end it.
     lease = store.leases.get(id) or LeaseRecord(0, ends_with_keys=bool(id and store.leases.keys_of(id)))
     record = encode_record(value, 0, 0, 1, id)
     if not is_dispensable(key, record, {id: lease}):

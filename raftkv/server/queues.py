@@ -68,8 +68,8 @@ class Queues:
 
     def _count(self, request: wire.QueuesRequest, caller: Caller, time_ms: int, serializable: bool) -> Steps[object]:
         """Read the queues in steps, between which the replica serves other requests. Only the first step has to be
-        linearizable, since the later ones see a newer state. Each step encodes its part of the response: as a message,
-        a queue would take more memory than its job."""
+        linearizable, since the later ones see a newer state. Each step encodes its part of the response: the message
+        object for a queue with one job would take more memory than the job itself."""
         parts: list[bytes] = []
         names: deque[bytes] = deque()
 
@@ -102,7 +102,8 @@ def _sorted_names(machine: StateMachine, includes_expired: bool) -> list[bytes]:
 def _count_next_queues(
     machine: StateMachine, names: deque[bytes], user: Caller, time_ms: int, holds: int
 ) -> Iterator[wire.QueuesResponse.Queue]:
-    """Remove the names for one step, and yield those of their queues that have jobs and that the user may read."""
+    """Take the names for one step from the front of `names`, and yield the counts of these queues. Queues without jobs,
+    and queues that the user may not read, are left out."""
 
     def get_if_allowed(key: bytes) -> bytes | None:
         return None if user.denial([ReadKeys(key)]) else machine.get(key)

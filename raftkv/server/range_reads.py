@@ -57,7 +57,7 @@ class RangeReads:
         lacks_budget: Callable[[bool], bool],
     ) -> None:
         """`lacks_budget` tells whether unsent responses take so much memory that no further large one should be made.
-        Its argument: whether that one would be in memory as a whole."""
+        Its argument says whether the new response would be in memory as a whole."""
         self.backend = backend
         self.sorter = sorter
         self.run_in_background = run_in_background
@@ -156,8 +156,8 @@ class RangeRead(Pending):
     def _copy(self, machine: StateMachine) -> object:
         if self._may_scan and is_unsorted(machine, *bounds_of_all(self._ranges)):
             [request] = self._ranges
-            # A scan copies all records. If other reads wait for the sorter, join them: a copy for each of many readers
-            # would delay the writes.
+            # A scan copies all records. If other reads are waiting for the sorter, this read waits too: a copy for each
+            # of many readers would delay the writes.
             if request.count_only or not self._reads.sorter.has_waiting:
                 return copy_unsorted(machine, request)
         return _Wait.FOR_SORTER if self._needs_sorter(machine) else copy_ranges(machine, *self._ranges)
@@ -184,8 +184,8 @@ class RangeRead(Pending):
             self._reads.await_turn(self)
         else:
             if isinstance(outcome, LargeResponse) and outcome.has_copies:
-                # The reader has put off a range of a transaction that seemed quick: the other ranges have displaced its
-                # cached order (`KeyIndex.by_creation`).
+                # One of the transaction's ranges seemed quick to read, but was only copied, because the other ranges
+                # have displaced its cached order (`KeyIndex.by_creation`). Read the copy now.
                 outcome.read_copies()
             outcome.header.MergeFromString(self._reads.backend.encoded_header(self._revision))
             self.respond(outcome)

@@ -51,9 +51,9 @@ class Retention:
         default_limit: int = 0,
     ) -> None:
         """`read` calls a function under the replica's lock. `compact` proposes a compaction, which may fail silently.
-        Revisions are kept for `seconds` (0: for ever), and beyond that as far as they fit into `min_bytes`. With
-        `revisions`, all but that many are dropped at intervals, whatever their age. `default_limit` is as in
-        `ServiceLimits.default_history_bytes`."""
+        Revisions are kept for `seconds` (0: for ever), and beyond that as far as they fit into `min_bytes`. If
+        `revisions` is set, a periodic compaction keeps only that many revisions, whatever their age. `default_limit` is
+        as in `ServiceLimits.default_history_bytes`."""
         self._machine = machine
         self._read = read
         self._compact = compact
@@ -128,7 +128,8 @@ class Retention:
             self._compact(revision)
 
     def _oldest_of_minimum(self, machine: StateMachine) -> int:
-        """The revision that a compaction may name and still leave `min_bytes` of changes."""
+        """Return the revision up to which the history can be compacted if the newest `min_bytes` of changes are to
+        stay."""
         history = machine.history
         position = history.position_within(self._min_bytes)
         return history.revision_at(position - 1) if position else history.compacted

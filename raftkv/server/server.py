@@ -71,8 +71,8 @@ class Server:
         fitted: Callable[[], FittedLimits] = FittedLimits,
         spare_memory: Callable[[], float] = lambda: math.inf,
     ) -> None:
-        """For `needs_proof` see `Callers`. `profile` is that of this member. `fitted` returns what this member knows
-        of the limits that fit the machines. For `spare_memory` see `ResponseBudget`."""
+        """For `needs_proof` see `Callers`. `profile` is this member's profile. `fitted` returns the limits that fit the
+        members' machines, as far as this member knows them. For `spare_memory` see `ResponseBudget`."""
         self.host = host
         self.limits = limits
         self.timeout = timeout = 5.0 + 2 * election_timeout
@@ -186,8 +186,8 @@ class Server:
 
     def _raise_nospace_alarm(self, done: Callable[[object], None]) -> None:
         if self._machine.max_state_bytes < self.limits.default_state_bytes:
-            # The limit was lowered to fit the machines, and rises again by itself. An alarm would last until an
-            # operator disarms it.
+            # Raise no alarm. The limit on the store's size was lowered to fit the machines, and rises again by itself,
+            # whereas an alarm would last until an operator disarms it.
             done(None)
             return
         request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=self.host.member_id, alarm=rpc.NOSPACE)
@@ -248,8 +248,9 @@ class Server:
             self.locks.fail_all(DISK_HANGS)  # all other calls have a timeout
 
     def sort(self) -> None:
-        """Merge changed keys into the sorted index, and begin the reads that waited for this. It has a thread of its
-        own because it waits for the replica's lock: while the disk hangs, `tick` must still let calls time out."""
+        """Merge changed keys into the sorted index, and begin the reads that waited for the index. This method runs in
+        a thread of its own because it waits for the replica's lock: while the disk hangs, `tick` must still let calls
+        time out."""
         self.sorter.tick()
 
     def _repeat(self, name: str, work: Callable[[], None], pause_s: Callable[[], float] = lambda: TICK_S) -> None:

@@ -200,7 +200,8 @@ class Space:
         return 0 < self._machine.max_state_bytes < self._default_limit
 
     def explain(self, results: Sequence[Result]) -> Sequence[Result]:
-        """Add the text of `why_full` to the results of writes that did not fit, unless clients know it already."""
+        """Add the text of `why_full` to the results of writes that did not fit. This is done only if the members'
+        machines restrict the limit: otherwise the clients' own text is enough."""
         has_reason = self._fitted().state_shortage or self._is_lowered
         if not has_reason or max(map(_status_of, results), default=0) < Status.NO_SPACE:
             return results
@@ -228,7 +229,8 @@ class Space:
         for prefix, size, limit, refused in limits:
             if (then := self._logged.get(prefix)) and size >= _RELIEVED * then[0] and limit == then[1]:
                 logged[prefix] = then
-            elif refused > self._refusals.get(prefix, 0) and 0 < limit < 2 * size:  # else one write was just too large
+            # Below half of its limit, the prefix is not full: the refused write was just too large.
+            elif refused > self._refusals.get(prefix, 0) and 0 < limit < 2 * size:
                 logged[prefix] = size, limit
                 log.warning(
                     "%s is full, at %s of %s, and refuses writes that need more space: %s",

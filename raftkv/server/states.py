@@ -64,7 +64,7 @@ class Rule(Enum):
 
 
 _CHANGES: Final = (Kind.WRITE, Kind.LOGIN, Kind.ADMINISTRATION)
-"""etcd's Go client repeats these calls at another member only after NO_CONNECTION."""
+"""The kinds of calls that etcd's Go client repeats at another member only after the error NO_CONNECTION."""
 _WITHOUT_CLIENTS: Final = dict.fromkeys((Kind.PROBE, Kind.PEER), Rule.SERVE)
 _WITHOUT_DATA: Final = dict.fromkeys((Kind.PROBE, Kind.PEER, Kind.LEADER_ONLY), Rule.SERVE)
 
@@ -125,7 +125,8 @@ class Admission:
         self.is_serving = False
         """Whether the state was SERVING at the last tick. Then all calls are served, without a look at the table."""
         self.delays_calls = False
-        """Whether new calls wait instead of being served, except those for the status. Set it before a `tick`."""
+        """Whether new calls wait instead of being served, except those for the status. A change takes full effect only
+        at the next `tick`."""
         self.waiting: dict[object, Callable[[], None]] = {}
         """Call that waits for its verdict -> a function that wakes it, and must not block. Needs no lock, since single
         operations on a dict are atomic."""
@@ -226,6 +227,6 @@ class Admission:
         else:
             self._leaderless_s += passed
         self.is_serving = self._state_of(status) is State.SERVING and not self.delays_calls
-        if self._last_state is not None:  # another thread has just set it
+        if self._last_state is not None:  # another thread may just have called `end_in`
             self.is_serving = False
         self.follow_start()

@@ -25,8 +25,8 @@ def transfer_when_ready(
     `seconds`. Returns None if an attempt has no outcome by then, or within `call_timeout`: this member may be
     partitioned, and the caller should ask another.
 
-    Once the wait has begun, no refusal ends it. A target that installs a snapshot may be silent for a while, and the
-    leader may already be handing over to the target because of its priority."""
+    Once this function has begun to wait for the target, it retries after any refusal. A target that installs a snapshot
+    may be silent for a while, and the leader may already be handing over to the target because of its priority."""
     began = time.monotonic()
     has_waited = False
     while True:

@@ -127,7 +127,7 @@ def old_key(key: bytes, record: bytes, leases: Mapping[int, LeaseRecord], clock:
     if lease is None and (ttl := ttl_of(record)):
         left_ms = clock.left_ms(id, ttl, time_ms)
     elif lease is not None and lease.ends_with_keys and not key.endswith(key_of(b"", id)):
-        # The lease stands for the key's TTL, as was usual before there were deadlines.
+        # The lease exists only to give the key a TTL, as was usual before keys had deadlines of their own.
         ttl = lease.ttl
         left_ms = lease.renewed_ms + 1000 * lease.ttl - time_ms
     else:

@@ -78,14 +78,15 @@ class UserService:
     def change(self, request: Message, caller: Caller) -> Steps[object]:
         kind = _KINDS[type(request)]
         if isinstance(request, rpc.AuthUserChangePasswordRequest) and request.strict:
-            # The state machine would ignore a new password for a user who has none, and report success, as etcd does.
+            # Refuse a new password for a user who has no password. The state machine would ignore it, and report
+            # success, as etcd does.
             auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, caller)
             if (user := auth.users.get(request.name)) is not None and not user.password:
                 return CERTIFICATE_ONLY
         public, secret = yield from self._split_off_secret(request)
-        # If authentication is enabled before an unchecked request is applied, the request must fail. So it gets the
-        # lowest revision, which the state machine refuses then. The current one would not do: enabling authentication
-        # does not change it.
+        # If authentication is enabled before an unchecked request is applied, the request must fail. So the request
+        # gets the lowest auth revision, which the state machine refuses once authentication is enabled. The current
+        # revision would be accepted, since enabling authentication does not change the revision.
         revision = caller.revision or NO_AUTH.revision
         return (yield partial(self._kv.write, request_operation(kind, public, secret), revision))
 

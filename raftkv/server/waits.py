@@ -2,10 +2,11 @@
 
 The waiter for a lock has a ticket in the state. It is told when that ticket holds the lock.
 
-The workers of a queue wait in turn. For each free job, the first one is told to take it, and the job counts as
-*offered* until a job is taken. The worker proposes that itself, in its session. If the leader did, a worker that has
-died or given up would get the job, and keep it from the others for the time of a lease. An offer that is not accepted
-soon goes to two more workers, so that many dead ones cost little more time than one.
+The workers of a queue wait in turn. For each free job, the first worker is told to take the job, and the job counts as
+*offered* until a job is taken. The worker itself proposes the operation that takes the job, in its session. If the
+leader proposed it, a worker that has died or given up would get the job, and keep it from the others for the time of a
+lease. An offer that is not accepted soon goes to two more workers, so that many dead workers delay a job little more
+than a single one.
 """
 
 from __future__ import annotations
@@ -74,8 +75,8 @@ class Waits:
         """The queues that may have offers."""
 
     def ask(self, machine: StateMachine, waiter: Waiter, takes_turns: bool = True) -> int:
-        """Return what `wake` would get now; 0 if the client has to wait. A worker that does not take turns gets a job
-        that is offered to another one."""
+        """Return the value with which `waiter.wake` would be called now; 0 if the client has to wait. Without
+        `takes_turns`, a worker is also told to take a job that is offered to another worker."""
         if waiter.lease:
             return _ask_for_lock(machine, waiter)
         self.follow(machine)
@@ -89,7 +90,7 @@ class Waits:
         return 0
 
     def add(self, machine: StateMachine, waiter: Waiter) -> None:
-        """Let a client wait, for which `ask` has just returned 0."""
+        """Register a waiter. `ask` must just have returned 0 for it."""
         if self._term != self._backend.host.term:
             self._wake_all()
             self._term = self._backend.host.term

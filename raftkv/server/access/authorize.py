@@ -2,8 +2,8 @@
 
 Rights may change between the check and the response. So a read is checked again just before its response, and shows
 nothing that was written after the caller had lost its rights. A write enters the log with the auth revision of its
-check. If any user loses a right before it is applied, the state machine refuses it, and it begins again with a new
-check.
+check. If any user loses a right before it is applied, the state machine refuses the write, and the request is checked
+and carried out again.
 """
 
 from __future__ import annotations

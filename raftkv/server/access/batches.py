@@ -92,7 +92,8 @@ def with_digest(operation: Operation, caller: Caller) -> Operation:
     """Add a digest of the lease's keys to a revocation. Return any other operation as it is.
 
     A revocation deletes the lease's keys, and the caller may have no right to keys that are attached later. The state
-    machine refuses it if the digest differs. So take the digest first, and check the caller's permissions afterwards.
+    machine refuses the revocation if the lease's keys no longer match the digest. So take the digest first, and check
+    the caller's permissions afterwards.
     """
     if operation.code is not Code.REQUEST or operation.key != bytes([RequestKind.LEASE_REVOKE]):
         return operation

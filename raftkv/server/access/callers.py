@@ -58,7 +58,8 @@ class Caller:
     password: bytes | None = field(default=None, repr=False)
     """The hash of the user's password when its token was checked; None: the caller was not identified by a token."""
     is_unchecked: bool = False
-    """The call began while authentication was off. It may do anything, but only until authentication is enabled."""
+    """Whether the call began while authentication was off. Such a caller may do anything, but only until authentication
+    is enabled."""
     needs_users: bool = False
     """Whether the caller loses all rights, instead of gaining them, if authentication is disabled (`Callers.admit`)."""
 
@@ -140,14 +141,15 @@ class Callers:
         cert_login: bool = True,
         needs_init: bool = False,
     ) -> None:
-        """`user_of` returns the user of a token, or why it is not valid. `cert_login`: a certificate names a user."""
+        """`user_of` returns the user of a token, or why the token is not valid. `cert_login` says whether the common
+        name in a client's certificate identifies a user."""
         self._cert_login = cert_login
         self.needs_init = needs_init
         self.state = state
         self._user_of = user_of
         self.needs_proof = needs_proof
-        """Whether members must prove by certificates that they are members. Otherwise a header proves it (`_prove`).
-        This is less secure: anyone who has a backup can compute the header."""
+        """Whether members must prove by certificates that they are members. Otherwise they prove their membership by a
+        header (`_prove`), which is less secure: anyone who has a backup can compute the header."""
         self.unchecked = Caller("", _ALL, NO_AUTH, state, is_unchecked=True)
 
     def this_member(self) -> Caller:
@@ -182,8 +184,8 @@ class Callers:
         return self.needs_init and not call.is_member and call.common_name != ROOT
 
     def name_for_limits(self, call: CallCredentials) -> str:
-        """The user whose reserve the call may use; empty: none. The members count as one user, since they forward the
-        calls of all."""
+        """Return the user under whose name the call is counted for limits and reports; empty if there is none. All
+        members count as one user, since they forward the calls of all users."""
         try:
             caller = self.identify(call)
         except RpcError:

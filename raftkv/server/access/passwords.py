@@ -74,8 +74,8 @@ class Passwords:
         """Check a user's password. If there is no such user, `hashed` is None: this takes as long as a wrong password,
         so that nobody can find out which users exist. The empty password is always wrong: earlier versions stored its
         hash if a request had no password."""
-        # Admit before looking in the cache. Otherwise, while the queue is full, a client could test passwords against
-        # the cache without the cost of a hash.
+        # Take a place in the queue before looking in the cache. Otherwise, while the queue is full, a client could test
+        # passwords against the cache without the cost of a hash.
         if not self._admit(done):
             return
         given = password.encode()
@@ -156,6 +156,6 @@ def decode_hash(encoded: str) -> bytes:
 
 
 def _is_empty(password: bytes) -> bool:
-    """Whether bcrypt treats the password as empty. It repeats a password with a zero byte after it, so it can't tell a
-    run of zero bytes from the empty password."""
+    """Whether bcrypt treats the password as empty. bcrypt appends a zero byte to a password and repeats the result, so
+    it can't tell a run of zero bytes from the empty password."""
     return not password.strip(b"\0")

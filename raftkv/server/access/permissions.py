@@ -94,8 +94,8 @@ class ReadLease:
 
 @dataclass(slots=True)
 class WriteLease:
-    """Renews a lease, and so decides when its keys are deleted. Or attaches a key to the lease: as in etcd,
-    this needs the right to revoke the lease."""
+    """The permission to renew a lease, which decides when its keys are deleted, or to attach a key to it. As in etcd,
+    both need the same rights as revoking the lease."""
 
     lease: int
     is_read: ClassVar[bool] = False
@@ -133,7 +133,8 @@ class Administer:
 
 
 Permission = ReadKeys | WriteKeys | ReadLease | WriteLease | Administer
-"""`describe` says what a user may not do, as in "read the key 'a'". It names only what the request has named."""
+"""Something that a request needs the right to do. Its method `describe` returns a phrase for a denial, such as "read
+the key 'a'". The phrase contains only names that the request itself contains."""
 
 
 def permissions_of(request: Message) -> Iterator[Permission]:

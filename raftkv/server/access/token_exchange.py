@@ -1,6 +1,7 @@
 """Asks the other members which tokens have been used there, so that a token in use stays valid at all members.
 
-Each member polls the others, instead of being notified, because it forgets all uses when it restarts.
+Each member polls the others, instead of being notified by them, because a member that restarts has forgotten all uses
+of tokens.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ class TokenExchange:
         membership = self._host.membership
         for member in membership.addresses.keys() - self._pending - {membership.me}:
             self._pending.add(member)
-            # The request may take up to _SILENCE_S to arrive, and the member counts back from then.
+            # Ask for the uses since the last successful poll. Add _SILENCE_S, since the request may take that long to
+            # arrive, and the other member measures the period back from its arrival.
             seconds = min(self._tokens.ttl, now - self._known_until.get(member, float("-inf")) + _SILENCE_S)
             request = wire.StatusRequest(tokens_used_within_ms=int(1000 * seconds))
             address = membership.addresses[member]

@@ -27,7 +27,8 @@ from raftkv.state.auth.auth import Auth
 _MADE_AT: Final = struct.Struct(">d")
 _SIGNATURE_BYTES: Final = 16
 MAX_TOKENS: Final = 100_000
-"""The most tokens whose uses a member records. A further one works, but its uses here do not prolong it."""
+"""The most tokens whose uses a member records. Further tokens are accepted, but using them at this member does not
+delay their expiry."""
 
 
 @dataclass(slots=True)
@@ -37,7 +38,7 @@ class _KnownToken:
     """The users and their passwords (`Auth`) against which the signature was last checked."""
     last_use: float
     digest: bytes
-    """Stands for the token between members, whose connections may not be encrypted."""
+    """A hash of the token. Members exchange it in place of the token, since their connections may not be encrypted."""
 
 
 class Tokens:

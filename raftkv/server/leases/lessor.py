@@ -1,9 +1,10 @@
 """Revokes expired leases. Only the leader measures their time; the leases themselves are replicated state.
 
 A lease never ends early. A renewal is acknowledged only once the log has it (renewals.py), so a new leader knows the
-log time of each lease's last renewal, and deducts the log time since. That is never more than the real time: it is a
-sum of durations that leaders have measured one after the other, each on its own clock, and it stands still while no
-leader serves. In an old log without renewals, the first such entry restarts the TTL of each lease.
+log time of each lease's last renewal, and deducts the log time that has passed since. Log time never advances faster
+than real time: it is a sum of durations that leaders have measured one after the other, each on its own clock, and it
+stands still while no leader serves. If an old log has no renewals, the first entry of renewals restarts the TTL of each
+lease.
 
 A revocation is proposed only in the term in which the time was measured. Otherwise a leader that was paused could
 revoke leases that its successor has renewed.
@@ -30,12 +31,12 @@ _STALL_S: Final = 2 * CHECK_INTERVAL_S
 been delayed too."""
 _CROWD: Final = 8
 _CROWD_GRACE_S: Final = 5.0
-"""A new leader that finds `_CROWD` clients in TLS handshakes ends no lease for this long. After an election all clients
-connect at once, and lease holders may be among them or queued behind them."""
+"""If a new leader finds `_CROWD` or more clients in TLS handshakes, it lets no lease expire for this many seconds.
+After an election all clients connect at once, and lease holders may be among them or queued behind them."""
 _MAX_CROWD_S: Final = 60.0
 """`_CROWD_GRACE_S` applies only this early in a leader's term, since anybody can begin a handshake."""
 _SLACK: Final = 1000
-"""The deadlines of ended leases are dropped when they outnumber those of live leases by this many."""
+"""`Lessor._deadlines` is rebuilt when its entries for ended leases outnumber the live leases by more than this."""
 
 
 class LeaseTable(NamedTuple):
@@ -49,7 +50,7 @@ class LeaseTable(NamedTuple):
     """The alarm CORRUPT is raised. Then no lease is revoked: the revocations would fail, and each check would add them
     to the log again."""
     time_ms: int | None = None
-    """The log time; None if the log may lack renewals."""
+    """The current log time; None if leases may have been renewed without an entry in the log."""
     granted: Sequence[int] | None = None
     """The ids of the leases that were granted since the last table; None: not known."""
 
@@ -64,7 +65,7 @@ class Lessor:
         pending_handshakes: Callable[[], int] = lambda: 0,
     ) -> None:
         """`revoke` gets leases by id, and a term. It proposes to revoke the leases if this member still leads that
-        term. `record_time` gets a term, and appends an entry likewise."""
+        term. `record_time` gets a term, and under the same condition appends an entry that records the log time."""
         self._read_leases = read_leases
         self._revoke = revoke
         self._record_time = record_time
@@ -75,7 +76,7 @@ class Lessor:
         self._checked_at = self._grace_until = self._leads_since = self._crowded_until = 0.0
         self._lock = threading.Lock()  # guards the next four
         self._expired_until = 0.0
-        """Leases with a deadline up to this time have expired. Only a check moves it."""
+        """Leases with a deadline up to this time have expired. Only `check` advances this time."""
         self._term = 0
         """The term in which the deadlines are valid."""
         self._checked_term = 0
@@ -84,8 +85,8 @@ class Lessor:
         """`LeaseRecord.grant` -> deadline. The lease's id can't be the key, since a client may grant a new lease
         under the id of one that has just ended."""
         self._due: list[tuple[float, list[int]]] = []
-        """A heap of times, each with the ids of leases that don't end before it. So a check looks only at the leases
-        that are new or may have expired. Only the thread of the checks uses it."""
+        """A heap of (time, ids of leases that don't expire before that time). With this heap, a check looks only at the
+        leases that are new or may have expired. Only the thread that calls `check` uses the heap."""
 
     def keep_alive(self, lease: LeaseRecord, term: int) -> bool:
         """Renew a lease. The caller has confirmed that this member leads `term`. Returns False if the lease has
@@ -179,7 +180,8 @@ class Lessor:
             heappush(self._due, item)
 
     def _pop_due(self, leases: Mapping[int, LeaseRecord]) -> dict[int, LeaseRecord]:
-        """Return the leases that have expired. They stay in the heap until they are revoked, since that may fail."""
+        """Return the leases that have expired. They stay in the heap until they are revoked, since a revocation may
+        fail."""
         due: dict[int, LeaseRecord] = {}
         while self._due and self._due[0][0] <= self._expired_until:
             for id in heappop(self._due)[1]:

@@ -5,9 +5,10 @@ applied leases, and the pending grants of batches: MAX_WAITING_BYTES alone would
 calls of etcd's API, and the first UNCOUNTED_BYTES of batches, may exceed the limit while they are pending. Leases that
 exist only for their keys do not count (`Leases.counted`).
 
-A reserve counts the leases that this member has admitted to it, not the excess over the limit. Otherwise a store that
-is far above the limit, as after an upgrade, would refuse all locks and jobs. Each user has a reserve too, so a program
-that leaks leases stops only itself. The log names no users: a new leader begins with empty reserves.
+A *reserve* is an allowance of leases beyond the limit. It counts the leases that this member has admitted to it, not
+the total excess over the limit. Otherwise a store that is far above the limit, as after an upgrade, would refuse all
+locks and jobs. Each user has a reserve too, so a program that leaks leases stops only itself. The log names no users: a
+new leader begins with empty reserves.
 
 The four reserves are for the library's locks, elections and jobs; for its transactions with a `ttl`; for Celery's
 queues with `expires`, its retries and its chains; and for other short leases, such as those of etcd's locks. Full
@@ -51,7 +52,7 @@ UNCOUNTED_BYTES: Final = 64 << 10
 _RECOUNT_S: Final = 1.0
 _APPLIED_WITHIN_S: Final = 10.0
 _OF_HOLDERS: Final = codes_where(lambda row: "process" in row.signature._fields)
-"""The operations that grant a lease together with the key of a lock or a job."""
+"""The codes of the operations that grant a lease together with the key of a lock or a job."""
 GRANT_NOTHING: Final = bytes(code for code in Code if code not in _OF_HOLDERS and code is not Code.REQUEST)
 _LEASE_GRANT: Final = bytes([RequestKind.LEASE_GRANT])
 
@@ -63,7 +64,8 @@ class Reserve(Enum):
     SHORT = "short leases"
     HOLDERS = "locks and jobs"
     DEADLINES = "transactions with a ttl"
-    """Such a lease exists only until the transaction has given its keys deadlines."""
+    """The temporary lease of a transaction with a `ttl`. It exists only until the transaction has given its keys
+    deadlines."""
     SIGNS_OF_LIFE = "Celery"
 
 
@@ -124,8 +126,9 @@ class LeaseLimit:
         return self._admit(_grant_of(request), self._count(), user)
 
     def mark_for_leader(self, id: int, user: str) -> bytes:
-        """On a follower, take a grant from its user's reserve, and return the mark that tells the leader so; otherwise
-        return b"". Marking begins at half the limit, since a follower's count lags the leader's."""
+        """On a follower, count a grant against its user's reserve, and return the mark that tells the leader so.
+        Returns b"" if the reserve is not used. A follower uses the reserve from half the limit on, since its count of
+        leases lags behind the leader's."""
         if not user or self._host.is_leader or not 0 < self.max_leases <= 2 * self._count():
             return b""
         with self._lock:
@@ -177,9 +180,9 @@ class LeaseLimit:
         return True
 
     def _recount(self, now: float) -> None:
-        """Count how much of each reserve is in use. An admitted lease may be neither in the state nor pending: it has
-        ended, or has got no job or lock, or its grant is pending without being counted. Its id is kept for
-        _APPLIED_WITHIN_S, in case it still appears."""
+        """Count how much of each reserve is in use. An admitted lease may be neither in the state nor pending: the
+        lease has ended, or its operation has got no job or lock, or its grant is pending without being counted. The id
+        of such a lease is kept for _APPLIED_WITHIN_S, in case the lease still appears."""
         recently = now - _APPLIED_WITHIN_S
         self._counted_at = now
         for reserve, admitted in self._admitted.items():

@@ -1,7 +1,8 @@
-"""Lists the ids of all leases. Each key with a time to live has one, so there may be millions.
+"""Lists the ids of all leases. Each key with a time to live has a lease id too, so there may be millions.
 
 The replica's lock is held only while the ids are copied, and another thread encodes the copy. One long list is made at
-a time, and all callers that wait share the next one, so many callers take no more copies or threads than one.
+a time, and all waiting callers share the next list. So many callers need no more copies or threads than a single
+caller.
 """
 
 from __future__ import annotations
@@ -23,14 +24,15 @@ from raftkv.state.pauses import join_slowly
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _IDS_AT_ONCE: Final = 1024
-"""Encoding so many ids takes about a millisecond."""
+"""The most ids that are encoded in one step, which takes about a millisecond."""
 
 
 class LeaseListing:
     """Serves LeaseLeases. Safe from any thread."""
 
     def __init__(self, backend: Backend, run_in_background: RunInBackground, max_deadlines: float = inf) -> None:
-        """If more keys than `max_deadlines` have a time to live, a list has only their number in place of their ids."""
+        """If more keys than `max_deadlines` have a time to live, a list omits the lease ids of these keys, and reports
+        only how many it has omitted."""
         self._max_deadlines = max_deadlines
         self._backend = backend
         self._in_background = in_background(run_in_background)
@@ -43,7 +45,7 @@ class LeaseListing:
         response = yield partial(self._backend.read, self._read_if_short, caller)
         if response is None:
             response = yield self._await_next_list
-            caller.renewed()  # it raises if authentication has been enabled meanwhile
+            caller.renewed()  # raises RpcError if authentication has been enabled meanwhile
         return response
 
     def _read_if_short(self, machine: StateMachine) -> rpc.LeaseLeasesResponse | None:

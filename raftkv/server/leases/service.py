@@ -45,8 +45,8 @@ _REVOCATION_BYTES: Final = 64
 _MAX_ASKED: Final = 500
 """The most leases whose remaining times one request may ask for."""
 _FEW_DEADLINES: Final = 100
-"""If more keys than this have a deadline, a brief list leaves their ids out. The web page asks about each listed lease
-to find the locks, and many deadlines would hide them."""
+"""If more keys than this have a deadline, a request with `may_omit_deadlines` gets no ids of deadlines. The web page
+asks about each listed lease to find the locks, and many deadlines would hide the locks."""
 _EXPIRED: Final = -1
 """The remaining time of a lease that does not exist."""
 NEEDS_LOGIN: Final = -1
@@ -110,7 +110,7 @@ class LeaseService:
         operation = request_operation(RequestKind.LEASE_REVOKE, request)
         if caller.revision:
             operation = with_digest(operation, caller)
-            caller.require(permissions_of(request))  # again, for the keys in the digest
+            caller.require(permissions_of(request))  # check again, to cover all keys in the digest
         self._kv.write(operation, caller.revision, respond)
 
     @stepwise
@@ -130,7 +130,7 @@ class LeaseService:
             raise invalid(f"a request renews at most {MAX_RENEWALS} leases")
         ttls = {id: 0 for id in request.ids if not caller.denial([WriteLease(id)])}
         found = yield partial(self._backend.read_as_leader, lambda machine: {id: machine.leases.get(id) for id in ttls})
-        caller.renewed()  # it raises if authentication has been enabled meanwhile
+        caller.renewed()  # raises RpcError if authentication has been enabled meanwhile
         term = self._backend.host.term
         if alive := {id: lease.ttl for id, lease in found.items() if lease and self.lessor.keep_alive(lease, term)}:
             yield partial(self._renewals.record, [*alive], term)
@@ -167,7 +167,8 @@ class LeaseService:
         return response
 
     def _times_to_live(self, ids: list[int], caller: Caller) -> Steps[rpc.LeaseTimeToLiveResponse]:
-        """Like `remaining` for each id. Raises LEADER_CHANGED unless this member leads."""
+        """Respond with the remaining seconds of each lease, as in `remaining`. Raises LEADER_CHANGED unless this member
+        leads."""
 
         def read(machine: StateMachine) -> tuple[list[int], bool]:
             ttls = [*map(self.time_left(machine), ids)]
@@ -176,11 +177,11 @@ class LeaseService:
         if len(ids) > _MAX_ASKED:
             raise invalid(f"a request asks for the times of at most {_MAX_ASKED} leases")
         ttls, may_be_overdue = yield partial(self._backend.read_as_leader, read)
-        # Read again, and name the deadlines, so that overdue keys are deleted first. Always doing so would double the
-        # work.
+        # Read again, and pass the ids as `deadlines`, so that overdue keys are deleted before the read. Passing them in
+        # every call would double the work.
         if may_be_overdue:
             ttls, _ = yield partial(self._backend.read_as_leader, read, deadlines=ids)
-        caller.renewed()  # it raises if authentication has been enabled meanwhile
+        caller.renewed()  # raises RpcError if authentication has been enabled meanwhile
         return rpc.LeaseTimeToLiveResponse(header=self._backend.header(), TTLs=ttls)
 
     # ---- renewal and expiry ------------------------------------------------------------------------------------------
@@ -197,16 +198,19 @@ class LeaseService:
             if is_anonymous and host.state.auth.enabled:
                 return NEEDS_LOGIN
             term = host.term
-            if id not in host.state.leases:  # a deadline, which becomes a lease by its first renewal
+            # An id without a lease is that of a key's deadline, which its first renewal turns into a lease.
+            if id not in host.state.leases:
                 yield partial(self._renewals.record, [id], term)
                 return lease.ttl if id in host.state.leases else 0
             if self.lessor.keep_alive(lease, term):
                 yield partial(self._renewals.record, [id], term)
-                if self.lessor.keep_alive(lease, term):  # again, since etcd's clients count the TTL from the response
+                # Restart the TTL after the commit too, since etcd's clients count it from the response.
+                if self.lessor.keep_alive(lease, term):
                     self.renewed += 1
                     return lease.ttl
         except RpcError as error:
-            if error.kind not in (failures.LEADER_CHANGED, failures.TIMED_OUT_LEADER_LOST):  # a renewal is idempotent
+            # After these two errors, the renewal may be repeated at the leader, since it is idempotent.
+            if error.kind not in (failures.LEADER_CHANGED, failures.TIMED_OUT_LEADER_LOST):
                 raise
             if not may_forward:
                 raise failures.LEADER_CHANGED.new() from None
@@ -287,11 +291,13 @@ class LeaseService:
     def end_expired(self, leases: Mapping[int, LeaseRecord], term: int) -> None:
         """Revoke expired leases, if this member is still the leader of `term`.
 
-        A revocation names only the lease's id. A client may have revoked such a lease itself, and have granted a new
-        one with the same id, which must not end. So this waits until the entries that are in the log now are applied,
-        and then revokes only the leases that still exist. For clients that revoke a lease after that, see `_end`."""
+        A revocation names only the lease's id. A client may have revoked an expired lease itself, and have granted a
+        new lease with the same id, which must not end. So this method waits until the entries that are in the log now
+        are applied, and then revokes only the leases that still exist. `_end` explains why a client's later revocation
+        does no harm."""
 
-        # The leases of locks come first, since a client may wait for their end. They are short, and end only by time.
+        # Revoke the leases of locks first, since a client may be waiting for the lock. They are recognized by having a
+        # short TTL, and by not ending with their keys.
         by_urgency = sorted(leases.items(), key=lambda item: (item[1].ends_with_keys, item[1].ttl))
         self._expired = expired = deque(by_urgency)
         run_steps(self._end_all(expired, term))
@@ -325,7 +331,8 @@ class LeaseService:
 
 
 def _find(machine: StateMachine, id: int) -> LeaseRecord | None:
-    """A lease, or a deadline as etcd's clients see it."""
+    """Return the lease with this id. A key's deadline is returned as a lease too, since etcd's clients see it as
+    one."""
     if id not in machine.leases and (record := machine.find_by_deadline(id)):
         return LeaseRecord(ttl_of(record), set(machine.leases.keys_of(id)))
     return machine.leases.get(id)

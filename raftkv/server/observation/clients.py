@@ -68,7 +68,8 @@ class ClientRecord:
 
     @property
     def load(self) -> float:
-        """The operations of both windows, plus a share for their bytes."""
+        """The client's operations in the current and the previous window. Every BYTES_PER_OPERATION bytes of requests
+        and responses count as one more operation."""
         size = self.request_bytes + self.response_bytes + self.earlier.request_bytes + self.earlier.response_bytes
         return self.reads + self.writes + self.earlier.reads + self.earlier.writes + size / BYTES_PER_OPERATION
 

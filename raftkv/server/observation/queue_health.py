@@ -37,8 +37,8 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
     health.reserved = in_countdown
     if due:
         _add_longest_holds(health, machine, name, due, time_ms, min(holds, MAX_HOLDS))
-    # Jobs that wait for their ETA do not show that the queue is served: a worker keeps them even after it has stopped
-    # consuming the queue.
+    # Jobs that wait for their ETA do not show that the queue is served: a worker keeps such jobs even after the worker
+    # has stopped consuming the queue.
     if queue.free and in_countdown == len(times.running):
         health.unserved_ms = _unserved_ms(machine, name, time_ms)
     revision = machine.jobs.oldest_never_held(name)

@@ -68,8 +68,8 @@ _INTERVENTIONS: Final = {
     (bytes([RequestKind.TXN]), RELEASED_BY_OPERATOR): "release",
 }
 CONDITION_FAILED: Final = "condition_failed"
-"""An outcome that appears only in the log: an operator's cancellation or release has found another job or hold than the
-one that it names."""
+"""The outcome of an operator's cancellation or release that has found a different job or hold than the request names.
+It appears only in the log."""
 ADMINISTRATIVE: Final = frozenset(
     [
         *(kind.name.lower() for kind in AUTH_CHANGES),

@@ -47,6 +47,7 @@ class NextChange:
     def flush(self) -> None: ...
 
     def compacted(self, watcher: KeyWatcher, revision: int) -> None:
-        # The hub has removed the watcher, perhaps before the removal that `send` has asked for.
+        # The hub has already removed the watcher. A removal that `send` has requested may still be queued, and must do
+        # nothing.
         self._is_removed = True
         self.send(b"")

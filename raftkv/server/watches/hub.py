@@ -39,9 +39,9 @@ _MAX_TAKEN: Final = 16
 """The most copies that may wait for the hub's thread. Beyond that, `follow` discards them, and the thread reads the
 history."""
 _MANY_WATCHERS: Final = 20
-"""After a round in which many watchers have got the same changes, the hub rests for a time that grows with their
-number. The changes that arrive meanwhile share one response, which costs the node and the client little more than a
-response with a single change."""
+"""After a round in which at least this many watchers have got the same changes as another watcher, the hub rests for a
+time that grows with their number. The changes that arrive meanwhile share one response, which costs the node and the
+client little more than a response with a single change."""
 _REST_S: Final = 0.0003
 """The seconds for which the hub rests for each of these watchers."""
 _LONGEST_REST_S: Final = 0.05
@@ -114,13 +114,14 @@ class EventHub:
         self.sent_events = 0
         """The number of events sent, for metrics. Events that a watcher's filter drops count too."""
         self.limit = limit
-        """The streams of clients count their watchers here. Those of the member's own services have other limits."""
+        """The limit against which clients' streams count their watchers. The watchers of this member's own services
+        have other limits."""
         self._read = read
         self._progress_s = progress_s
         self._encoder = encoder
         self._live = WatcherIndex()
         self._behind: dict[KeyWatcher, None] = {}
-        """The watcher that has waited longest for a read of the history comes first."""
+        """The watchers that are behind, as an ordered set. The first has waited longest for a read of the history."""
         self._turn = 0
         self._tasks: deque[Callable[[], None]] = deque()
         self._taken: deque[tuple[int, Changes]] = deque()
@@ -228,7 +229,8 @@ class EventHub:
         self._served = 0
         count = len(self._tasks)
         has_to_read = count > 0
-        if self._has_to_read:  # if it is False, do not write it: another thread may just have set it
+        # Clear the flag only if it is set. Otherwise a notification from another thread could be lost.
+        if self._has_to_read:
             self._has_to_read = False
             has_to_read = True
         if not self._send_changes(has_to_read) or not self._is_recorded:
@@ -251,15 +253,15 @@ class EventHub:
         may_take = True
         while has_to_read or self._taken:
             found = self._take() if may_take else None
-            # With `has_to_read`, take copies only once, and then read the history: while clients write, there might
-            # always be new copies.
+            # With `has_to_read`, use the copies from `follow` only once, and then read the history: while clients
+            # write, there might always be new copies.
             may_take = not has_to_read
             if found is None:
                 found = self._read(lambda machine: read_changes(machine, self.revision + 1))
                 if found is None:
                     return False
-                # If the changes after `revision` are missing in what was read, the history may have dropped them since
-                # the first `_take`. Then `follow` had copied them before.
+                # The history may have dropped the changes after `revision` since the first `_take`. In that case
+                # `follow` has copied them before they were dropped, so look for copies again.
                 copied = self._take() if found.compacted > self.revision + 1 else None
                 has_to_read = copied is not None
                 found = copied or found
@@ -296,8 +298,8 @@ class EventHub:
         return found._replace(pieces=pieces, revision=revision, compacted=self.revision)
 
     def _fall_behind(self, current: int) -> None:
-        """The history no longer has all changes since the last round. So treat live watchers as behind. A watcher of a
-        future revision stays live if that revision has not been reached."""
+        """Treat the live watchers as behind, because the history no longer has all changes since the last round. A
+        watcher of a future revision stays live if that revision has not been reached."""
         for watcher in list(self._live):
             watcher.next_revision = max(watcher.next_revision, self.revision + 1)
             if watcher.next_revision <= current:

@@ -10,7 +10,8 @@ from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.sockets.accounts import Account
 
 _KEY_BYTES_PER_WATCH: Final = 1024
-"""A watch counts as one more watch for each multiple of this size in its keys, which may be as long as a request."""
+"""A watch counts once more towards the limit for each multiple of this size in the bounds of its range. The bounds may
+be as long as a request."""
 
 
 class WatchLimit:

@@ -20,8 +20,8 @@ class Sink(Protocol):
 
     @property
     def is_full(self) -> bool:
-        """Whether too many responses are unsent because the client does not read. It gets no further events until it
-        does."""
+        """Whether too many responses are unsent because the client does not read. The sink gets no further events until
+        the client reads."""
 
     def send(self, response: bytes) -> None:
         """Send a response, at the latest at the next `flush`."""
