@@ -129,7 +129,8 @@ class _GatedMethod:
         if self._admission.is_serving and self.kind is not None and not _requires_leader(call):
             return self.serve(call)
         kind = self.kind_of(call)
-        # Without its request, a read may be of either kind. If linearizable ones are served, so are local ones.
+        # Until its request arrives, a read may be linearizable or local. It is treated as linearizable here: a member
+        # that serves linearizable reads also serves local ones.
         verdict = UNKNOWN_METHOD if kind is None else self._admission.verdict(kind, _requires_leader(call))
         if verdict is Rule.SERVE:
             return self.serve(call)
@@ -156,11 +157,13 @@ class _GatedMethod:
         """End the call without serving it. Like `begin`, this raises RpcError, or responds and returns a receiver."""
         self._tally.count(call)
         if failure is DISK_HANGS and self._path == "/RaftNode/ServeClient":
-            # Respond as any member without a leader does: to these clients, an error means an unknown outcome.
+            # Respond as a member without a leader does, since the clients of ServeClient would take an error for an
+            # unknown outcome.
             call.send(wire.ServeClientReply(success=False, leader_id=0).SerializeToString())
             call.finish()
             return DISCARD
-        is_native = self.kind is Kind.LEADER_ONLY  # only here may the text be extended: etcd's must stay exact
+        # Only errors of the native API may get a longer text. Those of etcd's API must keep their exact text.
+        is_native = self.kind is Kind.LEADER_ONLY
         raise no_effect(failure.code, failure.details) if is_native else failure.new()
 
 

@@ -97,7 +97,7 @@ def refusal_of(path: str, error: RpcError) -> RpcError:
     unchanged."""
     if not error.denial:
         return error
-    if error.kind is AUTH_ENABLED:  # all clients repeat the call
+    if error.kind is AUTH_ENABLED:  # keep the status UNAVAILABLE, after which all clients repeat the call
         return error.new(details=error.denial)
     if path.startswith("/RaftNode/"):
         code = StatusCode.PERMISSION_DENIED if error.kind is PERMISSION_DENIED else StatusCode.UNAUTHENTICATED

@@ -60,16 +60,16 @@ _OWN_DESCRIPTORS: Final = 1000
 """The number of file descriptors that are reserved for the disk and the peers. If the system allows fewer than twice
 this number, half of them are reserved."""
 _WAITING_FOR_EACH: Final = 4
-"""The most waiting client calls for each one in progress. With 4 and the default limits, five clients can each begin as
-many calls as one connection allows (900). With 10, a burst of 9,900 calls could make the leader lose its leadership on
-a busy machine."""
+"""How many client calls may wait for their turn, as a multiple of the limit on calls in progress. With 4 and the
+default limits, five clients can each begin as many calls as one connection allows (900). With 10, a burst of 9,900
+calls could make the leader lose its leadership on a busy machine."""
 _LOGINS: Final = 100
 """The most pending calls with a name and a password. Each takes tens of milliseconds (access/passwords.py)."""
 _LOGINS_AT_ONCE: Final = 10
-"""The most of these calls that are processed at the same time. The others wait in `Listener.logins`, which limits how
-many of them may come from one address."""
+"""The most logins that are processed at the same time. Further logins wait in `Listener.logins`, which limits how many
+of them may come from one address."""
 _OTHER_STREAMS_FOR_EACH: Final = 5
-"""The most streams of watches, renewals and the like, for each of MAX_CLIENT_STREAMS."""
+"""The limit on streams of watches, renewals and the like, as a multiple of MAX_CLIENT_STREAMS."""
 _LAST_RESPONSES_S: Final = 1.0
 """When the node stops, it ends the remaining calls with errors, and waits at most this long until these are sent."""
 _FIRST_RESPONSE_S: Final = 5.0
@@ -114,9 +114,10 @@ class Listener:
         has_users: Callable[[], bool] = bool,
     ) -> None:
         """`fail` has to stop the node. It gets an exception after which the node's responses could be wrong. A loop
-        calls `run_queued` after it has read all data that had arrived. The next two arguments handle the requests that
-        are not gRPC, `user_of` is as in `Calls`, and `client_address` is told to a client at the port for members.
-        `has_users` says whether authentication is on. None of these six is called before `start`."""
+        calls `run_queued` after it has read all data that had arrived. `speak_http1` and `speak_http2` handle the
+        requests that are not gRPC, `user_of` is as in `Calls`, and `client_address` returns the address to which a
+        client is referred if it calls the port for members. `has_users` says whether authentication is on. None of the
+        functions from `run_queued` on is called before `start`."""
         self.member_tls = None if tls is None else tls.members
         """How to connect to other members."""
         self.has_tls = tls is not None and tls.needs_clients
@@ -137,8 +138,9 @@ class Listener:
         }
         self._pools = {name: ThreadPoolExecutor(count, name) for name, count in threads.items()}
         self._transfers = 4 * peers
-        """The limit on the number of calls with snapshots, and also on that of calls with backups. It is higher than
-        the number of threads, since a new call may begin before the node notices the end of the old one."""
+        """The most concurrent calls with snapshots. Calls with backups have a separate limit of the same size. The
+        limit is higher than the number of threads, since a new call may begin before the node notices the end of the
+        old one."""
         self.run_in_background = self.pool("client")
         """Does work for a client. An exception stops the node."""
         self.run_call: Run = partial(self._submit, "client", self._note_bug)
@@ -284,7 +286,7 @@ class Listener:
         deadline = time.monotonic() + seconds
         self._rpc.go_away()
         close_streams()
-        # Refuse first: a call that began after the wait would find the replica stopped.
+        # Refuse new calls before waiting: a call that began after the wait would find the replica stopped.
         self._rpc.refuse_calls(seconds / 2)
         self._wait_idle(deadline - time.monotonic())
 

@@ -36,8 +36,9 @@ class OrderedStreamHandler:
         self._unsent = 0
         """The number of requests that have begun, and whose responses have not been sent."""
         self._is_running = False
-        """Whether a thread is in the loop of `_go_on`. Others leave their work to it. So a request begins neither
-        inside the method, where calls would nest ever deeper, nor inside `Call.send`, which may hold a lock."""
+        """Whether a thread is in the loop of `_go_on`. Other calls of `_go_on` leave their work to that loop. So a new
+        request begins neither inside `method`, where calls would nest ever deeper, nor inside `Call.send`, which may
+        hold a lock."""
         self._is_closed = False
         self._has_ended = False
 

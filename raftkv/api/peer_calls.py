@@ -1,7 +1,7 @@
 """Serves the calls of other members: those of Raft, CompareState, Identify and Introduce.
 
 Each request of Raft is converted to a message for the algorithm, with a number. The algorithm's reply has the same
-number, which shows the call that it responds to.
+number, which identifies the call that waits for the reply.
 """
 
 from __future__ import annotations
@@ -85,11 +85,13 @@ class PeerCalls:
         self._numbers = itertools.count(1)
         self.received_bytes: defaultdict[int, int] = defaultdict(int)
         self.sent_bytes: defaultdict[int, int] = defaultdict(int)
-        """Id of a leader -> the bytes of its admitted entries, heartbeats and snapshots, and of the replies."""
+        """Both counters are by the leader's id. `received_bytes` counts the leader's admitted entries, heartbeats and
+        snapshots, and `sent_bytes` the replies to them."""
         self._copies = CopyCheck(self._identify, timeout, time.monotonic)
         self._old_peers = OldPeers(timeout, time.monotonic)
         self.budget = encode_budget(None)
-        """This member's budget, which its replies report to the leader. Any thread may replace it."""
+        """The encoded `Budget` of this member's machine, which its replies report to the leader. Any thread may replace
+        it."""
         self.is_stopping = False
         """Whether this node is about to stop, so that it must not take over the leadership."""
 
@@ -101,7 +103,7 @@ class PeerCalls:
 
     def abandon(self, number: int) -> None:
         """End the call of a request that the algorithm will not get. A leader pairs the replies of a stream with its
-        requests by their order, so a stream must not go on without one."""
+        requests by their order, so a stream must not continue after a reply is missing."""
         take = self._waiting.pop(number, None)
         if take is not None:
             take(None)
@@ -179,8 +181,8 @@ class PeerCalls:
     def admit_append(
         self, data: bytes, call: PeerCall, leader: KnownLeader | None
     ) -> tuple[AppendEntries, KnownLeader]:
-        """Decode and check a request of a stream. Returns it with its sender, to be passed as `leader` with the next
-        request of the stream."""
+        """Decode and check a request of a stream. Returns the request and its sender. Pass the sender as `leader` with
+        the next request of the stream."""
         membership = self._host.membership
         if leader is not None and leader.membership is membership and leader.id not in self._old_peers.refused:
             request = decode_request(data, membership.me, next(self._numbers), leader)
@@ -287,7 +289,8 @@ class PeerApi:
         """(leader, purpose) -> the latest stream for it."""
         methods = listener.methods
         loop = listener.entries_loop
-        # The small urgent calls have no loop, so the thread that accepts connections reads them.
+        # These small, urgent calls are registered without an event loop, so the thread that accepts connections reads
+        # them.
         methods.unary("/RaftNode/AppendEntries", wire.AppendEntriesRequest, peers.respond, run)
         methods.unary("/RaftNode/RequestVote", wire.RequestVoteRequest, peers.respond, run)
         methods.unary("/RaftNode/TimeoutNow", wire.TimeoutNowRequest, peers.respond, run)

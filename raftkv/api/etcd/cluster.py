@@ -79,7 +79,8 @@ class ClusterService:
         if self._would_end_tls(request.peerURLs[0]):
             return failures.ONLY_HTTPS
         yield self._in_background
-        # The scheme comes last: once all have https, the leader refuses this member if it has no TLS yet.
+        # Record the URL's scheme after the address has changed. Once all members are recorded with https, the leader
+        # refuses this member's calls if this member has no TLS yet.
         failure = self._changes.carry_out(change, is_update=True) or self._record_scheme(change, request.peerURLs[0])
         return failure or rpc.MemberUpdateResponse(**self._response_fields())
 

@@ -1,9 +1,9 @@
 """Sends large responses, and encodes each piece only when the client has taken the one before.
 
 One thread does this for all calls, a piece at a time: several busy threads would be no faster, and would keep the
-interpreter's lock from the heartbeats. A response counts in the `ResponseBudget` with what it has in memory at a time.
-While the response budget is short and its reserve is exhausted, further responses wait. They take little memory then,
-since they only refer to their records.
+interpreter's lock from the heartbeats. Only the part of a response that is in memory at one time counts towards the
+`ResponseBudget`. While the response budget is short and its `spare_bytes` are used up, further responses wait. Waiting
+responses take little memory, since they only refer to their records.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from raftkv.state.pauses import let_others_run
 AT_ONCE_BYTES: Final = 2 << 20
 """A response up to this size, such as the usual page of a list, is encoded in one step, and need not be measured."""
 _AT_ONCE_MEMORY: Final = 32 << 10
-"""The largest `LargeResponse.memory`, which grows with the number of keys, of a response that is encoded in one
-step."""
+"""A response is encoded in one step only if its `LargeResponse.memory` is at most this. That value grows with the
+number of keys."""
 _COPIES: Final = 2
 """How many copies of a piece are in memory while it is sent."""
 _RANGE_RESPONSE: Final = 0x0A

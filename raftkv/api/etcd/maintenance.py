@@ -138,7 +138,7 @@ class Maintenance:
 
     def _copy_state(self, revision: int, caller: Caller) -> Steps[Any]:
         """Return the `DatabaseContents` at a revision of etcd's API. The hash depends on the last compaction, so a
-        follower catches up first. Without a leader it still responds."""
+        follower catches up first. Without a leader, the member's current state is used."""
 
         def copy(machine: StateMachine) -> DatabaseContents:
             return copy_at(machine, from_etcd(revision) if revision > 0 else machine.revision)

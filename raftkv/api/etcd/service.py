@@ -139,8 +139,8 @@ class EtcdApi:
         return OrderedStreamHandler(call, rpc.LeaseKeepAliveRequest, renew, _RENEWALS_AT_ONCE)
 
     def _begin_observe(self, call: Call) -> Receiver:
-        """Serve a call of Observe. Its request stays pending until it fails. So the handler begins no second request,
-        which would replace the permissions that the guard checks."""
+        """Serve a call of Observe. The call's first request stays pending until it fails, so `OrderedStreamHandler`
+        begins no second request. A second request would replace the permissions that the guard checks."""
         caller = self._guard.identify(_OBSERVE, call)
 
         def send(response: elections.LeaderResponse, sent: Respond) -> None:

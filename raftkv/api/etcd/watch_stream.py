@@ -40,7 +40,7 @@ class WatchStream:
     def __init__(
         self, hub: EventHub, header: Callable[[int], ResponseHeader], call: AnyCall, record: ClientRecord | None = None
     ) -> None:
-        """`record` counts the bytes of the responses."""
+        """`record` is the client's record, in which the bytes of the responses are counted."""
         self._record = record
         self._hub = hub
         self._header = header
@@ -59,7 +59,8 @@ class WatchStream:
         self._user = ""
         self._lock = hub.limit.lock  # guards the next three
         self._max_unsent = _MAX_UNSENT
-        """The limit for `_unsent`. It is 1 if all streams together had too many unsent bytes at the last flush."""
+        """The most flushes that may be unsent. The limit is 1 if all streams together had too many unsent bytes at the
+        last flush."""
         self._unsent = 0
         self._unsent_bytes = 0
 

@@ -19,7 +19,8 @@ class Metric(NamedTuple):
     """counter, gauge, histogram or untyped"""
     help: str
     samples: Mapping[str, float]
-    """The text that follows the name in a line, such as the labels -> the value."""
+    """The value of each sample. The key is the text that follows the metric's name in the sample's line, such as its
+    labels."""
 
 
 def metric(name: str, series: Series) -> Metric:

@@ -86,7 +86,8 @@ _HTTP_STATUSES: Final = {
 
 
 _NO_KEYS: Final = b'kvs":[{}]'
-"""Marks where keys are left out. A real KeyValue is never empty, and base64 has no such characters."""
+"""The placeholder for a list of keys in the JSON of a large response, which `json_pieces` replaces by the keys. The
+text occurs nowhere else: a real KeyValue is never empty, and base64 has no such characters."""
 _LARGE_BYTES: Final = 64 << 10
 """A background thread converts requests, and the responses of unary methods, if they have this size or more. Converting
 many small objects may take seconds, during which the thread that reads all clients' connections would be blocked, or

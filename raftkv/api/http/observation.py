@@ -36,7 +36,8 @@ _LEADER_S: Final = 2.0
 
 class Observation:
     def __init__(self, server: Server, diagnose: Callable[[], Future[dict[str, Any]]]) -> None:
-        """`diagnose` begins the checks of DOCTOR, whose report is JSON. Its first call imports them."""
+        """`diagnose` begins the checks of DOCTOR, whose report is JSON. Its first call imports the modules of these
+        checks."""
         self._host = server.host
         self._callers = server.callers
         self._run_in_background = server.run_in_background
@@ -58,7 +59,7 @@ class Observation:
             page, headers = _page(self._host.membership.me)
             response.respond(200, page, "text/html; charset=utf-8", headers)
 
-        self._respond_later(response, respond)  # the first time, it imports modules and reads files
+        self._respond_later(response, respond)  # the first call of `_page` imports modules and reads files
 
     def _respond_later(self, response: Response, work: Callable[[], None]) -> None:
         def attempt() -> None:

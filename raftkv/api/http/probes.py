@@ -91,7 +91,8 @@ class Probes:
             return DISK_HANGS.details
         is_local = name != "linearizable_read"
         if not is_local:
-            # Not as a linearizable read: as in etcd, a learner passes this check, and fails `non_learner`.
+            # Ask for the verdict on a local read, since a learner is refused linearizable ones. As in etcd, a learner
+            # has to pass this check, and to fail only `non_learner`.
             if refusal := self._admission.refusal(Kind.LOCAL_READ, requires_leader=True):
                 return refusal.details
             if wait_ms := status.lease_wait_ms:

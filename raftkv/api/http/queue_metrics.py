@@ -97,7 +97,8 @@ def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str,
 
 
 def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
-    """Label the `named` long-lived queues with the most jobs. All others count as one, so that alerts miss none."""
+    """Return the metrics of the queues. The `named` long-lived queues with the most jobs get labels of their own. All
+    other queues share one label, so that alerts miss no queue."""
     figures = _figures_by_label(readings, named)
 
     def by_queue(figure: Callable[[_Figures], float]) -> dict[str, float]:

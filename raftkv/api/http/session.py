@@ -34,8 +34,9 @@ class HttpCaller:
 
     def __init__(self, request: HttpRequest) -> None:
         self._headers = dict(request.headers)
-        # A browser presents its user's certificate for the pages of any site. Their requests have the header `Origin`.
-        # The node's own page sends its header with all requests, since a GET has no `Origin`.
+        # Ignore the certificate if a web page makes the request, since a browser presents its user's certificate for
+        # the pages of any site. Requests of pages have the header `Origin`. A GET of the node's own page has none, so
+        # that page sends the header `Raftkv-Page` with all its requests.
         is_page = b"origin" in self._headers or b"raftkv-page" in self._headers
         self.common_name = "" if is_page else request.common_name
 
@@ -182,7 +183,8 @@ class Http1Connection:
                 data = b"".join([self._http.send(event) or b"" for event in events])
             except h11.LocalProtocolError:
                 return  # the client has disconnected
-            if is_over:  # this comes before `write`, after which the client may begin its next request
+            # End the response before `write`, after which the client may begin its next request.
+            if is_over:
                 self._response = None
                 self._at_end = []
                 self.connection.set_responding(False)

@@ -100,8 +100,9 @@ class Backups:
 
 
 def _check(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
-    """Read the whole file, which checks it: once a piece has been sent, it is too late to choose another snapshot. A
-    snapshot that has just been saved is checked only while it is sent. Raises StorageError."""
+    """Check the snapshot by reading the whole file before it is sent: once a piece has been sent, it is too late to
+    choose another snapshot. A snapshot that has just been saved is checked only while it is sent. Raises
+    StorageError."""
     replied_at = time.perf_counter()
     for offset in range(0, reader.size, PIECE_BYTES):
         began = time.perf_counter()

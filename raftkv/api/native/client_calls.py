@@ -1,5 +1,6 @@
-"""Decodes the request of the RPC ServeClient, and encodes its response. The call is a stream with one request, and does
-what the client of a stream would do: it fails if a part is refused, and repeats the request if rights have changed.
+"""Decodes the request of the RPC ServeClient, and encodes its response. The call is served like a stream with one
+request. In addition, the server does two things that the client of a stream does itself: it fails the whole request if
+a part is refused, and repeats the request if rights have changed.
 
 A request is checked completely before it has any effect. So INVALID_ARGUMENT, RESOURCE_EXHAUSTED, FAILED_PRECONDITION,
 and success=false on a member that does not lead, all mean that nothing has changed. Once a write has been proposed, the
@@ -72,8 +73,8 @@ class UnaryCall(NativeRequests):
         """Respond, at once or later."""
         request = self._request
         self._attempts += 1
-        # Drop the request: that of an unchecked caller is never repeated, and MAX_WAITING_BYTES does not count this
-        # copy.
+        # Release the request's memory, which MAX_WAITING_BYTES does not count. The request of an unchecked caller is
+        # never repeated, so it is not needed again.
         if self.caller.is_unchecked:
             self._request = _NO_REQUEST
         try:

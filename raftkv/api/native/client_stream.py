@@ -43,8 +43,8 @@ class ClientStream:
     def __init__(
         self, context: ClientContext, call: Call, take: Callable[[bytes], None], client: ClientRecord | None
     ) -> None:
-        """`take` processes a request, and causes exactly one call of `respond` or `postpone`. `client` counts the
-        bytes; it is None for the stream of a member."""
+        """`take` processes a request, and causes exactly one call of `respond` or `postpone`. `client` is the record in
+        which the bytes of requests and responses are counted; it is None for the stream of a member."""
         self._client = client
         self._context = context
         self._call = call
@@ -88,7 +88,8 @@ class ClientStream:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the stream holds nothing that others need, so that it may stay open if its client ignores a ping."""
+        """Whether this is a client's stream without pending requests, unsent responses or waits. An idle stream may
+        stay open even if its client ignores a ping."""
         return self.account.is_limited and not (self._unsent or self._waiting or len(self.waits))
 
     def received(self, data: bytes) -> None:
@@ -224,8 +225,8 @@ class ClientStream:
     def respond(
         self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None, may_wait: bool = False
     ) -> None:
-        """Send a response. `reserved` is the number of bytes that were reserved for it. One that `may_wait` is left to
-        the next `flush`, and is lost if the call ends before."""
+        """Send a response. `reserved` is the number of bytes that were reserved for it. With `may_wait`, the response
+        may be delayed until the next `flush`, and is lost if the call ends first."""
         data = reply.SerializeToString() if encode is None else join_slowly(encode(reply))
         if self._client is not None:
             self._client.response_bytes += len(data)
@@ -254,8 +255,8 @@ class ClientStream:
             self._call.attempt(partial(send_all, self._call, delayed))
 
     def announce(self, members: Sequence[wire.Member]) -> None:
-        """Tell the client the new members and addresses. It can't ask for them once all members that it knows are
-        gone."""
+        """Tell the client the new members and addresses. The client could not ask for the new addresses after all
+        members that it knows are gone."""
         self.notify(wire.ClientReply(members=members))
 
     def notify(self, reply: wire.ClientReply) -> None:

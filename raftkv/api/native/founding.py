@@ -32,8 +32,8 @@ class FoundingCalls:
 
     def _serve(self, request: wire.FoundRequest, call: Call) -> None:
         check_authorization(_PATH, Authorization(self._guard.identify(_PATH, call), [Administer()]))
-        # Without the setting and without users, any client passes for the administrator, so this node can't vouch for
-        # the caller.
+        # Without the setting FOUNDING = init, and without users, any client passes for the administrator, so this node
+        # can't vouch for the caller.
         if not self._is_enabled:
             raise RpcError(StatusCode.FAILED_PRECONDITION, "the node lacks the setting FOUNDING = init")
         host = self._host

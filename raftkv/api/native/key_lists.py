@@ -29,8 +29,8 @@ def find_keys(sorter: Sorter, prefix: bytes, machine: StateMachine) -> KeyList:
     """Find the keys with a prefix. The caller holds the replica's lock."""
     start, end = prefix_bounds(prefix)
     if sorter.should_scan(machine, start, end):
-        # Search all keys instead of waiting for the sorter: that is much faster. Also, a client has only a few reads in
-        # flight, so its calls of `get` would wait for the sorter too.
+        # Searching all keys is much faster than waiting for the sorter. Also, a client has only a few reads in flight,
+        # so a list that waited for the sorter would delay the client's calls of `get` too.
         return KeyList(partial(keys_with_prefix, machine.all_keys(), prefix), takes_long=True)
     machine.forget_all_keys()
     if machine.index.count(start, end) > _SHORT_KEYS:

@@ -22,8 +22,9 @@ _MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
 
 def take_large(results: list[Result], max_bytes: float = _MAX_RESPONSES_BYTES) -> tuple[list[LargeResponse], int]:
     """Replace the large responses among the results by LARGE, and return them with their size. A response is left out
-    only if it can't be sent at all, or exceeds the `max_bytes` that fit into memory. The client then tries to read its
-    keys again, but the history lacks what a transaction has read between its writes."""
+    only if it can't be sent at all, or exceeds the `max_bytes` that fit into memory. The client then tries to read the
+    keys of the missing response from the history, but the history lacks what a transaction has read between its
+    writes."""
     large: list[LargeResponse] = []
     size = 0
     for position, result in enumerate(results):
@@ -77,7 +78,8 @@ def reply_with_results(
     if session := max([result.value for result in results], default=0):
         reply.session = session
     if (session or has_numbers) and not statuses_only:
-        # The values may be revisions or error numbers instead of a session's id, so send each of them.
+        # A result's value may be a revision or an error number instead of a session's id, so send the value of each
+        # result.
         add = reply.results.add  # five times as fast as creating each message first
         for each in results:
             outcome = add()

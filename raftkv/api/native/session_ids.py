@@ -23,8 +23,8 @@ class SessionIds:
     def __init__(self, token_key: bytes, user: str) -> None:
         self._key = hmac.digest(token_key, b"session" + user.encode(), "sha256")
         self._latest = 0, 0
-        """The id in the latest batch, and the real one. A stream rarely changes its session, and decrypting takes
-        longer than all checks of rights."""
+        """A cache of the session id in the latest batch: (encrypted, decrypted). A stream rarely changes its session,
+        and decrypting takes longer than all checks of rights."""
 
     def encrypt(self, id: int) -> int:
         left, right = id >> 32, id & _HALF

@@ -125,7 +125,7 @@ class StreamMeter:
             elif name not in traffic.timed:
                 traffic.note_duration(name, seconds)
                 share = 1
-            # Log only a certain change: the client repeats one whose outcome is unknown.
+            # Log a change only if it is known to be applied. If its outcome is unknown, the client repeats it.
             if name in subjects.ADMINISTRATIVE and outcome == OK:
                 for end, item, status in zip(ends, items, reply.statuses, strict=False):
                     if end == (name, OK):

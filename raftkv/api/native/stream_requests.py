@@ -63,8 +63,9 @@ _REQUEST: Final = int(Code.REQUEST)
 _ONE_FOUND, _ONE_MISSING = bytes([FOUND]), bytes([MISSING])
 _SMALL_BATCH_BYTES: Final = 4096
 """The reply to a forwarded batch of at most this size is delayed until the next tick, unless it has a refusal. The
-follower needs it only for its flow control (server/leader_link.py). Sent at once, it would wake a second thread there
-while the first one applies the write. With a few callers, that costs the members a tenth of their processor time."""
+follower needs the reply only for its flow control (server/leader_link.py). An immediate reply would wake a second
+thread in the follower while the first one applies the write. With a few callers, these wake-ups cost the members a
+tenth of their processor time."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )

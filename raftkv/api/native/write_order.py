@@ -28,12 +28,13 @@ from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 
 _UNCHECKED: Final = Result(Status.FAILED, errors.USER_EMPTY.number)
-"""Authentication has been enabled since the write was proposed, so it was not applied."""
+"""The result of a write that was not applied because authentication has been enabled since it was proposed."""
 _NOT_APPLIED: Final = Result(Status.SESSION_UNKNOWN)
 """The client gets this result in place of `_UNCHECKED`, so that it sends the write again in a new session. Clients of
 earlier versions take FAILED for a success, except in responses to requests of etcd's API."""
 _OUTDATED: Final = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
-"""Rights have changed since the write was checked, or the lease to revoke has got other keys."""
+"""The result of a write if rights have changed since it was checked, or if the keys of the lease to revoke have
+changed."""
 _FAILED: Final = Status.FAILED  # a constant, because reading a member of an Enum calls a function
 
 

@@ -243,8 +243,8 @@ class _OutgoingRelay:
         # A client that asks for the status has to tell a leader that is down from one that is too old for a relay.
         if self._is_accepted or (call.path == _STATUS and not _lacks_relay(cause)):
             # Keep RESOURCE_EXHAUSTED, after which the client splits a batch that is too large for the leader's
-            # transport. Any other code of the transport could be taken for the method's, and would then wrongly say
-            # that nothing was done.
+            # transport. Replace any other code by UNAVAILABLE: the client could take the transport's code for the
+            # method's, and wrongly conclude that nothing was done.
             keeps_code = cause.code is StatusCode.RESOURCE_EXHAUSTED and call.path == _STREAM
             code = cause.code if keeps_code else StatusCode.UNAVAILABLE
             call.finish(code, f"the relay to member {self.leader} has ended: {reason_and_advice(cause.details)[0]}")

@@ -49,7 +49,8 @@ class Health:
 
     def begin_watch(self, call: Call) -> Receiver:
         """Report the status and its changes. The request stays pending until the client ends the call or the node
-        stops. So further requests get no response: responses that the client does not read could fill the memory."""
+        stops. Further requests of the call get no response, because responses that the client does not read could fill
+        the memory."""
 
         def report(request: HealthCheckRequest, _: object) -> None:
             if request.service:

@@ -2,7 +2,8 @@
 
 etcd stores each change under the number of its revision, which is one higher than in `StateMachine`, and its position
 within that revision. Of the revisions before the compacted one, only the records that were current at the compaction
-remain. If such a transaction wrote several keys, their positions are lost, so they are numbered anew, in sorted order.
+remain. If one of these earlier revisions wrote several keys, their positions are lost, so they are numbered anew, in
+sorted order.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ def changes_in(contents: DatabaseContents, has_overwritten: bool = False) -> Ite
     # A record of a compacted revision is either still current, or exactly one change has replaced it.
     later = history.changes(history.position_of((compacted if has_overwritten else contents.revision) + 1))
     records = chain(contents.records.items(), ((change.key, change.previous) for change in later))
-    # The history lacks the changes of the compacted revision if it began there.
+    # The history lacks the changes of the compacted revision if the history began at that revision.
     first = compacted if has_overwritten and history.position_of(compacted + 1) else compacted + 1
     old = _sorted((key, record) for key, record in _with_pauses(records) if record and mod_revision_of(record) < first)
     recent = history.changes(history.position_of(first), history.position_of(contents.revision + 1))

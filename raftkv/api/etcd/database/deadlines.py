@@ -1,5 +1,5 @@
-"""Keeps deadlines in etcd's database. etcd sees leases with the time that was left, and ignores the buckets of this
-module, from which raftkv restores the deadlines."""
+"""Keeps deadlines in etcd's database. To etcd, each deadline looks like a lease whose TTL is the time that was left.
+raftkv restores the deadlines from additional buckets, which etcd ignores."""
 
 from __future__ import annotations
 

@@ -46,7 +46,8 @@ from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
 _HASH_BYTES: Final = 32
 _REVISION: Final = struct.Struct(">Q")
 _REVISION_BYTES: Final = 17
-"""The length of `encode_revision`. The name of a deletion is one byte longer."""
+"""The length of a key in the bucket `key`, as `encode_revision` returns it. The key of a deletion is one byte
+longer."""
 _MAX_REVISION: Final = 1 << 62
 NOT_A_SNAPSHOT: Final = (
     "this is a member's own database, not a snapshot: it has no hash to check, and etcd's newest writes may be missing"

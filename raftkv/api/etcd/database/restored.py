@@ -81,8 +81,8 @@ def has_later_writes(wal: BinaryIO, database: Database) -> bool:
                 return True
             if kind == _ENTRY and (entry := _fields(data))[3] > applied and entry[1] == _NORMAL:
                 request = _fields(entry.get(4, b""))
-                # Ignore PUTs of the v2 API. A member publishes its name by one at each start, and etcd 3.4 does not
-                # count it in the applied index.
+                # Ignore PUTs of the v2 API. A member publishes its name with such a PUT at each start, and etcd 3.4
+                # does not count that entry in the applied index.
                 if request and request.get(2) != b"PUT":
                     return True
     except (DecodeError, *MALFORMED):
