@@ -43,7 +43,8 @@ from enum import Enum
 
 
 class StatusCode(Enum):
-    """A copy of `grpc.StatusCode`: to import that from grpcio would make the start of a node a sixth longer."""
+    """The status codes of gRPC. This is a copy of `grpc.StatusCode`, because importing grpcio would make a node's start
+    take a sixth longer."""
 
     OK = 0, "ok"
     CANCELLED = 1, "cancelled"
@@ -63,5 +64,6 @@ class StatusCode(Enum):
     DATA_LOSS = 15, "data loss"
     UNAUTHENTICATED = 16, "unauthenticated"
 
-    # Each call's status is counted in a dict, and Enum's own method is written in Python.
+    # Use the faster hash of `object`: each call's status is counted in a dict, and `Enum.__hash__` is written in
+    # Python.
     __hash__ = object.__hash__

@@ -72,8 +72,9 @@ class Http2Connection(Channel):
         return self.socket.common_name if isinstance(self.socket, SecureSocket) else ""
 
     def report_progress(self) -> None:
-        """Show the client that the bytes of a long message arrive. It can't tell that from its own socket, since
-        buffers and proxies take many seconds' worth of a thin link's data. Only for the thread that reads."""
+        """Send a window update, to show the client that the bytes of its long message are arriving. The client can't
+        tell this from its own socket, since on a slow link buffers and proxies absorb many seconds' worth of data. Only
+        the thread that reads the connection may call this."""
         now = time.monotonic()
         if now >= self._progress_due_at:
             self._progress_due_at = now + _PROGRESS_INTERVAL_S
@@ -258,8 +259,9 @@ class Call(Http2Stream):
             self.account = account
 
     def attempt(self, work: Callable[[], None]) -> None:
-        """Call `work`, which processes a part of the call. If it raises an exception, only the client's connection
-        ends. Use this in all threads except the one that reads the connection, which handles exceptions itself."""
+        """Call `work`, which processes a part of the call. If `work` raises an exception, this client's connection is
+        closed, and the server keeps running. Use this in all threads except the one that reads the connection, which
+        handles exceptions itself."""
         self._connection.call(work)
 
     def add_callback(self, callback: Callable[[], None]) -> bool:
@@ -313,9 +315,9 @@ class Call(Http2Stream):
     def send_plain(
         self, head: bytes, data: bytes, is_last: bool, sent: Callable[[], None] | None = None, is_partial: bool = True
     ) -> None:
-        """Respond to a request that is not gRPC: with the headers `head` (`headers.begin_response`), which are empty in
-        all later calls, and a piece of the body. The last piece ends the call; for the others, `sent` is as in
-        `send`."""
+        """Send a piece of the response to a request that is not gRPC. `head` has the headers (`headers.begin_response`)
+        for the first piece, and is empty for later ones. The last piece ends the call. For the other pieces, `sent` is
+        called as in `send`."""
         connection = self._connection
         with connection.lock:
             connection.http2.send_plain(self, head, data, is_last, self.end if is_last else sent, is_partial)
@@ -458,7 +460,8 @@ class Call(Http2Stream):
                 self._unreported = 0
 
     def _take_plain(self, data: bytes) -> None:
-        """Pass on a piece of a body. The receiver collects the pieces, so they count until the call ends."""
+        """Pass a piece of a non-gRPC request's body to the receiver. The receiver collects the pieces, so they count
+        towards `limits.arriving` until the call ends."""
         self._has_capacity = self._count_part(self.part + len(data))
         if self._has_capacity:
             self.receiver.received(data)
@@ -506,7 +509,7 @@ class Call(Http2Stream):
     def begin(self, request: headers.RequestHeaders) -> None:
         """Set the request's headers. The thread that reads the connection calls this before all other methods."""
         self.request = request
-        # Read the account only now, since a new connection counts as a member's at first.
+        # Read the connection's account only now: until a connection proves to be a client's, its account is `MEMBERS`.
         self.account = self._connection.account
         if not request.is_grpc:
             # If `finish` ends this request, it must respond with 503: the HTTP status 200 of gRPC's errors would pass

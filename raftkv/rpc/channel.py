@@ -34,7 +34,8 @@ class Channel(ABC):
         self.is_broken = False
         """Nothing more can be sent."""
         self.is_reading = False
-        """The reading thread is processing messages. It sends data that may wait (see `push`) afterwards."""
+        """Whether the reading thread is processing messages. When it has finished, it sends the data that
+        `push(may_wait=True)` has left in `out`."""
         self._sender = 0
         """The id of the thread that is sending now (threading.get_ident), or 0. If the channel is closed meanwhile,
         this thread closes the socket when it has finished. If `close` did it at once, a new connection could get the

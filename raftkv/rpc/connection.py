@@ -36,7 +36,8 @@ _IDLE_PROBES: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 10, "TCP_USER_TIMEOU
 """These options end a connection about 30 s after the client's machine has failed."""
 _READ_BYTES: Final = 1 << 16
 _BULK_READ_BYTES: Final = 1 << 19
-"""The size of a read after one that was full. A buffer of this size would make the read of a small request slower."""
+"""The number of bytes to ask for if the previous read has filled its buffer. Always using so large a buffer would make
+small requests slower to read."""
 _EARLY_BYTES: Final = 1000
 """A connection that sends more bytes than this before its first call is not from a member of the cluster. It moves to
 the loop for clients (`ConnectionHost.default_loop`), because the server's acceptor loop is reserved for members."""
@@ -48,8 +49,8 @@ _TLS_HANDSHAKE: Final = b"\x16\x03"
 _HTTP1: Final = tuple(f"{method} ".encode() for method in ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH"))
 """How a request of HTTP/1.1 begins."""
 PROBES: Final = {path: f"RAFTKV PROBE {path}\n".encode() for path in ("/livez", "/readyz")}
-"""Page -> the bytes with which a program on the server's machine gets it, even if clients need certificates. A health
-check may have no certificate that the server accepts."""
+"""Path of a health check -> the bytes that a program on the server's machine sends to request that page. This works
+even if clients need certificates, since a health check may have no certificate that the server accepts."""
 _PROBE_REQUESTS: Final = {words: f"GET {path} HTTP/1.0\r\n\r\n".encode() for path, words in PROBES.items()}
 """Probe -> the request that it stands for. It uses HTTP/1.0, so that the server reads no further request."""
 _BEGINNINGS: Final = (*_HTTP1, MEMBER, *_PROBE_REQUESTS)
@@ -275,7 +276,9 @@ class ServerConnection(Http2Connection):
             return
         with self.lock:
             if self.http2.is_leaving:
-                return  # `last_id` may have grown by refused calls, but a later GOAWAY must not name a higher one
+                # The final GOAWAY has been written. Refused calls may have raised `last_id` since, and a later GOAWAY
+                # must not name a higher id.
+                return
             self.http2.is_leaving = is_last
             last = self.http2.last_id if is_last else frames.LARGEST_WINDOW
             self.out.write(frames.goaway(last, frames.NO_ERROR))
@@ -284,8 +287,8 @@ class ServerConnection(Http2Connection):
     def dismiss(self, last_id: int | None = None, why: str = "") -> bool:
         """Tell the client that no call after `last_id` was accepted, and close the connection when this message has
         been sent, perhaps after this method has returned. If the client does not read, or does not speak HTTP/2, close
-        the connection at once. Without `last_id`, do all this only if there are no calls. Returns whether it was
-        done."""
+        the connection at once. Without `last_id`, dismiss the client only if it has no open calls. Returns whether the
+        client was dismissed."""
         with self.lock:
             if last_id is None:
                 if self.has_calls:  # the connection's loop has just received a call
@@ -325,7 +328,8 @@ class ServerConnection(Http2Connection):
     # ---- by the loop's thread ----------------------------------------------------------------------------------------
 
     def _watch_writing(self, loop: Loop) -> None:
-        if loop is self.loop and not self._is_moving and not self._is_closed:  # else `_arrive` does it in the next loop
+        # If the connection is moving, `_arrive` calls this method again in the next loop.
+        if loop is self.loop and not self._is_moving and not self._is_closed:
             loop.watch_writing(self, self.out.is_blocked)
 
     def can_write(self) -> None:
@@ -444,7 +448,8 @@ class ServerConnection(Http2Connection):
         self._go_on(lambda: plain.received(data))
 
     def _is_local(self) -> bool:
-        """Whether the client connects, without TLS, from the address to which it connects."""
+        """Whether the client is on this machine and uses no TLS: the socket is a Unix socket, or both of its ends have
+        the same IP address."""
         with suppress(OSError):
             if isinstance(self.socket, socket.socket):
                 is_unix = self.socket.family == AF_UNIX
@@ -533,8 +538,8 @@ class ServerConnection(Http2Connection):
         return DISCARD
 
     def _keep_open(self, call: Call) -> None:
-        """Count a long call. If such calls take up much of the connection's limit on calls, the limit grows. Raises
-        RpcError if there are too many of them."""
+        """Count a call that may stay open for long. If long calls take up much of the connection's limit on calls, the
+        limit grows. Raises RpcError if the connection has too many long calls."""
         with self.lock:
             has_capacity = self.http2.keep_open(call)
         if not has_capacity:

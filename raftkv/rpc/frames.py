@@ -152,9 +152,9 @@ class Outgoing:
         """Called when the buffer has space again. Writes the messages that `Http2` held back meanwhile."""
 
     def write(self, data: bytes, sent: Sent | None = None) -> None:
-        """Add data. `sent` is called when the socket has accepted the last byte. But if few bytes wait, it is called
-        before the data is sent. So if it ends a call, that call no longer counts towards the limit on calls when the
-        client has the response and begins the next one."""
+        """Add data to the queue. `sent` is called when the socket has accepted the last byte or, if only a few bytes
+        are waiting, even before the data is sent. The early call matters if `sent` ends an RPC: that RPC no longer
+        counts towards the limit on calls by the time the client has the response and begins its next one."""
         self.parts.append(data)
         self.written += len(data)
         if sent is not None:

@@ -221,7 +221,8 @@ def attach(data: bytes) -> bytes:
 
 
 def trailers_for(attachment: bytes) -> tuple[tuple[str, str], ...]:
-    """The further trailer that carries `RpcError.attachment`; none if the caller could not receive it."""
+    """Return the extra trailer that carries `RpcError.attachment`; no trailer if the attachment is empty, or too large
+    for the caller to receive."""
     return ((_ATTACHMENT, attachment.hex()),) if 0 < len(attachment) < MAX_HEADER_BYTES // 3 else ()
 
 
@@ -292,7 +293,8 @@ def status_in(pairs: Iterable[Field]) -> RpcError | None:
 
 
 def proxy_error(status: str, content_type: str = "") -> RpcError:
-    """Return the error for a response with this HTTP status. It comes from a proxy, since a node responds to every gRPC
-    call with 200. So it says nothing about the effect of earlier messages."""
+    """Return the error for a response with this HTTP status. Such a response comes from a proxy, since a node responds
+    to every gRPC call with 200. The error therefore does not tell whether the messages already sent have had an
+    effect."""
     kind = content_type and f", content type {content_type.partition(';')[0]}"
     return RpcError(_BY_HTTP_STATUS.get(status, StatusCode.UNKNOWN), f"{PROXY_ERROR} {status}{kind}")

@@ -39,8 +39,8 @@ _OWN_SETTINGS: Final = (
     (frames.MAX_FRAME_SIZE, MAX_FRAME_BYTES),
     (frames.MAX_HEADER_LIST_SIZE, messages.MAX_HEADER_BYTES),
 )
-"""The first settings that this server sends, also in 1.2.0. Released clients take a server that sends other values for
-a proxy."""
+"""The first settings that this server sends, as 1.2.0 did. They must not change: released clients assume that a server
+with other values is a proxy."""
 _GRPCIO_SETTING: Final = 0xFE03, 1
 """GRPC_ALLOW_TRUE_BINARY_METADATA. A node on grpcio is recognized by having it among its first settings."""
 
@@ -246,8 +246,8 @@ class Http2(Generic[S]):
         self.out.write(b"".join((head, message_head, data, tail)), sent)
 
     def frame_message(self, stream: S, data: bytes) -> bytes | None:
-        """Like `send` on a stream of `begin`, but return the frame for the caller to send. Returns None, and has done
-        nothing, if the message has to wait or needs several frames."""
+        """Like `send`, for a stream that this side has opened with `begin`, but return the frame for the caller to
+        send. Returns None, and has done nothing, if the message has to wait or needs several frames."""
         size = len(data) + messages.HEAD_BYTES
         if stream.waiting or size > stream.send_window or size > self.send_window or size > self._max_frame:
             return None
@@ -261,7 +261,7 @@ class Http2(Generic[S]):
         self, stream: S, head: bytes, data: bytes, is_last: bool, sent: Sent | None, is_partial: bool
     ) -> None:
         """Like `send`, for a response that is not gRPC: send the header block `head` unless it is empty, and then a
-        piece of the body as it is. `is_partial`: it may end in the middle of a message."""
+        piece of the body as it is. `is_partial` says that the piece may end in the middle of a message."""
         if stream.is_ending:
             return
         stream.is_ending = is_last
@@ -318,7 +318,8 @@ class Http2(Generic[S]):
         self.out.write(frames.window_update(stream.id, increment))
 
     def update_window(self) -> None:
-        """Extend the connection's window by all that has arrived, although the peer could still send more."""
+        """Send a window update for all bytes that have arrived on the connection, without waiting for the window to run
+        low."""
         if self._pending_window_update:
             self._acknowledge(frames.window_update(0, self._pending_window_update))
             self._pending_window_update = 0

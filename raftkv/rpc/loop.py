@@ -134,8 +134,8 @@ class Loop:
         with self._substitute_lock:
             if self._substitute is not None:
                 return
-            # The two threads never read at the same time: this one sets `_substitute` before it reads `_working_since`,
-            # and the loop resets `_working_since` before it reads `_substitute`.
+            # The loop and its substitute never read connections at the same time: this method sets `_substitute` before
+            # it reads `_working_since`, and the loop resets `_working_since` before it reads `_substitute`.
             self._substitute = threading.Thread(target=self._run_substitute, name="substitute", daemon=True)
             if self.is_blocked:
                 with suppress(RuntimeError):  # the system can't start another thread

@@ -47,7 +47,8 @@ class Methods:
         """Path of a method -> the counts of its calls."""
 
     def add(self, path: str, method: RpcMethod) -> None:
-        """Register a method as it is, in the place of any other at this path. Its calls are not counted here."""
+        """Register a ready-made `RpcMethod`, replacing any other at this path. Its calls are not counted in
+        `tallies`."""
         self._methods[path] = method
 
     def bidirectional(self, path: str, begin: Callable[[Call], Receiver], loop: Loop | None = None) -> None:

@@ -264,7 +264,9 @@ class RpcServer:
             try:
                 connected, place = listening.socket.accept()
             except OSError as error:
-                if error.errno in OUT_OF_FILES and not accepted:  # Linux reports it even if no further client waits
+                # Only the first attempt counts: Linux reports a lack of descriptors even if no further client is
+                # waiting.
+                if error.errno in OUT_OF_FILES and not accepted:
                     self._free_files(now)
                 return
             close_after_fork(connected)
@@ -354,7 +356,8 @@ class RpcServer:
 
     def _acknowledge_late_pings(self) -> None:
         for connection in [*self.pinged]:
-            del self.pinged[connection]  # before the response, after which the client's next ping may add it again
+            # Remove the connection before responding: after the response, the client's next ping may add it again.
+            del self.pinged[connection]
             connection.acknowledge_late_ping()
 
 
@@ -370,7 +373,8 @@ class _Listening:
         self, listening: socket.socket, port: Port, accept: Callable[[_Listening, float], None], path: str = ""
     ) -> None:
         """`path` is the file of a Unix socket; empty for TCP."""
-        close_after_fork(listening)  # or a child of a program with an embedded node would keep the address
+        # Otherwise a process forked by a program with an embedded node would keep the address in use.
+        close_after_fork(listening)
         self.socket = listening
         self.port = port
         self.path = path
@@ -379,7 +383,8 @@ class _Listening:
     def close(self) -> None:
         if self.path:
             with suppress(OSError):
-                os.unlink(self.path)  # first: once the socket is closed, another process may take the path
+                # Unlink before closing: once the socket is closed, another process may take the path.
+                os.unlink(self.path)
         self.socket.close()
 
     def fileno(self) -> int:

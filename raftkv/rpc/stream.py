@@ -156,12 +156,14 @@ class Stream(Channel):
         self._has_writer = False
         """While the socket's buffer is full, a thread waits until it has space."""
         self._polls: set[object] = set()
-        """The waits for the descriptor. After `finish`, the last of them closes it: a new connection could get its
-        number, and gevent aborts the process if it finds it closed."""
+        """One object for each `wait` in progress. After `finish`, the last wait to end closes the socket. If the socket
+        were closed during a wait, a new connection could get its descriptor, and gevent aborts the process if it finds
+        the descriptor closed."""
         self._poller: Any = None
-        """After `hand_over`, the system's poll object for reading. It serves one wait at a time."""
+        """After `hand_over`, the system's poll object for reading. Only one `wait` at a time can use it."""
         self.ends_wait = False
-        """Any thread may set this, so that a `wait` returns at its next tick. The waiter clears it beforehand."""
+        """Any thread may set this flag to make a `wait` return at its next check (see `tick_s`). The waiting thread
+        clears the flag before it waits."""
         self._unread: bytes | None = None
         """What `read_response` has received and left to `read`."""
         self._sent = self._response_count = 0
@@ -208,7 +210,8 @@ class Stream(Channel):
             raise
 
     def ping(self) -> bool:
-        """Send a ping, unless it is too early for another. Returns whether nothing has arrived since the last one."""
+        """Send a ping, unless it is too early for another. Returns whether a ping is outstanding: nothing has arrived
+        since it was sent."""
         if not (self._is_pinged or self.is_broken) and (now := monotonic()) >= self._pings_from:
             self._pings_from = now + _PING_INTERVAL_S
             self._is_pinged = True
@@ -219,13 +222,14 @@ class Stream(Channel):
 
     @property
     def is_proxied(self) -> bool:
-        """Whether a proxy responds to pings, so that these do not prove that the node lives."""
+        """Whether the connection leads to a proxy. A proxy responds to pings itself, so its responses do not prove that
+        the node is alive."""
         return self._http2.is_foreign
 
     @property
     def progress(self) -> int:
-        """Grows while a long message moves in either direction. A proxy also extends the window for the small requests
-        that it merely buffers, so only whole frames count."""
+        """A counter that grows while a long message is being sent or received. Window updates count only in units of a
+        whole frame, because a proxy also sends them for small requests that it has merely buffered."""
         return self._arrivals + self._http2.granted // frames.DEFAULT_FRAME
 
     def cancel(self) -> None:
@@ -254,7 +258,8 @@ class Stream(Channel):
         self._successor = successor
 
     def send_now(self, data: bytes) -> None:
-        """Like `send`, for the thread that may `read`. It needs no lock and no queue while the socket takes all."""
+        """Like `send`, but only for the thread that may call `read`. It bypasses the lock and the queue as long as the
+        socket accepts the whole message."""
         try:
             framed = None if self.is_broken or self._has_writer else self._http2.frame_message(self._call, data)
             if framed is None:
@@ -282,8 +287,9 @@ class Stream(Channel):
     def wait(self, seconds: float, tick_s: float = math.inf, to_write: bool = False) -> bool:
         """Wait until the socket can be read (or written), or the call has ended. Any thread may call this.
 
-        After `tick_s`, and whenever the time has doubled, the thread returns to the interpreter. Only there does it get
-        an interrupt that ends no system call: Ctrl-C on Windows, or the exception that another thread sends it."""
+        The thread returns to the interpreter after `tick_s`, and again whenever the time waited has doubled. This lets
+        it receive interrupts that do not end a system call: Ctrl-C on Windows, or an exception sent by another
+        thread."""
         poll = object()
         polls = self._polls
         began = monotonic()
@@ -321,7 +327,8 @@ class Stream(Channel):
             self.close()
 
     def duplicate_socket(self) -> socket.socket | None:
-        """A socket for an event loop to watch. If there is none, the call ends."""
+        """Return a duplicate of the socket, for an event loop to watch. If duplicating fails, end the call and return
+        None."""
         try:
             duplicate = socket.socket(fileno=socket.dup(self._plain.fileno()))
         except OSError:
@@ -377,7 +384,7 @@ class Stream(Channel):
             elif monotonic() - self._silent_since >= self._listen_s:
                 self._silent_since = monotonic()
                 self._silences = self._count_silence(self._silences)
-            # The end of the connection may follow a ping or other data that was not asked for.
+            # Read again: the server may have closed the connection right after a ping or other unrequested data.
             for _ in range(_MAX_READS):
                 if self._is_finished or not size or (self._has_response and size < _READ_BYTES // 2):
                     break
@@ -512,11 +519,12 @@ class Stream(Channel):
                 connecting.close_after_fork(connected)
             if needs_polling(connected):
                 self.socket = connected = cast(socket.socket, PolledSocket(connected, self._listen_s))
-            else:  # this saves a system call for each read
+            else:  # a blocking socket with a timeout saves a system call for each read
                 connected.setblocking(True)
                 timeout = _TIMEVAL.pack(*divmod(int(self._listen_s * 1e6), 10**6))
                 connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
-            # The local port, which the system chose, may be one at which a node will listen. This option lets it start.
+            # The system may have chosen a local port on which a node will later listen. This option lets that node bind
+            # the port.
             allow_rebinding(connected)
             tune(connected, socket.IPPROTO_TCP, "TCP_NODELAY", 1)
             if self.silence_s is None or self._responds_late:

@@ -22,7 +22,7 @@ class OpenedStream(Protocol):
 
 class TimedStream(OpenedStream, Protocol):
     silence_s: float | None
-    """As given to the constructor. If it was given, it may be changed at any time."""
+    """The `silence_s` argument of `Stream`. Unless it was None, it may be changed at any time."""
 
 
 def stream_type(transport: str) -> Callable[..., TimedStream]:

@@ -26,7 +26,8 @@ class AddressLimit:
     """Counts the connections that each user's long calls occupy at an address. Safe from any thread."""
 
     def __init__(self, limit: int, total: int = 0, has_users: Callable[[], bool] = bool) -> None:
-        """`total` is the limit for all addresses. The reserve takes at most half of what `limit` leaves of it."""
+        """`limit` is the limit on connections for one address, and `total` for all addresses together. The reserve is
+        at most half of the difference between the two."""
         self.limit = limit
         self.refused = 0
         """The number of long calls that were refused."""
@@ -36,7 +37,7 @@ class AddressLimit:
         self._reserve = UserReserve(limit, max(spare // _PARTS, 1))
         self._ceiling = limit + min(_PARTS * self._reserve.per_user, spare)
         self._calls: dict[AnyCall, tuple[str, object]] = {}
-        """Long call of a user -> the user at its address, and the connection."""
+        """Long call -> (the address and name of the call's user, the connection that the call occupies)."""
         self._counts: Counter[tuple[str, object]] = Counter()
 
     @property
@@ -48,7 +49,8 @@ class AddressLimit:
         return f"{self.limit} connections from {account.host} are in use (MAX_CONNECTIONS_PER_ADDRESS)"
 
     def enter(self, call: AnyCall, user: str) -> None:
-        """Count the connection of a long call until `leave`. Raises RpcError if the call may not occupy it."""
+        """Count the connection of a long call until `leave`. Raises RpcError if the address is above its limit and the
+        user's reserve can't cover the connection."""
         account = call.account
         if not account.is_limited or not self._has_users():
             return

@@ -73,7 +73,8 @@ class Calls:
         self._is_start_pending = False
         """`_start_waiting` has been submitted, and has not run yet."""
         self.are_long = not max_waiting
-        """The calls have no time limit, so no other call may wait for their end."""
+        """Whether the calls may stay open without a time limit. In that case, calls above the limit are refused instead
+        of waiting."""
         self._share = max(int((max_waiting or limit) * share), 1)
         self._counted: dict[AnyCall, Account] = {}
         """The calls that count towards the limit of their client's address."""

@@ -93,7 +93,8 @@ class Deadlines:
         for call in calls:
             if call.deadline is not None and call.deadline > now:
                 call.step = self.add(call, call.deadline, now)
-                if call.is_over:  # it ended meanwhile, and tried to remove itself from the old step
+                # The call may have ended meanwhile, and have looked for itself in its old step.
+                if call.is_over:
                     self.remove(call, call.step)
         return [call for call in calls if call.deadline is not None and call.deadline <= now]
 

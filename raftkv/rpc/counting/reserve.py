@@ -14,7 +14,8 @@ class UserReserve:
     lock."""
 
     def __init__(self, limit: int, share: int) -> None:
-        """`share` is the limit for one address. The reserve applies there too, since users may share a host."""
+        """`limit` applies to all clients together, and `share` to the clients at one address. A user's reserve may
+        exceed `share` too, since several users may be on one host."""
         self.per_user = min(max(limit // 10, _AT_LEAST), share)
         self._ceiling = limit + FULL_USERS * self.per_user
         self._held: dict[str, int] = {}

@@ -72,7 +72,7 @@ class GrpcioCall:
     # ---- in grpcio's thread ------------------------------------------------------------------------------------------
 
     async def run(self, method: RpcMethod) -> None:
-        """Carry the call from its beginning to its end."""
+        """Serve the call until it ends: start `method`, read the requests, and send the responses."""
         self._submit(partial(self._begin, method))
         reading = asyncio.create_task(self._read())
         try:
@@ -129,7 +129,7 @@ class GrpcioCall:
             self.attempt(callback)
 
     def widen_window(self) -> None:
-        """grpcio adapts its windows to the link by itself."""
+        """Do nothing, since grpcio adapts its flow-control windows to the link by itself."""
 
     def charge_to(self, account: Account) -> None:
         self.account = account

@@ -28,7 +28,7 @@ from raftkv.rpc.tls.server import ClientAccess, ServerTls
 T = TypeVar("T")
 
 _UNTIL_CLOSE_S: Final = 3600.0
-"""The grace period of `go_away`, which `close` ends."""
+"""The grace period that `go_away` gives grpcio. It is long enough to last until `close` cuts it short."""
 _CLOSE_TIMEOUT_S: Final = 0.25
 """In `close`, responses that are on their way get this much time."""
 _events: asyncio.AbstractEventLoop | None = None
@@ -61,7 +61,8 @@ class GrpcioServer(RpcServer):
     def listen(self, address: str, port: Port = SHARED) -> int:
         if self._http_address:
             super().listen(self._http_address)
-        # grpcio does not tell why it can't listen, and is content with one of a name's addresses. So try them first.
+        # Bind the addresses here first, as a test: grpcio does not tell why it can't listen, and reports success if
+        # only one of a name's addresses works.
         places = [_close(opened) for opened in bind(address)]
         self.hosts += [(show_host(place), port) for place in places]
         try:
@@ -79,7 +80,8 @@ class GrpcioServer(RpcServer):
             "grpc.http2.ping_timeout_ms": int(SILENCE_S * 1000),
             "grpc.http2.max_pings_without_data": 0,  # no limit
             "grpc.http2.max_ping_strikes": 0,  # clients may ping as often as they like
-            # The methods refuse too many calls, and say so. grpcio would cancel them, which leaves the outcome unknown.
+            # Keep grpcio's limits out of the way. Our methods refuse excess calls with an explicit error, whereas
+            # grpcio would cancel them, which leaves their outcome unknown to the client.
             "grpc.server.max_pending_requests": 1 << 20,
             "grpc.server.max_pending_requests_hard_limit": 1 << 20,
             "grpc.server_max_unrequested_time_in_server": 3600,  # seconds
@@ -160,7 +162,8 @@ def _close(opened: socket.socket) -> tuple[Any, ...]:
 
 
 def _credentials(tls: ServerTls, access: ClientAccess) -> grpc.ServerCredentials:
-    """Give grpcio the files, and again whenever `tls` has found new ones and has checked them."""
+    """Return credentials that give grpcio the current TLS files, and new files whenever `tls` has found and checked
+    them."""
     used = access.reloading.pem(access.ca_certs, access.pair)
 
     def configuration() -> grpc.ServerCertificateConfiguration:

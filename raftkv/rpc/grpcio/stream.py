@@ -37,7 +37,7 @@ _SLOWEST_BYTES_PER_S: Final = 64 << 10
 """grpcio does not show how much of a message has arrived, so a long one gets the time that it needs at this rate."""
 _NO_CONNECTION: Final = "failed to connect to all addresses"
 _FAILURES: Final = (
-    # grpcio reports only a text. It has the system's code in parentheses, or after " -- " on Windows.
+    # grpcio reports only a text, which has the system's error code in parentheses, or after " -- " on Windows.
     (rf"(?i)connection refused|(\(|-- ){errno.ECONNREFUSED}\)", StatusCode.UNAVAILABLE, "Connection refused"),
     ("(?i)resolving|resolution|DNS", StatusCode.UNAVAILABLE, "cannot resolve the host"),
     (
@@ -173,8 +173,8 @@ class GrpcioStream:
             self._received(message)
 
     def _requests(self) -> Iterator[bytes]:
-        """Yield the messages to grpcio, which ends the request when this iterator ends. From then on, another thread
-        has to notice a late response."""
+        """Yield the messages to grpcio, which closes the sending side of the call when this iterator ends. grpcio's
+        thread then no longer checks for a late response, so a new thread takes over that check."""
         for data, is_last in (messages := self._messages()):
             yield data
             if is_last:
@@ -186,7 +186,7 @@ class GrpcioStream:
                 return
 
     def _messages(self) -> Iterator[tuple[bytes, bool]]:
-        """Yield the messages to send. Between them, this thread has the time to notice that a response is late."""
+        """Yield the messages to send. While waiting for the next message, break off the call if a response is late."""
         sent = 0
         asked_at = 0.0
         sizes = deque[int]()
@@ -214,7 +214,8 @@ class GrpcioStream:
 
 
 def _name_in_certificate(address: str) -> str:
-    """The host as grpcio reads it from a certificate. It compares the texts, even of IP addresses."""
+    """Return the address's host, spelled as grpcio reads it from a certificate. grpcio compares even IP addresses as
+    text."""
     host = host_of(address)
     try:
         return str(ip_address(host))

@@ -52,7 +52,8 @@ def is_guarded() -> bool:
 
 @contextmanager
 def _reporting_guards() -> Iterator[None]:
-    """Turn a guard's exception into `Blocked`. It would otherwise end a thread of the client unseen by the caller."""
+    """Turn the exception of a guard such as pytest-socket into `Blocked`. Otherwise the exception would end one of the
+    client's threads, and the caller would never see it."""
     try:
         yield
     except (OSError, ValueError, MemoryError):
@@ -76,8 +77,8 @@ def connect(place: tuple[str, int], seconds: float) -> socket.socket:
 
 def avoid(address: str, peer: str = "") -> None:
     """Call this if the last connection to `host:port` led to a wrong server, such as a node of another cluster. If the
-    name has several addresses, the next connection begins with the address after the wrong one. `peer` is the IP
-    address of that server, if a later connection may have found another one."""
+    name has several addresses, the next connection begins with the address after the wrong one. If `peer`, the wrong
+    server's IP address, is given, nothing changes unless the latest connection went to `peer`."""
     host, _, port = address.rpartition(":")
     latest, _ = _names.latest.get((host, int(port)), ("", False))
     if latest and peer in ("", latest):
@@ -174,7 +175,8 @@ class _Name:
         self._lock = threading.Lock()
         self._known: list[SocketAddress] = []
         self._next: Future[list[SocketAddress]] | None = None
-        """The result for which all callers wait. The first of its lookups that ends sets it."""
+        """The future for which all callers wait. Several lookups may run for it, and the first one to end sets the
+        result."""
         self._lookups = 0
         self.is_slow = False
 
@@ -195,7 +197,8 @@ class _Name:
     def _begin(self) -> Future[list[SocketAddress]]:
         with self._lock:
             response = self._next or Future()
-            # A slow lookup may have lost a packet, and then another one overtakes it.
+            # Start a further lookup if lookups are slow: the running one may have lost a packet, and a new one can end
+            # first.
             if self._next is None or (self.is_slow and self._lookups < _MOST_LOOKUPS):
                 try:
                     start_thread("resolve", self._run, response)

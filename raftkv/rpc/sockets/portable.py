@@ -103,7 +103,8 @@ def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = Fals
 
 
 def take_interrupts() -> None:
-    """Run pending signal handlers, for compiled code. The interpreter does that when a Python function begins."""
+    """Let compiled code run pending signal handlers. The body is empty, since the interpreter runs the handlers
+    whenever a Python function begins."""
 
 
 def needs_polling(connected: socket.socket) -> bool:
@@ -121,8 +122,8 @@ def is_green(connected: socket.socket) -> bool:
 
 
 class PolledSocket:
-    """Makes a non-blocking socket behave like a blocking one with SO_RCVTIMEO, to which all sends are with
-    MSG_DONTWAIT.
+    """Wraps a non-blocking socket so that `recv` blocks with a timeout, as with SO_RCVTIMEO, and `send` never blocks,
+    as with MSG_DONTWAIT.
 
     Unlike threads, greenlets go on in a forked process. There they must not use or end their parent's connection."""
 

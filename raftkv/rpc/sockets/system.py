@@ -167,14 +167,15 @@ def allow_rebinding(opened: socket.socket) -> None:
 
 
 def prepare_to_connect(attempt: socket.socket, ip_address: str) -> None:
-    """Windows retries a refused connection for two seconds. Turn that off for loopback, where no packet is lost."""
+    """On Windows, make a refused connection to a loopback address fail at once. Windows would retry for two seconds,
+    although no packet is lost on loopback."""
     if sys.platform == "win32" and (ip_address == "::1" or ip_address.removeprefix("::ffff:").startswith("127.")):
         windows.disable_syn_retransmissions(attempt)
 
 
 def socket_error(code: int) -> OSError:
     """Return the exception for a value of SO_ERROR."""
-    if sys.platform == "win32":  # its strerror does not know the codes of sockets
+    if sys.platform == "win32":  # on Windows, `os.strerror` does not know the error codes of sockets
         return OSError(code, _TEXTS.get(code) or ctypes.FormatError(code))
     else:
         return OSError(code, os.strerror(code))

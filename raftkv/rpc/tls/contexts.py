@@ -33,12 +33,12 @@ _NOT_YET_VALID: Final = 9
 HAS_EXPIRED: Final = 10
 """X509_V_ERR_CERT_HAS_EXPIRED."""
 _SELF_SIGNED: Final = 18
-"""OpenSSL's X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT. Go leaves the authority key identifier out of a certificate with
-its CA's subject, and without it OpenSSL looks for no other issuer."""
+"""OpenSSL's X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT. This error also occurs for a certificate made by Go that has the
+same subject as its CA: Go omits the authority key identifier there, so OpenSSL looks for no other issuer."""
 _SAME_SUBJECT: Final = "the same subject as its CA, which OpenSSL takes for self-signed (give it another common name)"
 _WRONG_PURPOSE: Final = 26
-"""X509_V_ERR_INVALID_PURPOSE. Go ignores the key usage, which RFC 8446 (4.4.2.2) demands. `ssl` can't leave out this
-check alone."""
+"""X509_V_ERR_INVALID_PURPOSE. OpenSSL checks a certificate's key usage, as RFC 8446 (4.4.2.2) demands, but Go does not.
+`ssl` can't turn off this check alone."""
 _USAGES: Final = (
     "a key usage must include digitalSignature, which etcd does not check, and an extended key usage clientAuth for a "
     "client, serverAuth for a server, and both for a member"
@@ -66,7 +66,8 @@ def server_context(pair: Pair, policy: Policy = DEFAULT_POLICY) -> ssl.SSLContex
     policy.apply(context)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # a resumed session would not check the client's certificate again
-    # The first protocol that the client offers too is used. Proxies offer both, and can pass on gRPC only with h2.
+    # The first protocol in this list that the client also offers is used. h2 comes first, since proxies offer both, and
+    # can pass on gRPC only with h2.
     context.set_alpn_protocols(["h2", "http/1.1"])
     add_pair(context, pair)
     return context
@@ -89,7 +90,7 @@ def own_certificate(pair: Pair, checks_time: bool = True) -> dict[str, Any]:
 
 
 def raise_if_early(error: ssl.SSLError, file: PemFile) -> None:
-    """Raises NotYetValid if that is why the certificate in this file was refused."""
+    """Raise NotYetValid if `error` says that the certificate in this file, or its CA, is not yet valid."""
     if getattr(error, "verify_code", 0) == _NOT_YET_VALID:
         text = "the certificate is not yet valid, or its CA is not; connections may fail until it is: check the clock"
         raise NotYetValid(*wrong(file, text).args) from None
@@ -134,7 +135,8 @@ def why_refused(error: ssl.SSLError) -> str:
 
 
 def hint_for(error: ssl.SSLError) -> str:
-    """The end of a sentence about a certificate that OpenSSL refuses although Go may accept it; else empty."""
+    """Return a hint to append to the error's message if OpenSSL has refused a certificate that Go may accept; otherwise
+    an empty text."""
     return _HINTS.get(getattr(error, "verify_code", 0), "")
 
 

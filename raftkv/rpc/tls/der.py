@@ -27,7 +27,8 @@ class Fields(NamedTuple):
     """In seconds since 1970."""
     not_after: int
     public_key: bytes
-    """Identifies a CA: a renewed one has another certificate, but accepts all that the earlier one has signed."""
+    """The public key, which identifies a CA across renewals: a renewed CA has a new certificate, but still verifies
+    everything that was signed before."""
 
 
 def parse_pem(data: bytes) -> tuple[Fields, ...]:

@@ -158,9 +158,9 @@ class Reloading(Generic[T]):
         inherited: Reloading[T] | None = None,
     ) -> None:
         """`create` reads the files and returns the contexts, or raises TlsError. `note` gets a line for the log when
-        the files have changed. `create_early` is like `create`, but ignores the clock. It is used only if the first
-        files are not yet valid: later, the old ones are the better choice. `inherited` is the `Reloading` of the parent
-        process, whose contexts are used if the files are being copied."""
+        the files have changed. `create_early` is like `create`, but ignores the clock. It is used only at the start, if
+        the files are not yet valid. On a reload, keeping the old contexts is the better choice. `inherited` is the
+        `Reloading` of the parent process, whose contexts are used if the files are being copied."""
         self._create = create
         self._files = [*files]
         self._note = note
@@ -173,7 +173,7 @@ class Reloading(Generic[T]):
         self.warning = ""
         """A warning for the log if the first files were used although they are not yet valid; else empty."""
         self.refusal = ""
-        """Why the files that are there now are not used; empty if they are."""
+        """Why the files now on disk are not used; empty if they are in use."""
         self._certificates: dict[PemFile, tuple[Fields, ...]]
         self._contents: dict[PemFile, bytes]
         try:
@@ -247,8 +247,8 @@ class Reloading(Generic[T]):
         else:
             if self._stamp() != stamp:
                 return  # the files have changed again, so `new` and `certificates` may not match
-            # Set the certificates before `current`, so that a handshake that a new CA has passed finds that CA among
-            # them.
+            # Set the certificates before `current`: as soon as a handshake can succeed with a new CA, `certificates`
+            # must include that CA.
             self._certificates = certificates
             self._contents = contents
             self.current = new

@@ -35,15 +35,17 @@ from raftkv.rpc.tls.trust import Peer, Severable, Trust
 MEMBER: Final = b"RAFTKV MEMBER\n"
 """The first bytes of a member's connection, before the TLS handshake. Members with a port of their own send none."""
 MEMBER_PROTOCOL: Final = "raftkv-member"
-"""Members that send no MEMBER offer this protocol beside h2 (ALPN), which tells them from clients at a shared port."""
+"""The ALPN protocol that a member offers beside h2 if it does not send MEMBER. By this offer, a shared port
+distinguishes the member from clients."""
 CLAIM_HEADER: Final = "raftkv-member-certificate"
-"""The claim of a member on grpcio, which can neither send nor see the other two. The built-in server ignores it."""
+"""The header with which a caller on grpcio claims to be a member. grpcio can neither send nor see MEMBER and
+MEMBER_PROTOCOL. The built-in server ignores this header."""
 SAME_TRANSPORT: Final = "with TLS, all members need the same TRANSPORT"
 """The advice for members with different transports. Neither transport understands the other's claim to be a member."""
 _CLOSED_HANDSHAKES: Final = 3
 _IN_A_ROW_S: Final = 10.0
-"""A member is reported if it closes so many connections during the handshake, each within this time of the last. A
-single one may mean that it has just stopped."""
+"""A warning is logged if a member closes _CLOSED_HANDSHAKES connections during the handshake, each within this time of
+the previous one. A single closed connection may only mean that the member has just stopped."""
 _UNKNOWN_HOST: Final = (
     "the certificate is not for the host of any member (a new member needs MEMBER ADD id=address first)"
 )
@@ -66,7 +68,7 @@ class Claimant(Severable, Protocol):
     """A connection, or on grpcio a call, whose TLS handshake has ended."""
 
     is_member: bool
-    """Whether it claims to be a member's. `MemberTls.refusal` may clear this."""
+    """Whether the caller claims to be a member. `MemberTls.refusal` may clear this flag."""
 
     @property
     def certificate(self) -> Certificate: ...
@@ -110,7 +112,8 @@ class MemberTls:
         self._noted: dict[str, str] = {}
         """Address -> the failure that was last logged."""
         self._closed_handshakes: dict[str, tuple[int, float]] = {}
-        """Address -> how many handshakes in a row it has closed, and when it closed the last (time.monotonic)."""
+        """Address -> how many handshakes in a row the member there has closed, and when it closed the last
+        (time.monotonic)."""
         self.pair = pair
         self.client_pair = client_pair or pair
         self._ca_certs = ca_certs
@@ -185,8 +188,8 @@ class MemberTls:
         return SecureSocket(connected, self.reloading.current[1], name or None, check=check)
 
     def pem_for(self, connection: Severable) -> Pem:
-        """Like `secure`, for a transport that does TLS itself. It has to check that the server's certificate is for the
-        server's host, and to send CLAIM_HEADER."""
+        """Like `secure`, for a transport that does TLS itself. That transport has to check that the server's
+        certificate is for the server's host, and to send CLAIM_HEADER."""
         self.trust.admit_unidentified(connection)
         return self.reloading.pem(self._ca_certs, self.client_pair)
 
@@ -221,7 +224,7 @@ class MemberTls:
     def refusal(self, connected: Claimant, peer: Peer, members: Members | None) -> Refusal:
         """Check a caller that claims to be a member, on either transport. `checks_hosts` needs `members`."""
         if not self.authenticates:
-            connected.is_member = False  # it may do what it could do without TLS
+            connected.is_member = False  # the caller keeps only the rights that it would have without TLS
             return Refusal()
         if reason := self.trust.admit(connected, peer, connected.is_resumed):
             return Refusal(reason)
@@ -231,7 +234,7 @@ class MemberTls:
         if not self.checks_hosts or (members is not None and _is_for_one_of(members, certificate)):
             return Refusal()
         if self._allows_plain:
-            connected.is_member = False  # it may do what it could do without TLS
+            connected.is_member = False  # the caller keeps only the rights that it would have without TLS
             return Refusal()
         return Refusal(_UNKNOWN_HOST, b"" if members is None else members.describe())
 

@@ -84,8 +84,8 @@ class RecentClients:
                 self._seen_at[peer] = self._seen_at[peer]._replace(seen=self._clock())
 
     def keep_expired(self, host: str) -> None:
-        """Mark all expired certificates of this host as seen, after a handshake from it has failed with one. OpenSSL
-        does not tell with which."""
+        """Mark all expired certificates of this host as seen. Call this when a handshake from the host has failed
+        because of an expired certificate: OpenSSL does not tell which certificate it was."""
         with self._lock:
             expired = [peer for peer in self._seen_at if peer.host == host and peer.has_expired()]
         self.keep(expired)

@@ -91,7 +91,7 @@ class SecureSocket:
     def chains(self) -> tuple[bytes, bytes]:
         """The certificates that the peer has presented, and those by which this handshake has verified it, in PEM."""
         if self._tls.getpeercert(True) is None:
-            return b"", b""  # a server's chain would be [None]
+            return b"", b""  # on the server's side, `ssl` would return the chain [None]
         tls = self._tls._sslobj  # type: ignore[attr-defined]  # its methods are public only from Python 3.13 on
         chains = tls.get_unverified_chain(), tls.get_verified_chain()
         presented, verified = ("".join(each.public_bytes() for each in chain or ()).encode() for chain in chains)
@@ -182,7 +182,8 @@ class SecureSocket:
                 self._is_established = True
             while part := self._tls.read(_AT_ONCE):
                 parts.append(part)
-                if not self._incoming.pending:  # OpenSSL keeps no rest, since a record has at most 16 KiB
+                # No decrypted data stays in OpenSSL either: a record has at most 16 KiB, and so fits into one read.
+                if not self._incoming.pending:
                     break
             else:
                 return self._end(parts)
@@ -225,7 +226,8 @@ class SecureSocket:
                 if not data:
                     raise ConnectionResetError("the server has closed the connection during the TLS handshake")
                 if not self._server_has_responded and data[0] not in _RECORD_TYPES:
-                    # OpenSSL's reason for this differs between its versions, and also stands for damaged records.
+                    # Raise an error of our own: OpenSSL's reason for a plain-text response differs between its
+                    # versions, and is also used for damaged records.
                     error = ssl.SSLError(ssl.SSL_ERROR_SSL, "it responds in plain text")
                     error.reason = "IT_RESPONDS_IN_PLAIN_TEXT"
                     raise error

@@ -111,8 +111,8 @@ class ClientAccess:
         return _are_apart(self.reloading.current, members.reloading.current[0])
 
     def keep_apart(self, members: MemberTls) -> None:
-        """For members that accept any certificate of their CA: refuse new files with which a client could pass
-        for a member."""
+        """From now on, refuse new TLS files with which a client could be accepted as a member. This is needed if
+        members accept any certificate that their CA has signed."""
 
         def check(for_clients: ssl.SSLContext, for_members: ssl.SSLContext) -> None:
             if not _are_apart(for_clients, for_members):
@@ -134,7 +134,8 @@ def _are_apart(for_clients: ssl.SSLContext, for_members: ssl.SSLContext) -> bool
 
 
 def _has_roots(context: ssl.SSLContext) -> bool:
-    """Whether the issuer of each CA is known. If not, it may descend from a CA of the other side."""
+    """Whether the issuer of each of the context's CAs is among those CAs. If not, a CA for clients may descend from a
+    CA for members, or the reverse."""
     ca_certs = context.get_ca_certs()
     return {each["issuer"] for each in ca_certs} <= {each["subject"] for each in ca_certs}
 
@@ -149,7 +150,8 @@ class ServerTls:
         known_members: Callable[[], Members | None] = lambda: None,
     ) -> None:
         """If `clients` is None, clients connect without TLS; if `members` is None, members do. `accepts_plain`:
-        connections without TLS are accepted in any case. `monitoring` is for the ports of that audience."""
+        connections without TLS are accepted in any case. `monitoring` has the TLS settings of the ports for
+        monitoring."""
         self._monitoring = monitoring
         self._known_members = known_members
         self.clients = clients

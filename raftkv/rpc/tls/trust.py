@@ -94,7 +94,9 @@ class Trust:
             return ""
         connections = self._open
         key = weakref.ref(connection, lambda dead: connections.pop(dead, None))
-        connections[key] = peer  # before the check: a change in between would be missed
+        # Track the connection before checking it. In the other order, a change of the CAs or revocation lists between
+        # the two steps would be missed.
+        connections[key] = peer
         if reason := self.objection(peer) or (EXPIRED if is_resumed and peer.has_expired() else ""):
             connections.pop(key, None)
         return reason
@@ -112,7 +114,8 @@ class Trust:
         keys = {ca.public_key for ca in self.cas}
         if not keys or not peer.path or any(each.public_key in keys for each in peer.path):
             return ""
-        # A path ends at the first trusted certificate. The file may now have that one's issuer in its place.
+        # The peer's path ends at the first certificate that was trusted at the handshake. The CA file may now have the
+        # issuer of that certificate instead, so check the signature.
         presented = [each for each in peer.chain if each.public_key == peer.path[-1].public_key]
         with suppress(ImportError, OSError):  # without a free descriptor, cryptography can't be loaded
             if any(is_signed_by(each.der, ca.der) for each in presented for ca in self.cas):
