@@ -146,7 +146,8 @@ def _parse_member_id(text: str, word: str) -> int:
 
 
 def _correction(address: str) -> str:
-    """How to correct an address that is written as other programs want it; empty if there is no advice."""
+    """Return advice to append to the error for an address in another program's syntax, such as a URL; empty if there is
+    none."""
     if "://" in address:
         return f"; leave out {address.partition('://')[0]}://"
     if "," in address:

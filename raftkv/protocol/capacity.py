@@ -29,5 +29,5 @@ SHORTAGES: Final = {
 LEASES_FIX_WITHOUT_MEMORY: Final = "revoke unused leases, let keys share a lease, or give the members more memory"
 """Replaces the fix for leases if a higher MAX_STATE_BYTES would not fit into the memory."""
 TOO_MANY_WATCHES: Final = "too many watches"
-"""The beginning of the reason if a watch is refused at the limit. Clients need it, since that response has no
-status."""
+"""The beginning of the reason if a watch is refused at the limit. Clients recognize the refusal by this text, since the
+watch's response has no status code."""

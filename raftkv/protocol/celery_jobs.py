@@ -13,12 +13,15 @@ from urllib.parse import quote
 from raftkv.protocol.client_identity import as_text
 
 TAKES_PER_MOVE: Final = 3
-"""Every third take moves the job instead of running it, and so does not count as an attempt."""
+"""Every third time that a job is taken, the worker moves it to the end of its queue instead of running it. That take
+does not count as an attempt."""
 POINTER: Final = re.compile(rb"\0raftkv pieces ([0-9a-f]{32}) (\d{1,4})")
-"""Takes the place of a large value: the name and the number of its pieces."""
+"""Matches the pointer that is stored in place of a large value. The groups are the random name under which the value's
+pieces are stored, and the number of pieces."""
 _QUEUES: Final = b"queues/"
 _JOB_ID: Final = re.compile(rb"([0-9a-f]{32}(?:~\d+)*)(?:\+(\d{1,9}))?")
-"""The original id, and the earlier attempts if a worker has moved the job. For `~` see `queue_keys.with_revision`."""
+"""Matches a job's id. The groups are the original id and, if a worker has moved the job, the number of earlier
+attempts. For `~` see `queue_keys.with_revision`."""
 _HEADERS: Final = re.compile(rb'"headers": ?(?=\{)')
 _MAX_NAME_BYTES: Final = 255
 _ETA: Final = re.compile(rb'"eta": ?"([^"]{19,40})"')
@@ -31,8 +34,8 @@ grow with the square of the length."""
 
 
 def is_sign_of_life(key: bytes) -> bool:
-    """Whether the key's lease is a sign of life (client/keys/signs_of_life.py). A snapshot does not record that of a
-    lease, so only the key's name tells."""
+    """Whether the key's lease is a sign of life: one that belongs to no client, and that each use renews
+    (client/keys/signs_of_life.py). A snapshot does not record a lease's kind, so only the key's name tells."""
     return _SIGN_OF_LIFE_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
 
 
@@ -43,7 +46,8 @@ def is_control_queue(name: bytes) -> bool:
 
 
 def all_attempts(name: bytes, id: bytes, takes: int) -> int:
-    """The attempts of a job that was taken so often, including those before a worker moved it to a new id."""
+    """Return the number of attempts of a job that was taken `takes` times under this id, plus the attempts before a
+    worker moved it to this id."""
     moved = _JOB_ID.fullmatch(id) if _QUEUES in name else None
     return int(moved[2]) + takes - takes // TAKES_PER_MOVE if moved and moved[2] else takes
 

@@ -26,7 +26,8 @@ class ClientIdentity(NamedTuple):
 
 
 class Program(NamedTuple):
-    """The processes that are shown together, on whichever hosts they run."""
+    """A user and a program's name. Client processes that share both are shown as one group, on whichever hosts they
+    run."""
 
     user: str
     name: str

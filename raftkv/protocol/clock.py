@@ -26,11 +26,13 @@ the largest error of an oscillator that RFC 5905 corrects."""
 _INTERVAL_S: Final = 0.005
 """How long a correction stays valid. Linux slews by at most 10%, which is 0.5 ms in this time."""
 _PRECISION_S: Final = 0.0001
-"""A comparison of two clocks that takes longer has been interrupted."""
+"""If reading the raw and the slewed clock together takes longer than this, the thread was interrupted, and reads them
+again."""
 _ATTEMPTS: Final = 5
 _MAX_LAG_S: Final = 0.1
-"""How much of a forward slew this clock catches up on. The rest acts like a step of the wall clock. To catch up on it
-would look as if the wall clock went back, and could hide a later outage (state/deadlines/wall_settings.py)."""
+"""The most seconds of a forward slew that this clock catches up on later. Any excess is treated like a step of the wall
+clock. Catching up on the excess would look as if the wall clock went back, and could hide a later outage
+(state/deadlines/wall_settings.py)."""
 
 
 class _Correction(NamedTuple):
@@ -39,7 +41,8 @@ class _Correction(NamedTuple):
     offset: float
     """What to add to CLOCK_BOOTTIME. It is 0 unless there has been a fast slew."""
     floor: float
-    """The earliest time that `now` may return. No earlier correction has given a later one."""
+    """The earliest time that `now` may return. No time returned under an earlier correction is later than this, so the
+    clock never goes back."""
     measured_at: float
     """When the slew was measured, by the raw clock."""
     followed_slew: float
@@ -62,7 +65,8 @@ class _SlewLimitedClock:
         attempts = 0
         while boot_time >= correction.valid_until and attempts < _ATTEMPTS:
             renewed = self._renew(correction, boot_time)
-            # The first thread wins. A lock could deadlock in a signal handler, or after a fork.
+            # If several threads renew the correction, keep the first result. There is no lock, since one could deadlock
+            # in a signal handler, or after a fork.
             if self._correction is correction:
                 self._correction = renewed
             correction = self._correction

@@ -38,15 +38,16 @@ def etcd_id_of(cluster_id: bytes) -> int:
 
 
 def with_origin(random_bytes: bytes, former_id: bytes) -> bytes:
-    """Put the origin of `former_id`, if it has one, into the beginning of a new id."""
+    """Return `random_bytes` with the four bytes that a new cluster inherits from `former_id` (see `origin_of`) in their
+    place. If `former_id` is empty, the random bytes stay unchanged."""
     origin = origin_of(former_id) or origin_of(random_bytes)
     return random_bytes[: _ORIGIN.start] + origin + random_bytes[_ORIGIN.stop :]
 
 
 def successor_id(former_id: bytes, random_bytes: bytes, seconds: int, contents: bytes, is_copy: bool = False) -> bytes:
-    """The id of a cluster that is made of the data of `former_id`, which may be unknown. It takes 16 random bytes, and
-    the time since 1970. `contents` says what the cluster begins with. `is_copy`: it has none of the former
-    one's addresses."""
+    """Return the id for a new cluster that is made from the data of the cluster `former_id` (empty if unknown).
+    `random_bytes` are 16 random bytes, and `seconds` is the time since 1970. `contents` identifies what the new cluster
+    begins with. `is_copy` says that the new cluster has none of the former cluster's addresses."""
     lowest = min(max(seconds, generation_of(former_id) + 1), 2**32 - _RANDOM_GENERATIONS)
     generation = lowest + int.from_bytes(random_bytes[_GENERATION], "big") % _RANDOM_GENERATIONS
     drawn = with_origin(random_bytes, former_id)
@@ -70,7 +71,7 @@ def is_derived(cluster_id: bytes) -> bool:
 
 
 def is_marked_as_copy(cluster_id: bytes) -> bool:
-    """Whether the cluster was made at other addresses than those that its data had."""
+    """Whether the cluster was made from another cluster's data, and has none of that cluster's addresses."""
     return is_derived(cluster_id) and cluster_id[_IS_COPY] == 1
 
 

@@ -29,7 +29,7 @@ class Endpoint(NamedTuple):
 
     @property
     def lacks_host(self) -> bool:
-        """Whether it stands for all addresses of a machine."""
+        """Whether the endpoint has no host or a wildcard, and so stands for all addresses of a machine."""
         return not self.is_unix and (self.address.startswith(":") or is_wildcard(self.address))
 
     def at(self, host: str) -> Endpoint:

@@ -26,7 +26,7 @@ _CLAIM: Final = re.compile(rb"(read|write|) ([1-9][0-9]{0,18})")
 class Claim(NamedTuple):
     kind: bytes
     limit: int
-    """The most holders at once. Readers have no such limit."""
+    """The most clients that may hold the lock at the same time. The limit does not apply to readers."""
 
     def encode(self) -> bytes:
         return b"%s %d" % self

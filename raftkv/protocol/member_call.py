@@ -77,7 +77,7 @@ class MemberCall:
     def _begin(self) -> None:
         stream = self._stream = self._open()
         stream.send(self._request, is_last=True)
-        if self._is_cancelled:  # while the stream was being opened
+        if self._is_cancelled:  # `cancel` may have been called while the stream was being opened
             stream.cancel()
 
     @property

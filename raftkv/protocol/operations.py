@@ -34,7 +34,7 @@ class Malformed(ValueError):
 
 
 class Code(IntEnum):
-    """The numbers are part of the log's format."""
+    """The type of an operation. The numbers are part of the log's format."""
 
     SET = 1
     DELETE = 2
@@ -79,7 +79,7 @@ class Returns(Enum):
     RESPONSE = 4
     """The response of etcd's API, and the revision in `Result.value`."""
     REVISION = 5
-    """A condition, and in `Result.value` a revision as etcd counts them, or 0."""
+    """Like CONDITION, plus a revision in `Result.value`: as etcd counts revisions, or 0."""
     VALUE = 6
     """Like REVISION, plus bytes in `Result.response`, which are never empty. A session does not store them: for a
     repeated operation, a function in state/operations.py finds them again."""
@@ -109,7 +109,8 @@ class Row:
     limits_key: bool = True
     """Whether MAX_KEY_BYTES applies. Clients of etcd's API may have written longer keys."""
     has_reserve: bool = False
-    """Whether it works in a full store, and during the alarm NOSPACE. Workers need it to empty the store."""
+    """Whether the operation works in a full store, and during the alarm NOSPACE. Workers need such operations to empty
+    the store."""
 
     @property
     def layout(self) -> Layout:
@@ -117,7 +118,7 @@ class Row:
 
 
 def _of_worker(name: str, signature: type[Any], returns: Returns, version: int) -> Row:
-    """An operation of a client that holds a lock or a job with a lease, or wants to."""
+    """Return the row of an operation for locks or jobs, which a client holds by a lease or wants to hold."""
     return Row(name, signature, returns, Needs.READ_WRITE, version, limits_key=False, has_reserve=True)
 
 
@@ -191,7 +192,8 @@ GUARDED: Final = codes_where(lambda row: row.version >= 8)
 """The codes of the operations from version 8 on. The state machine refuses them during an alarm, and with an empty key.
 It can't refuse older operations for these reasons, since existing logs have some that were applied."""
 NEED_HISTORY: Final = ETCD_WRITES + GUARDED
-"""These operations are valid only once the history has begun, since only then do snapshots have leases."""
+"""The codes of the operations that are valid only once the store has begun to keep a history of revisions. Before that,
+snapshots do not include leases."""
 
 
 class Status(IntEnum):
@@ -231,7 +233,8 @@ MAX_PROCESS_BYTES: Final = 100
 
 FOR_PINGS: Final = 2
 FOR_LOCKS: Final = 3
-"""Levels of the reserve above a full store or quota. A transaction may ask for those up to FOR_PINGS."""
+"""Levels of the reserve, the space that certain writes may use beyond a full store or quota. A transaction may ask for
+a level up to FOR_PINGS."""
 
 NO_SPACE_TEXT: Final = "the store is full (MAX_STATE_BYTES): delete some keys, or raise the limit"
 """The error message for NO_SPACE."""
@@ -241,7 +244,8 @@ MISSING, FOUND, ASK_AGAIN = 0, 1, 2
 reached MAX_READ_BYTES, because the node has too many unsent responses, or because rights have changed meanwhile."""
 
 TRY_NOW: Final = -1
-"""In place of the revision of a `Wakeup`: the client shall send the operation that takes the job or the lock."""
+"""Sent in place of the revision of a `Wakeup`. It tells the waiting client to send the operation that takes the job or
+the lock."""
 
 _REQUEST_BYTES: Final = 1 << 16
 """A transaction may be this many bytes larger than the largest value."""

@@ -41,7 +41,8 @@ def refuse_fallbacks() -> None:
 
 
 def describe_fallbacks(*packages: str) -> str:
-    """A line on those of the packages that are missing: the effects, "; ", and the fix. Empty if none is missing."""
+    """Return one line that says what the lack of any of these packages causes, then "; " and how to install them. Empty
+    if none is missing."""
     effects = ", ".join(f"{_EFFECTS[name]} (no {name})" for name in filter(falls_back, packages))
     return effects and f"{effects}; to install all packages, run {install_command('-e', ROOT)}"
 

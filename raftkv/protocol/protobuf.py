@@ -194,7 +194,8 @@ _ONE_FOUND: Final = b"\x3a\x01\x01\x42"
 
 
 def client_request(id: int, tag: bytes, data: bytes) -> tuple[bytes, bytes]:
-    """Encode a request with one field besides its id. Returns it, and the bytes with which its reply begins."""
+    """Encode a request with one field besides its id. Returns the encoded request, and the bytes with which the reply
+    to it begins."""
     head = b"\x08" + (_SHORT[id] if id < 0x4000 else _varint(id))
     size = len(data)
     return b"".join((head, tag, _SHORT[size] if size < 0x4000 else _varint(size), data)), head

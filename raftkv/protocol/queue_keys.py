@@ -47,13 +47,15 @@ def is_failed_job(name: bytes, key: bytes) -> bool:
 
 
 def with_revision(failed: bytes, revision: int) -> bytes:
-    """The key for a job that is set aside while an earlier one with its id still is. `revision` is that of its put."""
+    """Return another key for a failed job, for use if an earlier failed job with the same id still has the key
+    `failed`. `revision` is the revision at which the new job was put."""
     return b"%s~%d" % (failed, revision)
 
 
 def is_delayed(job_version: int, taken_version: int) -> bool:
-    """Whether a job's key in `.taken` is a delay. A worker raises the version of the job, and overwrites its own key
-    only to return the job with a delay."""
+    """Whether a job's key in `.taken` stands for a delay, and not for a worker's hold. Taking a job raises its version,
+    so no worker holds a job of version 1. And a worker overwrites its own key in `.taken` only to return the job with a
+    delay."""
     return job_version == 1 or taken_version > 1
 
 

@@ -7,8 +7,8 @@ from typing import Final
 HEADER: Final = "raftkv-relay"
 """With this header, a follower relays the call to the leader. The leader ignores it, and so do nodes of 1.2.0."""
 PING: Final = "Ping"
-"""The `ClientRequest.call` that checks the whole route. Its response has the member's status, and waits for no disk and
-no quorum. Nodes up to 1.4.0 respond just as soon, that they do not know the method."""
+"""The `ClientRequest.call` that checks the whole route to a member. The response has the member's status, and waits for
+no disk and no quorum. Nodes up to 1.4.0 respond just as quickly, with the error that they do not know the method."""
 PATHS: Final = frozenset(
     [
         "/RaftNode/ServeClient",

@@ -70,11 +70,11 @@ NOT_RENEWED: Final = -1
 ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
 SIGN_OF_LIFE: Final = b"sign of life"
-"""Stored beside a grant of client/keys/signs_of_life.py. It selects a reserve at the leader, and the state machine
-ignores it."""
+"""Stored beside the grant of a lease that client/keys/signs_of_life.py requests. The mark tells the leader which
+reserve of leases the grant may use. The state machine ignores it."""
 OF_USERS_RESERVE: Final = b"user's reserve"
-"""Stored beside a grant that a follower has admitted, since the leader does not learn the grant's user. The state
-machine ignores it."""
+"""Stored beside a grant that a follower has already admitted from its user's reserve of leases. The leader can't decide
+this, since it does not learn the user of a forwarded grant. The state machine ignores the mark."""
 CANCELLED_BY_OPERATOR: Final = b"cancelled by an operator"
 RELEASED_BY_OPERATOR: Final = b"released by an operator"
 """Stored beside the transactions of CANCEL --force and RELEASE, so that the leader logs them. The state machine ignores

@@ -62,8 +62,9 @@ def join(arguments: Iterable[str]) -> str:
 
 
 def command(program: str, *arguments: str) -> str:
-    """A whole command line. PowerShell needs & before a quoted program, and cmd.exe refuses that. So a program that is
-    on PATH goes by its name if its path would need quotes."""
+    """Return a whole command line, quoted for this system's shell. PowerShell needs & before a quoted program, and
+    cmd.exe refuses the &. So if the program's path would need quotes and the program is on PATH, only its name is
+    used."""
     if not IS_WINDOWS or quote(program) == program:
         return join([program, *arguments])
     from shutil import which

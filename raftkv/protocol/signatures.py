@@ -16,7 +16,7 @@ Ranges = list[tuple[bytes, bytes]]
 
 
 def below(name: bytes, *parts: bytes) -> Ranges:
-    """The keys in these parts of a lock or a queue."""
+    """Return the key range `<name><part>/` for each part, such as the jobs of a queue or the holders of a lock."""
     return [bounds(name + part.removesuffix(b"/")) for part in parts]
 
 
@@ -104,7 +104,7 @@ class SetQuota(NamedTuple):
     """0 removes the quota."""
     evicts: Number = 0
     by_user: Number = 0
-    """The leader sets this for a caller without the role root."""
+    """Whether the caller lacks the role root. The leader sets this argument."""
 
     def ranges(self) -> Ranges:
         return [prefix_range(self.prefix)]
@@ -205,8 +205,8 @@ class TakeAnyJob(NamedTuple):
     ttl: Seconds = 0
     max_attempts: Number = 0
     turn: Number = 0
-    """0: take from the first queue that has a free job. Otherwise the worker counts its takes here, and this chooses
-    among the queues whose next job has the highest priority."""
+    """0: take from the first queue that has a free job. Otherwise this is the worker's count of its takes, which
+    selects one of the queues whose next job has the highest priority."""
     process: Tail = b""
 
     def ranges(self) -> Ranges:

@@ -13,12 +13,13 @@ from raftkv.protocol.queue_keys import IN_QUEUES, split_key
 
 CELERY_PREFIX: Final = b"celery/"
 DJANGO_TASKS_PREFIX: Final = b"django/tasks/"
-"""The adapters' default prefixes. Under any other, eviction spares only the queues themselves."""
+"""The adapters' default prefixes. If an adapter uses another prefix, eviction spares only the queues themselves."""
 
 _CELERY_PIECES: Final = CELERY_PREFIX + b"pieces/"
 _DJANGO_RECORDS: Final = DJANGO_TASKS_PREFIX + b"results/"
 _TASK_DATA: Final = _DJANGO_RECORDS, _CELERY_PIECES
-"""The jobs of these frameworks only point to such keys."""
+"""The prefixes of the keys that hold the data of Django's tasks and of Celery's large messages. The jobs in the queues
+only point to these keys."""
 _MARKS: Final = DONE_MARK, SCHEDULE_MARK
 SPARED_PARTS: Final = IN_QUEUES, DONE_MARK, SCHEDULE_MARK, _DJANGO_RECORDS, _CELERY_PIECES
 """Each key that is spared by its name contains one of these."""
@@ -29,7 +30,8 @@ SPARED_KINDS: Final = (
 
 
 def may_be_spared(key: bytes) -> bool:
-    """A quick test that needs no copy of the value. It holds for each key that `is_spared`."""
+    """Whether the key may be spared, judged by its name alone, so that the value need not be copied. True for each key
+    for which `is_spared` is true."""
     return key.startswith(_TASK_DATA) or key.find(IN_QUEUES) >= 0 or key.endswith(_MARKS)
 
 

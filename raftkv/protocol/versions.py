@@ -30,7 +30,7 @@ OLDEST_PEER_VERSION: Final = 9
 """The version of OLDEST_PEER_RELEASE. An upgraded cluster may still have recorded a lower one, if a member has been
 absent."""
 _FIRST_REFUSING_RELEASE: Final = "1.4.0"
-"""The release that has introduced this OLDEST_PEER_RELEASE."""
+"""The first release that refuses members older than the present OLDEST_PEER_RELEASE."""
 OLDEST_VERSION: Final = 6
 LEARNERS_VERSION: Final = 7
 QUEUES_VERSION: Final = 8
@@ -72,7 +72,8 @@ def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bo
 
 
 def version_of_operations(recorded: int) -> int:
-    """The version that a member needs for all operations and clock entries in a log with this recorded version."""
+    """Return the lowest version that a member needs to apply all operations and clock entries that a log may contain if
+    its recorded version is `recorded`."""
     versions = [CORRECTIONS_VERSION, *(row.version for row in OPERATIONS.values())]
     return max((version for version in versions if version <= recorded), default=0)
 
