@@ -30,7 +30,8 @@ _LASTING: Final = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "
 """The codes of errors that do not mean an outage. A full store is among them: it does not drain while its workers
 wait."""
 _Key = tuple[str, str | None]
-"""A hash of a client's settings, which may have a password, and the URL of a test's cluster if that replaces them."""
+"""Identifies a shared client: a hash of its settings (which may include a password), and the URL of a test's cluster if
+that URL replaces the settings."""
 _clients: Final[dict[_Key, Client]] = {}
 _task_clients: Final[set[_Key]] = set()
 """The keys in `_clients` of the clients that are used for tasks or their results."""
@@ -99,8 +100,8 @@ def shared_client(location: Location, **options: Any) -> Client:
 def become_worker(stop: Callable[[], None] | None = None) -> None:
     """Mark this process and its children as a worker. `stop` begins the worker's shutdown.
 
-    From now on, all their clients follow a restored cluster. The client that waits for jobs does that by itself, and
-    without the others the worker would take tasks that it can't finish.
+    From now on, all their clients follow a restored cluster. The client that waits for jobs follows one in any case. If
+    the other clients did not, the worker would take tasks that it can't finish.
     """
     global _is_worker, _stop_worker
     _is_worker = True

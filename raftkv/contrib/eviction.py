@@ -45,7 +45,7 @@ def removal_command(prefix: bytes) -> str:
 
 def check_pieces_fit(client: Client, keys: list[bytes], size: int) -> None:
     """Raise ValueError if these keys, with `size` bytes of values in all, would evict each other. The leader can't
-    tell, since each has a transaction of its own."""
+    detect this, since each key is written in a transaction of its own."""
     size += sum(len(key) + _KEY_BYTES for key in keys)
     with suppress(Error):  # nodes of 1.1.0 have no quotas
         for quota in client.quotas() if keys and not is_spared(keys[0], b"", True) else ():

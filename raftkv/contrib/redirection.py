@@ -27,8 +27,9 @@ _warned: Final[set[str]] = set()
 
 
 def fixture_url(location: Location) -> str | None:
-    """Return the URL that replaces this location in a test, or None if the location applies. Raises RuntimeError for
-    work that is not meant for the real cluster: in a test's setup or teardown, or in a thread that it has left."""
+    """Return the URL that replaces this location in a test, or None if the location is to be used as it is. Raises
+    RuntimeError if a test would reach the real cluster while no fixture is active: in its setup or teardown, or from a
+    thread that has outlived the test."""
     if not FIXTURES.former_urls:
         return None
     active = FIXTURES.active.copy()
@@ -38,7 +39,7 @@ def fixture_url(location: Location) -> str | None:
     try:
         text, _ = read_location(location)
         addresses, options = checked_addresses(text) if text else ([], {})
-    except Error:  # creating the client raises it again
+    except Error:  # creating the client will raise the same error
         return None
     name = _comparable(location)
     if own := [url for url in active if name == _comparable(url)]:
@@ -82,4 +83,5 @@ def _warn_once(place: str) -> None:
         advice = "take its location from RAFTKV_URL, or leave it empty"
         text = f"an adapter of raftkv uses {place}, not the cluster of the test's fixture: {advice}"
         warnings.warn(text, RuntimeWarning, stacklevel=1)
-        _warned.add(place)  # only now: if warnings are errors, each call has to fail
+        # Mark the place only after `warn` has returned: if warnings are errors, each call has to fail.
+        _warned.add(place)

@@ -43,7 +43,7 @@ def _main_process() -> int:
 
 
 def _prepare_worker() -> None:
-    from celery.worker.consumer import Mingle  # here, because only workers need these
+    from celery.worker.consumer import Mingle  # imported here, because only workers need it
 
     from raftkv.contrib.celery.guard import guard
 
@@ -58,7 +58,8 @@ def _prepare_worker() -> None:
 
 def _on_worker_init(sender: Any, **_: object) -> None:
     _prepare_worker()
-    if __name__ not in (settings := sender.app.conf).include:  # for the processes of a pool that spawns them
+    # If the pool spawns its processes instead of forking them, they have to import this package too.
+    if __name__ not in (settings := sender.app.conf).include:
         settings.include = (*settings.include, __name__)
 
 

@@ -14,7 +14,8 @@ class TaskActivity:
     """The state of one task that Celery has received. Countdowns are left to the leader, which reads the task's ETA."""
 
     _latest_start: ClassVar[float] = 0.0
-    """When this worker last started any task. Prefetched tasks are not stuck while it goes on starting others."""
+    """When this worker last started any task. A prefetched task does not count as stuck as long as the worker keeps
+    starting other tasks."""
 
     def __init__(self, bucket: Any) -> None:
         """`bucket` is the token bucket of the task's rate limit, or None."""
@@ -36,8 +37,8 @@ class TaskActivity:
                 self._bucket = None
                 self._due_at = time.monotonic()
             else:
-                # A healthy worker returns to the bucket when it has the next token. One whose main thread hangs, as
-                # with the pool solo, does not.
+                # The task is due when the bucket has its next token. A healthy worker asks the bucket again at that
+                # time. A worker whose main thread hangs, as with the pool solo, does not, so its task becomes overdue.
                 self._due_at = max(self._due_at, bucket.timestamp + 1 / bucket.fill_rate)
                 if time.monotonic() < self._due_at:
                     return Activity(HoldReport.RESERVED)

@@ -51,12 +51,14 @@ class Scheduler(beat.Scheduler):
 
     def setup_schedule(self) -> None:
         self.merge_inplace(self.app.conf.beat_schedule)
-        self.install_default_entries(self.schedule)  # afterwards, since the merge would remove them
+        # Install the default entries after the merge, which would remove them.
+        self.install_default_entries(self.schedule)
 
     def tick(self, *arguments: Any, **options: Any) -> float:
         try:
             self._is_ticking = True
-            self._record_runs()  # also without the leadership: the next leader must learn of them
+            # Record the runs that were sent even if the leadership is lost: the next leader must learn of them.
+            self._record_runs()
             if not self._lead():
                 self._has_warned = False
                 return 0
@@ -84,7 +86,8 @@ class Scheduler(beat.Scheduler):
         if self._is_ticking:
             return
         if self._election is not None:
-            with suppress(Error):  # it does not lead, or its lease will expire
+            # If resigning fails, this process is not the leader, or its lease will expire anyway.
+            with suppress(Error):
                 self._record_runs()
                 self._election.resign()
         super().close()
@@ -103,7 +106,8 @@ class Scheduler(beat.Scheduler):
             if self._has_loaded:
                 LOG.warning("raftkv: this beat has lost the leadership, and stands by")
             self._has_loaded = False
-            self._unsent.clear()  # they are not recorded, so they are due for the next leader
+            # The unsent runs are not recorded, so the next leader will find them due.
+            self._unsent.clear()
             try:
                 election.campaign(socket.gethostname(), self.max_interval)
             except Error as error:

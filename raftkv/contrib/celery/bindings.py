@@ -92,8 +92,8 @@ class Bindings:
                 self._write(queue, self._rows[queue].copy() or {self._key(queue, "", ""): ()})
 
     def keep(self, queue: str) -> Callable[[], None]:
-        """Keep a queue from expiring, and delete others that have expired. Returns a function that ends this. Every
-        worker consumes such a queue, for its commands."""
+        """Start a thread that keeps this queue from expiring, and deletes other queues that have expired. Returns a
+        function that stops the thread. Every worker consumes a queue that expires, for its commands."""
         stop = threading.Event()
         interval = _renewal_interval(self._expires(queue))
 
@@ -101,11 +101,13 @@ class Bindings:
             search_at = 0.0
             pause = interval
             while not stop.wait(pause):
-                pause = min(interval, PAUSE_S)  # after an outage, the lease has only the rest of its time
+                # If the renewal fails, retry soon: after an outage, the lease has only the rest of its time to live.
+                pause = min(interval, PAUSE_S)
                 with suppress(Error, OperationalError):
                     self.renew(queue)
                     pause = interval
-                    # Pause a second for each binding: the more workers there are, the less often each one searches.
+                    # Between two searches for expired queues, wait one second for each binding. So the more workers
+                    # there are, the less often each one searches.
                     if time.monotonic() >= search_at:
                         search_at = time.monotonic() + self._delete_expired()
 
@@ -160,7 +162,8 @@ class Bindings:
         call(self._broker.client.transaction, then=[Delete(key), Delete(key + _ALIVE)])
 
     def _read(self, prefix: str | bytes) -> list[tuple[Entry, list[Any], bool]]:
-        """Each binding with its row, and whether it is in use."""
+        """Return, for each binding under the prefix: its entry, its (routing key, pattern, queue), and whether it is in
+        use."""
         found = {entry.key: entry for entry in call(self._broker.client.range, prefix=prefix)}
         rows = [(entry, json.loads(entry.value)) for entry in found.values() if entry.value]
         return [(entry, row[:3], not row[3] or entry.key + _ALIVE in found) for entry, row in rows]
@@ -178,7 +181,8 @@ class Bindings:
         used = {row[2] for _, row, is_used in found if is_used} | {*self._consumers.copy().values()}
         for queue in {row[2] for _, row, _ in found} - used:
             bindings = [entry for entry, row, _ in found if row[2] == queue]
-            has_consumer = call(self._broker.queue(queue).stats).running  # it may have failed to renew the lease
+            # A consumer that is running a job may merely have failed to renew the queue's lease.
+            has_consumer = call(self._broker.queue(queue).stats).running
             if not (has_consumer or self._has_lease(queue, bindings)):
                 self._delete_queue(queue, bindings)
         return len(found)
@@ -215,7 +219,8 @@ class Bindings:
 
 
 def _lease_ttl(expires: float) -> float:
-    return expires + 2 * _renewal_interval(expires)  # a consumer ends between two renewals, which take time too
+    # Add two intervals: a consumer may stop up to one interval after its last renewal, and renewals take time too.
+    return expires + 2 * _renewal_interval(expires)
 
 
 def _renewal_interval(expires: float) -> float:

@@ -38,7 +38,8 @@ RAW: Final = bytes, bytes
 _UNCLAIMED_S: Final = 3600
 """If a sender dies before it has put the job, the pieces of its message expire after this time."""
 _SENT_S: Final = 300
-"""A task that runs again within this time does not send its retry or its successor again. Outages don't count."""
+"""A task that runs again within this time does not send its retry or its successor again. The time of an outage is not
+counted."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +66,7 @@ class Broker:
 
     def put(self, name: str, message: dict[str, Any], **options: Any) -> None:
         """Put a message into the queue `name`. `options` are the job's `priority` and `expires`."""
-        # Keep the job's id in the properties. kombu passes the same ones again when it retries, so a put with an
+        # Keep the job's id in the properties. kombu passes the same properties again when it retries, so a put with an
         # unknown outcome does not create a second job.
         properties = dict(message["properties"])
         id = message["properties"]["raftkv_id"] = properties.pop("raftkv_id", None) or uuid4().hex
@@ -149,7 +150,8 @@ class Broker:
 
 
 def note_next_task(task: Any, **_: object) -> None:
-    """Remember the next task of the chain for `_sent_key`. Older releases of Celery remove it before they send it."""
+    """Remember the next task of the chain for `_sent_key`. Older releases of Celery remove that task from the chain
+    before they send it."""
     task.request.raftkv_next = (task.request.chain or [])[-1:]
 
 

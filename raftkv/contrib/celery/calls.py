@@ -34,7 +34,8 @@ T = TypeVar("T")
 
 WORK_RESERVE: Final = 1
 CONTROL_RESERVE: Final = 2
-"""Levels of a transaction's `reserve`. The second is larger, so a worker that waits for space still answers `ping`."""
+"""Levels of a transaction's `reserve`, the space that it may use beyond a full store. CONTROL_RESERVE is larger, so
+that a worker that waits for space still answers `ping`."""
 _LONGEST_PAUSE_S: Final = 3.0
 _LONGEST_USUAL_CALL_S: Final = 1.0
 _ENDS_TASK: Final = ContextVar("ends_task", default=False)
@@ -43,13 +44,13 @@ _ENDS_TASK: Final = ContextVar("ends_task", default=False)
 class StoreFull(OperationalError):
     """The store or a quota is full.
 
-    This is no raftkv `Error`, because kombu takes those for a lost connection: a worker would retry for ever, and run
-    no task.
+    This class does not derive from raftkv's `Error`, because kombu treats an `Error` as a lost connection: a worker
+    would retry for ever, and run no task.
     """
 
 
 class Refused(OperationalError):
-    """A worker lacks a login or a right. It then waits, as it does when the store is full."""
+    """A worker lacks a login or a right. The worker waits and retries, as it does when the store is full."""
 
 
 class Purpose(Enum):
@@ -58,7 +59,8 @@ class Purpose(Enum):
     WORK = auto()
     """A task or a result. A worker uses the reserve, and then waits. Other programs get StoreFull."""
     CONTROL = auto()
-    """A command, a reply or a binding. It uses the larger reserve. Then a task waits, and others get StoreFull."""
+    """A command, a reply or a binding. The write uses the larger reserve. If that is full too, a running task waits,
+    and other callers get StoreFull."""
     PROGRESS = auto()
     """An event, or a state like STARTED. It is skipped."""
 
@@ -239,7 +241,7 @@ def ends_task(method: Callable[..., None]) -> Callable[..., None]:
                 raise
             UNSTORED.add(task_id, attempt)
         except ValueError as error:
-            # Raising this would end the worker, and then each other worker that gets the message.
+            # Outside a task, raising this error would end the worker, and then each other worker that gets the message.
             if current_task:  # Celery then stores this error instead
                 raise
             LOG.error("raftkv: the worker goes on without storing a task's state: %s", error)

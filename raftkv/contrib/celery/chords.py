@@ -28,14 +28,15 @@ from raftkv.contrib.common import LOG
 
 class Chord:
     def __init__(self, backend: Any, group_id: str) -> None:
-        """`backend` is that of results.py."""
+        """`backend` is the result backend, a `results.Backend`."""
         self._backend = backend
         self._id = group_id
         self._client: Client = backend.client
         self._name: bytes = backend.get_key_for_chord(group_id) + b"/"
         """The prefix of the chord's keys, as the backend's methods take it: without the backend's own prefix."""
         self._prefix = backend.prefix + self._name
-        self._ttl = getattr(backend, "_chord_result_expires", backend.expires) or None  # older Celery lacks it
+        # Older releases of Celery lack `_chord_result_expires`.
+        self._ttl = getattr(backend, "_chord_result_expires", backend.expires) or None
         self._keys_with_ttl: list[bytes] = []
         """The keys that `_count` has written with a time to live, and not with a shared lease."""
 
@@ -89,8 +90,8 @@ class Chord:
     def _count(self, id: bytes, values: dict[bytes, str | bytes], value: bytes, reserve: int) -> list[list[Entry]]:
         """Store a part's result and count it. Returns the entries of the keys `count`, `size` and `added`.
 
-        A time to live costs a transaction a second commit, so the parts that end within a second share the lease of the
-        first.
+        A transaction with a time to live needs an extra commit. To save it, the parts that end within one second share
+        the lease of the first of them.
         """
         backend = self._backend
         part = self._prefix + b"part/" + id
@@ -143,7 +144,8 @@ class Chord:
                 cause = backend.exception_to_python(result)
                 raise ChordError(f"Dependency {id} raised {cause!r}") from cause
         header = backend.restore_group(self._id, cache=False)
-        # Only the header knows how groups are nested. And a worker of 1.1.0 leaves the key of its part empty.
+        # Collect the results through the chord's header if it has nested groups, since only the header knows the
+        # nesting, or if a result is missing, since a worker of 1.1.0 leaves the key of its part empty.
         if len(parts) < len(values) or (header and any(isinstance(each, GroupResult) for each in header.results)):
             try:
                 with allow_join_result():

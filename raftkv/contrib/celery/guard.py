@@ -50,8 +50,8 @@ def _guarded(base: Any) -> type:
             super().on_accepted(*arguments, **options)
 
         def on_failure(self, *arguments: Any, **options: Any) -> Any:
-            """Record that the task has begun, so that the attempt counts. A process may die before it reports that, for
-            example while it unpickles the task."""
+            """Record that the task has begun, so that the attempt counts. A process of the pool may die before it
+            reports the task's start, for example while it unpickles the task."""
             self.message.channel.note_begun(self.message.delivery_tag)
             return super().on_failure(*arguments, **options)
 

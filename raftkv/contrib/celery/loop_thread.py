@@ -52,7 +52,7 @@ class LoopThread:
 
 
 def _wait(begin: Callable[[Callable[..., None]], object]) -> None:
-    """Call `begin` with a function, and wait until another thread has called that."""
+    """Pass a callback to `begin`, and wait until another thread has called the callback."""
     reader, writer = socket.socketpair()
 
     def done(*_: object) -> None:

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 _LIMIT_MIB: Final = 16
 _FRAMING_BYTES: Final = 256 << 10
-"""What Celery may add to an argument or a result of the largest size."""
+"""The bytes that Celery may add around an argument or a result. A message may exceed _LIMIT_MIB by this much."""
 _PIECE_BYTES: Final = 512 << 10
 MARGIN_S: Final = 60
 """How much later the pieces expire than their pointer."""
@@ -28,8 +28,9 @@ keys: Final = piece_keys
 def store(
     client: Client, prefix: bytes, value: bytes, size: int, ttl: float | None, reserve: int, put: Callable[[bytes], T]
 ) -> T:
-    """Call `put` with the value. If the nodes refuse its size, store it under `prefix`, and call `put` with the
-    pointer. `size` is what counts for the limit. The pieces are deleted again if `put` returns False."""
+    """Call `put` with the value. If the nodes refuse the value as too large, store it in pieces under `prefix`, and
+    call `put` with the pointer to them. `size` is the size that is checked against _LIMIT_MIB. The pieces are deleted
+    again if `put` returns False."""
     try:
         return put(value)
     except Error as error:

@@ -63,7 +63,8 @@ _MAX_HELD: Final = 256
 """Once the worker holds this many jobs, it returns further tasks with a countdown to their queue, with a delay until
 they are nearly due. Celery would prefetch any number of them, and each has a lease to renew."""
 _MAX_UNCONFIRMED: Final = 10_000
-"""Limits `Receiver._unconfirmed`. If another worker has taken a job meanwhile, nothing else removes its entry."""
+"""The most entries in `Receiver._unconfirmed`. If another worker takes one of those jobs, only this limit ever removes
+the job's entry."""
 _RELEASED_DELAY_S: Final = 2
 """The delay with which a worker returns a job that an operator has taken from it, so that another worker gets it."""
 _SETTLE_TIMEOUT_S: Final = 10.0
@@ -131,8 +132,8 @@ class Receiver:
         if an operator has retried it, or if the cluster's id has changed: a restored cluster may lack its result."""
         self._settling: set[asyncio.Task[None]] = set()
         self._refused: dict[object, str] = {}
-        """A task of `_settling` that retries a refused write -> its queue. Celery may begin no task of that queue
-        meanwhile, since an early acknowledgement would be refused too."""
+        """An asyncio task of `_settling` that retries a refused write -> the queue of its job. Meanwhile Celery must
+        not start a task from that queue, since the acknowledgement before the task's start would be refused too."""
         self._unsent_settlements: deque[tuple[str, bool, bool, float]] = deque()
         """The arguments of the calls of `settle` since the last `_flush`."""
         self._is_flush_scheduled = False
@@ -349,8 +350,8 @@ class Receiver:
             try:
                 delivery = await self._take(queues, timeout)
             except Error as error:
-                # A take that waits has already retried through outages, so its error is permanent. After an error of
-                # any other take, the next one waits.
+                # A take without a timeout has already retried through outages, so its error is permanent. If any other
+                # take fails, the next take is one without a timeout.
                 if timeout is None and not await _pause_if_refused(error):
                     raise
                 return False
@@ -384,7 +385,8 @@ class Receiver:
                 finally:
                     self._flush()
                 await asyncio.sleep(0)  # the settlements yield once too, and so share a commit with the takes
-                # A group that has found its queues empty asks the leader before it takes. A new one saves that request.
+                # Create a new queue group. The old one has found its queues empty, and so would ask the leader for a
+                # free job before its next take. The new one takes at once.
                 queues = self._group(names, ordered)
                 batch_size = recent + 2
 
@@ -424,7 +426,8 @@ class Receiver:
                 waiter.set_result(None)
 
     def _flush(self) -> None:
-        self._flushed_at = time.monotonic()  # first: `settle` reads it once it sees that no flush is scheduled
+        # Set the time before clearing the flag: `settle` reads the time as soon as it sees that no flush is scheduled.
+        self._flushed_at = time.monotonic()
         self._is_flush_scheduled = False
         done = 0
         while self._unsent_settlements:

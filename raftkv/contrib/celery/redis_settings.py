@@ -18,7 +18,8 @@ def warn_of_redis_settings(transport_options: Mapping[str, Any], use_ssl: object
 
 
 def claim_queue(broker: Broker, queue: str, global_keyprefix: str) -> None:
-    """Raise ValueError if two applications that Redis kept apart would take and discard each other's tasks. The option
+    """Record that the application with this `global_keyprefix` uses the queue. Raises ValueError if one with another
+    prefix does: Redis kept the two apart, but here they would take and discard each other's tasks. `global_keyprefix`
     can't become part of the keys: 1.1.0 ignored it, so the tasks that are queued at an upgrade would stay behind."""
     key = f"{broker.prefix}owners/{queue}"
     write(Purpose.PROGRESS, lambda _: broker.client.set_if_absent(key, global_keyprefix))

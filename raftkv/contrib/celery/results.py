@@ -25,13 +25,13 @@ from raftkv.contrib.eviction import warn_of_eviction
 _POLL_S: Final = 0.05
 """How often `result.get()` reads a result that is not ready, at first."""
 _READ_AT_ONCE: Final = 64
-"""The most results that one read asks for. That many of the largest size fit into a response."""
+"""The most results that one read asks for. A response has room for this many values of the largest size."""
 _SMALL_BYTES: Final = 64 << 10
 _LAST_POINTER: Final[ContextVar[bytes | None]] = ContextVar("last_pointer", default=None)
 """The pointer that the last `get` has found, if the value was large. Celery reads a task's state before it stores a new
 one, so this tells which pieces to delete then."""
 _RESULT_OF_PART: Final[ContextVar[dict[bytes, str | bytes] | None]] = ContextVar("result_of_part", default=None)
-"""A small result of a chord's part waits here, since it is written in the transaction that counts the part."""
+"""Holds the result of a chord's part, if it is small, until the transaction that counts the part writes it."""
 
 
 class Backend(KeyValueStoreBackend):
@@ -50,7 +50,8 @@ class Backend(KeyValueStoreBackend):
         warn_of_redis_settings(self.app.conf.result_backend_transport_options, self.app.conf.redis_backend_use_ssl)
         self.pieces: bytes = self.prefix + b"pieces/"
         self.chord_lease = "", 0, 0.0
-        """The id of a chord, the lease of its latest part, and until when further parts may share that."""
+        """The id of a chord, the lease of its latest part, and until when further parts may share that lease
+        (time.monotonic)."""
         self._lazy_headers: dict[str, Any] = {}
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
@@ -80,7 +81,8 @@ class Backend(KeyValueStoreBackend):
         return [*map(self._whole, keys, values)]
 
     def _whole(self, key: bytes, value: bytes | None) -> bytes | None:
-        """Follow a pointer. If pieces are missing, the value may just have been replaced."""
+        """Return the value, joined from its pieces if `value` is a pointer. If pieces are missing, read the key again,
+        since its value may just have been replaced."""
         while names := pieces.keys(self._pieces_of(key), value):
             if whole := pieces.join([call(self.client.get, name) for name in names]):
                 return whole
@@ -172,8 +174,8 @@ class Backend(KeyValueStoreBackend):
     ) -> Any:
         """Poll until the task has ended, and return its state.
 
-        `on_interval` reads each parent of the task, and a chord has many. So it gets at most a tenth of the time, and
-        this time counts for the timeout.
+        `on_interval` reads each parent of the task, and a chord has many parents. So `on_interval` gets at most a tenth
+        of the waiting time, and its calls count towards the timeout.
         """
         began = time.monotonic()
         next_call = 0.0
@@ -193,7 +195,9 @@ class Backend(KeyValueStoreBackend):
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         group_id, results = header_result_args
-        if isinstance(results, UserList):  # wraps a generator, whose tasks are sent as it yields them
+        # The list wraps a generator, and Celery sends the tasks as they are yielded. `set_chord_size` saves this header
+        # later.
+        if isinstance(results, UserList):
             self._lazy_headers[group_id] = results
         else:
             Chord(self, group_id).save_header(self.app.GroupResult(group_id, results))

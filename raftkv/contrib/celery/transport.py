@@ -151,7 +151,8 @@ class Channel(virtual.Channel):
         warn_of_ignored(f"a consumer of the queue {queue!r}", options.get("arguments"))
         self._use(queue)
         receiver = self._transport.receiver
-        super().basic_consume(queue, True, callback, consumer_tag, **options)  # this class tracks acknowledgements
+        # Pass no_ack=True to the base class, since this class tracks acknowledgements itself.
+        super().basic_consume(queue, True, callback, consumer_tag, **options)
         self._no_ack[queue] = no_ack
         stops = self._stops.setdefault(consumer_tag, [])
         exchanges = {binding.exchange for binding in self.state.queue_bindings(queue)}
@@ -169,7 +170,8 @@ class Channel(virtual.Channel):
             self._dead_lettered.add(queue)
 
     def _queues_changed(self) -> None:
-        """Stop taking jobs. kombu adds and removes queues one by one, so only the next `deliver_one` starts again."""
+        """Stop taking jobs, because the set of consumed queues has changed. kombu adds and removes queues one by one,
+        so taking resumes only at the next `deliver_one`."""
         while self._stop_taking:
             self._stop_taking.pop()()
         self._transport.receiver.wake_connection()
@@ -216,7 +218,8 @@ class Channel(virtual.Channel):
         self._settle(delivery_tag, is_done=not requeue, count_attempt=delivery_tag not in self._not_begun)
 
     def note_waiting(self, delivery_tag: str, reporter: Reporter) -> None:
-        """Record that Celery has received the task. `reporter` tells the leader about it from now on."""
+        """Record that Celery has received the task. From now on, `reporter` supplies the task's state for the reports
+        to the leader."""
         if delivery_tag in self._unacked:
             self._not_begun.add(delivery_tag)
             self._transport.receiver.set_reporter(delivery_tag, reporter)
@@ -330,7 +333,8 @@ class Transport(virtual.Transport):
         return self._receiver
 
     def follow_test(self) -> None:
-        """Replace an idle receiver of another cluster, since a connection of Celery's pool outlives a test."""
+        """Close the receiver if it is idle and uses another cluster than the current test does, so that a new one is
+        created. A connection in Celery's pool outlives a test."""
         is_stale = self.is_receiving and self.receiver.test_url != fixture_url(self.broker.url)
         if is_stale and not self._callbacks:
             self._close_receiver()
@@ -385,7 +389,7 @@ class Transport(virtual.Transport):
             while time.monotonic() < until:
                 if not self._deliver_one():
                     return
-            receiver.wake_connection()  # the rest follows after the loop's other work
+            receiver.wake_connection()  # deliver the remaining messages after the loop's other work
 
         loop.add_reader(receiver.wakeup_socket, deliver)
         timer = loop.call_repeatedly(_INBOX_TIMEOUT_S, receiver.wake_connection)

@@ -196,7 +196,9 @@ class Cache(BaseCache):
             try:
                 number = self._client.incr_existing(self._key(key, version), delta, template=_COUNTER)
             except NotApplied as error:
-                if error.code not in ("FAILED_PRECONDITION", "OUT_OF_RANGE"):  # another pickle, or a huge sum
+                # These two codes mean that the value is a pickle of another form, or that the sum is too large.
+                # `update` below handles both cases.
+                if error.code not in ("FAILED_PRECONDITION", "OUT_OF_RANGE"):
                     raise
             else:
                 if number is None:

@@ -223,7 +223,7 @@ class TaskBackend(BaseTaskBackend):
                     job.release(count_attempt=False)  # an earlier worker may just have finished the task
                     return
             except Error as error:
-                # Run the task even so, since a full store has to drain.
+                # If the store refuses the updated record, run the task anyway, since a full store has to drain.
                 if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"):
                     raise
         run(record, has_attempts)
@@ -254,7 +254,8 @@ class TaskBackend(BaseTaskBackend):
                 raise
             LOG.exception("task %s failed after %.3f s", name, time.monotonic() - began)
             failure = {"status": "FAILED", "errors": [_error(error, "".join(format_exception(error)))]}
-            self._finish(record | failure, result)  # in this block, since Django's log shows the exception
+            # Call this within the `except` block, so that Django's log can show the current exception.
+            self._finish(record | failure, result)
         else:
             LOG.info("task %s succeeded in %.3f s", name, time.monotonic() - began)
             self._finish(record | {"status": "SUCCESSFUL", "return_value": value}, result)

@@ -81,7 +81,7 @@ class Worker:
         return self._failure
 
     def _supervise(self, queues: list[str]) -> None:
-        connections.close_all()  # the children must not share them
+        connections.close_all()  # the children must not share the database connections
         for connection in connections.all(initialized_only=True):
             getattr(connection, "close_pool", lambda: None)()
         children: list[BaseProcess] = []
@@ -207,8 +207,8 @@ class Worker:
                 signal.signal(number, handler)
 
     def _block(self) -> None:
-        """Block the stop signals during a fork. One that reached a task's child before `_reset_in_child` would be
-        lost."""
+        """Block the stop signals during a fork. A signal would be lost if it reached a task's child process before
+        `_reset_in_child` has run."""
         self._forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
     def _unblock(self) -> None:

@@ -51,7 +51,8 @@ class Command(BaseCommand):
         return super().execute(*arguments, **options)
 
     def handle(self, *, queues: list[str], backend: str, processes: int, threads: int, **options: Any) -> None:
-        from raftkv.contrib.django.task_backend import TaskBackend, signals, task_backends  # these need that package
+        # Imported only now: before Django 6 these modules need django-tasks, for which `execute` checks.
+        from raftkv.contrib.django.task_backend import TaskBackend, signals, task_backends
         from raftkv.contrib.django.worker import Worker
 
         tasks = task_backends[backend] if backend in task_backends.settings else None
