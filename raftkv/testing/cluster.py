@@ -280,9 +280,8 @@ class RaftCluster:
         wait_until(self._serves, "the cluster serves", START_SECONDS)
 
     def _serves(self) -> bool:
-        """Whether there is a leader in the latest term, and all nodes have their votes, and have applied the entry
-        that etcd's API needs for writes and watches. Raises RuntimeError if a node has ended, for example because the
-        disk is full."""
+        """Whether there is a leader in the latest term, and `has_all_features` holds for every node. Raises
+        RuntimeError if a node has ended, for example because the disk is full."""
         for node in self.nodes:
             if not node.is_running:
                 raise node.ended()
@@ -330,7 +329,8 @@ def url_of(cluster: RaftCluster) -> str:
 
 
 def is_settled(reply: StatusReply | None) -> bool:
-    """Whether the node knows that all members have their votes, and has applied the entry that etcd's API needs."""
+    """Whether the node knows that a leader has heard from every founding member, so that all may vote, and whether it
+    has applied the entry that etcd's API needs for writes and watches."""
     return (
         reply is not None and reply.serves_requests and all(member.disk != NO_INCARNATION for member in reply.members)
     )

@@ -118,7 +118,8 @@ def _is_test_address(address: str) -> bool:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
-    """Keep the adapters from the real cluster during the whole setup and teardown of a test that has a fixture."""
+    """Keep the adapters from using the real cluster throughout a test that has a cluster fixture, including the test's
+    setup and teardown."""
     definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
     found = [each[-1] for name in ("raft_cluster", "shared_raft_cluster") if (each := definitions.get(name))]
     # A project may have a fixture of its own with the same name.
