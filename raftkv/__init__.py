@@ -13,8 +13,8 @@ import importlib
 
 from raftkv.version import __version__
 
-# Not from `typing`: its import takes 10 ms, and Ctrl-C would print a traceback meanwhile. Without the annotation,
-# Jedi would skip the block.
+# Defined here because importing `typing` takes 10 ms, during which Ctrl-C would print a traceback. Without the
+# annotation, the completion library Jedi would skip the block below.
 TYPE_CHECKING: bool = False
 if TYPE_CHECKING:
     from raftkv.client.administration import ClusterMember, NodeStatus

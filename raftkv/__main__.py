@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from raftkv.cli.tools import TOOLS, run_tool  # first: cli/startup.py handles Ctrl-C during the other imports
+# Import this module first: it loads cli/startup.py, which handles Ctrl-C during the other imports.
+from raftkv.cli.tools import TOOLS, run_tool
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -90,7 +90,8 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     if not 1 <= arguments.port <= 65536 - size:
         parser.error(f"--port must be from 1 to {65536 - size}, not {arguments.port}")
     arguments.addresses = [f"{host}:{arguments.port + number}" for number in range(size)]
-    # A data directory belongs to its addresses, so each port has its own. The names are those of start_cluster.sh.
+    # A data directory belongs to the nodes' addresses, so each port gets its own directory. The directories are named
+    # as in start_cluster.sh.
     suffix = "" if arguments.port == int(port) else f"-{arguments.port}"
     usual = default_directory(1) if size == 1 else Path("data", f"cluster-{size}")
     arguments.data_dir = arguments.data_dir or Path(f"{usual}{suffix}")
