@@ -78,7 +78,8 @@ class NodeStatus:
     lease_wait_ms: int = 0
     """How long this leader still waits for the end of an earlier leader's lease, before it serves."""
     lacks_vote: bool = False
-    """Whether it is a voter with a new or damaged data directory, which a leader has yet to bring up to date."""
+    """Whether the member is a voter that may not vote yet: its data directory is new or damaged, and a leader has yet
+    to bring it up to date."""
     relayed_by: str = ""
     """The address of the member through which this leader has responded, if the client can't reach it directly."""
     seen_by: int = 0
@@ -111,16 +112,18 @@ class ClusterMember:
     """Whether it is a learner: it receives the log, and becomes a voter once it has caught up."""
     is_leader: bool
     is_wiped: bool = False
-    """Whether it has come back without its data. Then it has no vote until the leader has repaired it."""
+    """Whether the member has restarted without its data. Such a member may not vote until the leader has repaired
+    it."""
     member_address: str = field(default="", compare=False)
     """Where the other members reach it, as for `add_member`. Empty if the leader is too old to report it."""
 
 
 def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
-    """Return the ids of the voters that have responded, but whose data directories have no vote.
+    """Return the ids of the voters that have responded, but may not vote because their data directories are new or
+    wiped.
 
-    A status does not carry `Member.has_vote`, and a member's own log may lack the entry that took its vote. So the
-    leader's view decides, or else that of the member with the longest log.
+    A status does not carry `Member.has_vote`, and a member's own log may lack the entry that took its vote away. So
+    this uses the configuration that the leader reports, or else that of the member with the longest log.
     """
     known = max(replies, key=lambda reply: (reply.serving, reply.last_log_index), default=wire.StatusReply())
     voters = {member.id: member for member in known.members if not member.is_learner}
@@ -287,7 +290,8 @@ class Administration:
         backoff = Backoff()
         while True:
             member = self._cluster.leader(deadline, meaning)
-            # If a distant member has just responded to this call's search, a second status would use up the timeout.
+            # If a distant member has just sent its status during this call's search for the leader, reuse that status.
+            # Asking again would use up the timeout.
             is_of_this_call = member.responded_at - member.response_s >= deadline - self._cluster.timeout
             is_fresh = is_of_this_call and member.response_s > DISTANT_S > monotonic() - member.responded_at
             reply = member.status if is_fresh and not member.error else self._cluster.status_of(member, deadline)

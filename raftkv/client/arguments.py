@@ -111,7 +111,8 @@ def checked_range(key: str | bytes | None, end: str | bytes | None, prefix: str 
 
 
 def addresses_in_environment() -> tuple[list[str], dict[str, Any]]:
-    """Like `checked_addresses`, for RAFTKV_ADDRESSES. Both are empty if that is not set."""
+    """Like `checked_addresses`, for the variable RAFTKV_ADDRESSES. If the variable is not set, both the addresses and
+    the arguments are empty."""
     addresses = _split(os.environ.get("RAFTKV_ADDRESSES", ""))
     try:
         return checked_addresses(addresses) if addresses else ([], {})
@@ -137,7 +138,8 @@ def checked_addresses(addresses: str | Iterable[str]) -> tuple[list[str], dict[s
         if is_url(address) and len(addresses) == 1:
             return parse_url(address)
         is_of_redis = address.startswith(("redis://", "rediss://"))
-        if is_url(address) or is_of_redis or "@" in address:  # not quoted: it may have a password
+        # The error does not quote the address, which may contain a password.
+        if is_url(address) or is_of_redis or "@" in address:
             raise WrongValue("give a single URL that begins with raftkv://, as in raftkv://user:password@host:50051")
     for address in addresses:
         try:

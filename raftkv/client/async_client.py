@@ -161,8 +161,8 @@ class AsyncClient(BaseClient):
     async def incr(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> int:
         """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
         that fits into 64 bits; a missing key counts as 0. Any other value, or a result that does not fit, raises
-        NotApplied. The key keeps its time to live. If it has none, it is deleted after `ttl` seconds, so this example
-        counts the calls in one minute:
+        NotApplied. The key keeps its time to live. If the key has none, it is deleted after `ttl` seconds, so this
+        example counts the calls in one minute:
 
             client.incr("calls/anna", ttl=60)
         """
@@ -597,13 +597,13 @@ class AsyncClient(BaseClient):
 
         `timezone` is a name such as "Europe/Berlin". The expression has five fields, as for Debian's cron: a job at
         02:30 runs at 03:00 on the day when daylight saving time skips that hour, and runs once on the day when the hour
-        is repeated. With six fields, the first is the second, and a time is skipped or due twice if daylight saving
-        time skips or repeats it. Raises WrongValue at once for a wrong expression, for one that never matches, and for
-        an unknown zone.
+        is repeated. With six fields, the first field gives the seconds, and a time is skipped or due twice if daylight
+        saving time skips or repeats it. Raises WrongValue at once for a wrong expression, for one that never matches,
+        and for an unknown zone.
 
-        The due times go by the clock of the process that runs the function. The cluster keeps a claim for `grace`
-        seconds plus a day, or plus 100 intervals if that is shorter, but at least plus an hour. A clock that is wrong
-        by more can repeat a run.
+        The due times go by the clock of the process that runs the function. The cluster remembers each run for `grace`
+        seconds plus a margin, which is 100 intervals, but at least an hour and at most a day. A clock that is wrong by
+        more than this margin can repeat a run.
         """
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
@@ -614,7 +614,7 @@ class AsyncClient(BaseClient):
             while await self._run(schedule.claim()):
                 schedule.report(await self._failure_of(schedule.run))
         except Error as error:
-            if error.code != "CANCELLED":  # else the client is closed
+            if error.code != "CANCELLED":  # CANCELLED means that the client is closed
                 schedule.log_end(error)
                 raise
         finally:
@@ -731,7 +731,7 @@ class AsyncClient(BaseClient):
     # ---- opening and closing -----------------------------------------------------------------------------------------
 
     def _open(self, access: Access, before: Cluster | None) -> None:
-        self._loop = None  # after a fork, it is the parent's
+        self._loop = None  # after a fork, the former loop belongs to the parent process
         super()._open(access, before)
 
     async def __aenter__(self) -> AsyncClient:
@@ -768,7 +768,8 @@ class AsyncClient(BaseClient):
         await asyncio.sleep(0)  # lets these tasks end, since the loop may stop next
 
     def _finish_closing(self, renewer: LeaseRenewer | None) -> None:
-        """Wait for the revocations, and close the parts. Runs in a thread of its own, which no cancellation reaches."""
+        """Wait until the client's leases are revoked, and then close its connections and threads. This runs in a thread
+        of its own, so that cancelling the task does not interrupt it."""
         if renewer is not None:
             run_blocking(renewer.finish_closing())
         self._close_parts()

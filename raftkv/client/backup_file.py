@@ -87,8 +87,8 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
 def confirm_backup(cluster: Cluster) -> None:
     """Tell the cluster that a backup is stored, so that DOCTOR counts it. The backup is good even if this fails.
 
-    The confirmation is a field of the Status request, since every release relays that call, and an older one ignores
-    the field.
+    The confirmation is a field of the Status request, since nodes of every release relay that call, and an older node
+    ignores the field.
     """
     deadline = monotonic() + min(cluster.timeout, _CONFIRM_S)
     backoff = Backoff()
@@ -158,9 +158,11 @@ def _name_for(contents: Contents) -> str:
 
 
 def earlier_backups(made: BackupInfo) -> list[Path]:
-    """The other backups of this cluster in the same directory, the latest first. The log's index orders them, since a
-    clock may be wrong. Those of other clusters don't count, so a cluster that was founded anew by mistake can't
-    displace the only copies of the data. Raises OSError."""
+    """Return the earlier backups of this cluster in the same directory, the latest first. Raises OSError.
+
+    The backups are ordered by their log index, since a clock may be wrong. Backups of other clusters are left out, so
+    that a cluster that was founded anew by mistake can't displace the only copies of the old data.
+    """
     own = Path(made.path)
     name = re.compile(rf"[0-9T.]+Z-{made.cluster_id.hex()}-([0-9]+)\.raftkv")
     found = [(int(match[1]), path) for path in own.parent.iterdir() if (match := name.fullmatch(path.name))]

@@ -105,7 +105,8 @@ class BaseClient:
         self._open(make_access(**options, transport=transport, profile=self._profile if follows else None), None)
 
     def _open(self, access: Access, before: Cluster | None) -> None:
-        """Create the client's parts. `_cluster` must be the last: other threads then use the client."""
+        """Create the client's parts: its `Cluster` and its driver. `_cluster` must be assigned last, since other
+        threads use the client as soon as it is set."""
         cluster = Cluster(self._addresses, self._timeout, access, before)
         self._driver = self._driver_type(cluster, self._fails_fast)
         self._queues: dict[object, _KeptQueue] = {}
@@ -157,7 +158,8 @@ class BaseClient:
         raise NotImplementedError
 
     def __getstate__(self) -> tuple[list[str], float, dict[str, Any]]:
-        """Return only the client's arguments, including the password. A copy, as in a spawned process, has no more."""
+        """Return only the client's arguments, including the password. A copy, as in a spawned process, shares nothing
+        else with this client."""
         # Omitted unless set, so that earlier releases can load the state.
         options = {"fail_fast": True} if self._fails_fast else {}
         access = self._cluster.access
@@ -166,7 +168,8 @@ class BaseClient:
     def __setstate__(self, state: tuple[list[str], float, dict[str, Any]]) -> None:
         self._addresses, self._timeout, arguments = state
         self._fails_fast = arguments.pop("fail_fast", False)
-        # Find the profile again by its files. The state does not name it, since earlier releases could not load that.
+        # Find the profile again from the folder of the TLS files. The pickled state does not name the profile, since
+        # earlier releases could not load such a state.
         folders = (Path(arguments[name]).absolute().parent for name in ("ca", "cert") if arguments.get(name))
         profile = next((folder for folder in folders if addresses_in(folder) == self._addresses), None)
         self._open(make_access(**arguments, profile=profile), None)
@@ -181,13 +184,14 @@ class BaseClient:
 
     def __del__(self) -> None:
         if self._used_store is not None and self._used_store.client is not self:
-            return  # a copy, whose parts have another owner (copies.py)
+            return  # this is an unpickled copy, whose connections belong to a hidden client (copies.py)
         driver = getattr(self, "_driver", None)
         if driver is not None and driver.close_when_idle():
             warnings.warn(f"unclosed {self!r}: call close(), or use `with`", ResourceWarning, 1, source=self)
 
-    # These parts refer to the client. They are created when they are first used, so that a client that only gets and
-    # sets keys is closed as soon as the program drops it. `setdefault` is atomic.
+    # The objects below refer back to the client. They are created at their first use, so that a client that only gets
+    # and sets keys is closed as soon as the program drops it. `setdefault` is atomic, so all threads get the same
+    # object.
 
     @property
     def _store(self) -> RemoteStore:

@@ -19,8 +19,8 @@ State = tuple[list[str], float, dict[str, Any]]
 
 _MAX_IDLE: Final = 4
 _IDLE_S: Final = 5.0
-"""How long an idle owner may be reused. The time is short because an owner, unlike a new client, would refuse a cluster
-that has replaced its own."""
+"""How long an idle owner may be reused. The time is short because an owner remembers its cluster's id: unlike a new
+client, it would refuse a new cluster at the same addresses."""
 _idle: Final[dict[BaseClient, float]] = {}
 """An owner without a copy -> since when it has had none. Finalizers change this dict, so it has no lock: the thread
 that removes an item owns it."""
@@ -60,14 +60,15 @@ def _on_copy_dropped(owner: BaseClient) -> None:
     owner._queues.clear()
     if (portal := owner._used_portal) is None:
         _on_unused(owner)
-    elif not portal.resumers:  # else a mirror calls the program, and needs the portal after a fork
+    # Keep the portal while a mirror with `on_change` is open: the mirror needs the portal to resume after a fork.
+    elif not portal.resumers:
         del owner._used_portal
         _when_dropped(portal, _on_unused, owner)
 
 
 def _on_unused(owner: BaseClient) -> None:
     if owner._used_renewer is not None and owner._used_renewer.kept:
-        return  # a hold whose object was dropped stays held
+        return  # a lock or lease stays held even if the program has dropped its object
     cluster = owner._cluster
     if cluster.worker.refusal() or cluster.search.leader is None or owner._driver.has_futures:
         owner._driver.close_when_idle()

@@ -23,7 +23,8 @@ class Error(Exception):
     _kind: Enum | None = None
     """A `FailureKind` of failures.py."""
     _consequence = ""
-    """The last part of the message, if it is known apart from `_reason`."""
+    """The end of the message, which says what the failure means for the caller. Empty unless `_because` has created the
+    error."""
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)

@@ -39,8 +39,8 @@ def plain(text: str) -> str:
 
 
 class FailureKind(Enum):
-    """The failures that the client has to tell apart from others with the same status. A failure is of the first kind
-    one of whose texts occurs in its details."""
+    """The failures that the client has to tell apart from others with the same status. Each kind's value is a tuple of
+    texts. A failure belongs to the first kind that has a text which occurs in the failure's details."""
 
     # Must be first: its text continues with names and keys, which may contain the other kinds' texts.
     DENIED = (operations.DENIED,)
@@ -124,7 +124,7 @@ IF_REPLACED: Final = "if the cluster was recreated or restored from a backup, re
 TIMED_OUT: Final = MemberFailure(Cause.OTHER, StatusCode.DEADLINE_EXCEEDED.name)
 _NOT_A_NODE: Final = MemberFailure(Cause.NOT_A_NODE, "not a raftkv node")
 _CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")
-"""What OpenSSL reports if this machine's clock, or the member's, is behind the other's certificate."""
+"""What OpenSSL reports if the clock of one side shows a time before the other side's certificate becomes valid."""
 
 _UNKNOWN_CA: Final = (
     "give the CA certificate that signed the server's certificate (ca, --cacert), or the latest copy of your profile"

@@ -63,7 +63,8 @@ def keep(inherited: object) -> None:
 
 
 def renewal_lock() -> threading.RLock:
-    """Return the lock of this process, and of its present kind of threads."""
+    """Return the process-wide lock under which objects replace the state that they have inherited. There is a new lock
+    after each fork, and after gevent or eventlet has patched `threading`."""
     return _locks.setdefault((os.getpid(), threading.Lock), threading.RLock())
 
 
@@ -76,7 +77,8 @@ def _copy(kind: Any, *state: object) -> Any:
 
 def _renew_unused(process: int, make_lock: object) -> None:
     time.sleep(_UNUSED_S)
-    # After a patch, this thread is of the wrong kind: the greenlets that it starts would end with it.
+    # Do nothing if gevent or eventlet has patched the program meanwhile. This thread is still a native one, and the
+    # greenlets that it would start would end with it.
     if os.getpid() == process and make_lock is threading.Lock:
         for client in [*WITH_CALLBACKS]:
             with suppress(Error):  # the next call raises it again

@@ -143,10 +143,11 @@ def repeat_refused(job: AsyncJob[Any], on_refusal: Callable[[Error], bool]) -> N
 
 
 async def despite_refusals(job: AsyncJob[Any], write: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Make another write that ends the job, and retry it after a refusal as `repeat_refused` describes.
+    """Call `write`, which ends the job in place of `ack` or `release`, and retry it after a refusal as `repeat_refused`
+    describes.
 
-    The write is not retried if its outcome is unknown, as when only its second attempt was refused: a job that it has
-    moved may be done by now, and would be put again.
+    The write is not retried if its outcome is unknown, as when only its second attempt was refused. The first attempt
+    may have moved the job to a queue, and a worker may have finished it by now, so a retry would add the job again.
     """
     while True:
         try:

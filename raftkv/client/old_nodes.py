@@ -1,8 +1,9 @@
 """Serves the operations of times to live, locks and queues in a cluster whose state machine lacks them.
 
-A cluster records a version only when all members have reported it. So one that 1.1.0 or 1.2.0 has founded refuses them
-while a founding member has never run. Each function builds one of them from requests of etcd's API, with the same keys
-and the same result. They are slower, and the workers of a queue race for its jobs.
+A cluster records a version only when all members have reported it. So a cluster that 1.1.0 or 1.2.0 has founded refuses
+these operations as long as a founding member has never run. Each function here emulates one operation with requests of
+etcd's API, with the same keys and the same result. The emulations are slower, and the workers of a queue race for its
+jobs.
 """
 
 from __future__ import annotations
@@ -122,7 +123,8 @@ class _OldCall:
         return await self.store.range(rpc.RangeRequest(key=start, range_end=end, **options), self.deadline)
 
     async def _write(self, when: Sequence[Any], *then: Any, keeps_value: bytes = b"") -> rpc.TxnResponse:
-        """A transaction. `when` may have comparisons of etcd's API. The key `keeps_value` keeps its value."""
+        """Carry out a transaction. `when` may mix the client's conditions with comparisons of etcd's API. A put of the
+        key `keeps_value` leaves that key's value unchanged."""
         request, timed = transaction_request([each for each in when if not isinstance(each, rpc.Compare)], then, ())
         request.compare.extend(each for each in when if isinstance(each, rpc.Compare))
         for op in request.success:
@@ -150,8 +152,9 @@ class _OldCall:
         """Increment a counter with a time to live. A new counter is created together with its lease, and an existing
         one is changed only if it still has its lease.
 
-        If calls conflict, they fall back on a plain increment, which never does. But if the counter has expired just
-        before, that creates it without a lease. Then this call adds one, or, if it fails first, the next call does.
+        If calls conflict, they fall back on a plain increment, which never conflicts. But if the counter has just
+        expired, the plain increment creates it again without a lease. This call then attaches a lease. If it fails
+        before it can, the next call attaches one.
         """
         key = self.key
         amount = self.value
@@ -232,7 +235,8 @@ class _OldCall:
     async def tickets_before(self, lease: int) -> tuple[list[KeyValue], list[KeyValue], int]:
         """Return the holders of a shared lock, the clients that wait before this one, and the revision."""
         queue = await self._under(self.key + QUEUE, sort_target=rpc.RangeRequest.CREATE)
-        # Read second, so as not to miss a client that becomes a holder meanwhile.
+        # Read the holders after the queue, so as not to miss a client that moves from the queue to the holders
+        # meanwhile.
         holders = await self._under(self.key + HOLDERS)
         waiting = [each for each in queue.kvs if each.key == key_of(self.key + QUEUE, each.lease)]
         position = next((at for at, each in enumerate(waiting) if each.lease == lease), len(waiting))

@@ -66,11 +66,14 @@ class StoreCall(PendingCall):
     is_for_watch = False
     """Whether the client makes the call for a watch. The end of the client's `with` block does not wait for it."""
     await_step: Callable[[StoreCall], Awaitable[None]] | None = None
-    """Waits for each call that serves this one on old nodes (old_nodes.py), and raises if the caller gives up."""
+    """If old_nodes.py emulates this call with several requests, this function waits for each of them. It raises an
+    exception if the caller gives up."""
 
     def error(self, code: str, text: str) -> Error:
         is_void = code == "FAILED_PRECONDITION" and self.is_void is not None and self.is_void()
-        if self.in_doubt and self.meaning != NOT_READ:  # ABORTED lets a waiting call go on with a new lease
+        # If the lease is lost, report ABORTED. That code is transient, so a call that waits for a lock or a job goes on
+        # with a new lease.
+        if self.in_doubt and self.meaning != NOT_READ:
             error = received_error(OutcomeUnknown, "ABORTED" if is_void else code, text, "it may have been done")
         elif is_void:
             error = received_error(NotHeld, code, text, self.meaning)
@@ -225,7 +228,8 @@ class RemoteStore:
         return outcome.is_done
 
     async def _attach_leases(self, puts: Sequence[tuple[rpc.PutRequest, Seconds]], deadline: float) -> set[int]:
-        """Grant a lease for each time to live, and enter it into the puts. Returns the ids."""
+        """Grant a lease for each distinct time to live, and set the lease's id in the puts with that time. Returns the
+        ids."""
         if not puts:
             return set()
         if any(put.lease for put, _ in puts):
@@ -315,8 +319,9 @@ class RemoteStore:
     ) -> Sequence[int]:
         """Send a `RenewLeasesRequest` with these fields, and return the `ttls` of the first response.
 
-        A renewal is a read and a commit, so slow disks delay it. The first attempt therefore goes on beside the later
-        ones. None is sent before this call, so the caller may count the leases' time from then."""
+        A renewal is a read and a commit, so slow disks delay it. The first attempt therefore stays pending while later
+        attempts are made. No attempt is sent before this method is called, so the caller may count the leases' time
+        from that moment."""
         deadline = deadline or monotonic() + max(self.timeout, _RENEWAL_S)
         is_single = len(ids) == 1 and not ((elections or reports) and self.max_renewals > 1)
         method = "LeaseKeepAlive" if is_single else "RenewLeases"
@@ -349,8 +354,8 @@ class RemoteStore:
         await sleep(seconds)
         with ExitStack() as connections:
             while True:
-                # Skip the new connection if the client was connecting: that explains the delay, and a new leader has
-                # enough handshakes to do.
+                # Don't open a new connection if the client was still connecting: the connecting explains the delay, and
+                # a new leader is already busy with handshakes.
                 if not was_connecting and (leader := self.cluster.search.leader) is not None:
                     ended = Signal()
                     connections.callback(self._renew_at(leader.address, method, request, response, ended).cancel)
@@ -428,8 +433,9 @@ class RemoteStore:
         return wire.WaitResponse.FromString(await self._call("Wait", request, NOT_DONE))
 
     def expect(self, wake: Callable[[], None], is_tentative: bool = False) -> tuple[int, list[int]]:
-        """Return the token for a wait, and a list that gets the revision of its `Wakeup` before `wake` is called; 0 if
-        the stream ends. `is_tentative`: the caller calls `confirm` before it sleeps."""
+        """Prepare a wait at the leader. Returns the wait's token, and an empty list. When the leader's `Wakeup`
+        arrives, its revision is appended to the list, and `wake` is called. If the stream ends first, 0 is appended
+        instead. With `is_tentative`, the caller has to call `confirm` before it sleeps."""
 
         def receive(revision: int) -> None:
             wakeups.append(revision)

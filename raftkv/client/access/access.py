@@ -40,7 +40,7 @@ class Access:
         transport: str = BUILTIN,
         arguments: dict[str, Any] | None = None,
     ) -> None:
-        """`metadata`: further headers of all calls. If there is a user, its token is sent instead."""
+        """`metadata` has further headers for all calls. If there is a user, the user's token replaces these headers."""
         self.arguments = arguments or {}
         """The arguments of `make_access`. The command-line client hands them on to the program that it runs while it
         holds a lock or a lease. If they contain the password, it is kept up to date."""
@@ -70,8 +70,8 @@ class Access:
         return make_access(**self.arguments, profile=self.profile, inherited=inherited)
 
     def renew_token(self, reason: str) -> bool:
-        """Return whether `reason`, with which a member has refused a call, means that the user's token has expired. If
-        so, the next stream gets a new token."""
+        """Return whether a member's reason for refusing a call means that the user's token has expired. If so, forget
+        the token, so that the next stream gets a new one."""
         if self.login is None or not is_token_refused(reason):
             return False
         self.login.forget_token()
@@ -79,7 +79,8 @@ class Access:
 
     @property
     def awaits_password_file(self) -> bool:
-        """Whether the password is wrong now, but its file is likely to get the right one soon."""
+        """Whether the password comes from a file and has only just stopped working, so that the file is likely to be
+        updated soon."""
         has_file = isinstance(self.arguments.get("password"), os.PathLike)
         return has_file and self.login is not None and self.login.has_just_changed
 
@@ -94,10 +95,10 @@ class Access:
 
 _MAX_PASSWORD_BYTES: Final = 4096
 _COPY_S: Final = 3.0
-"""How long a new client waits for the rest of its TLS files, if one has just been replaced."""
+"""How long a new client waits for the rest of its TLS files to be copied, if one of them has just been replaced."""
 _COPY_PAUSE_S: Final = 0.125
 PLAIN: Final = Access()
-"""Without TLS and user."""
+"""The `Access` of a client that uses neither TLS nor a login."""
 
 
 def make_access(

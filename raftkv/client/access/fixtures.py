@@ -20,7 +20,8 @@ class Fixtures:
     is_test_address: Callable[[str], bool] = field(default_factory=lambda: lambda _: False)
     """Whether an address is that of any test cluster that runs."""
     former_urls: set[str] = field(default_factory=set)
-    """The values that RAFTKV_URL has had. Settings that an earlier test has imported keep the URL of its cluster."""
+    """The values that RAFTKV_URL has had. A settings module that was imported during an earlier test still has the URL
+    of that test's cluster."""
     leftover_threads: WeakSet[threading.Thread] = field(default_factory=WeakSet)
     """The threads that have outlived the fixture during which they were started."""
     at_end: list[Callable[[str], None]] = field(default_factory=list)

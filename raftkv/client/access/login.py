@@ -53,7 +53,8 @@ class Login:
         self._token: str | None = None
         """The user's token. None if the client has to get one; empty if the cluster needs none."""
         self._status_token = ""
-        """Takes the place of the token in status calls, if a member without a leader has checked the password."""
+        """A token that is valid only for status calls. A member without a leader returns one after checking the
+        password."""
         self._refused: set[str] = set()
         """The addresses of members that have refused a call for lack of a valid token, and will be asked for one."""
         self.asked: set[str] = set()
@@ -107,9 +108,12 @@ class Login:
         self._token = None
 
     def _token_refused(self, token: str, address: str, method: str) -> None:
-        """Forget a token that the member at `address` has refused. The first thread that calls this returns at once,
-        and the client then asks for a new token. The others wait here a moment for that token, so that the client does
-        not ask their members too. They may block, since each is the thread of a single stream, which has ended."""
+        """Forget a token that the member at `address` has refused.
+
+        The first thread that calls this returns at once, and the client then asks for a new token. Later threads wait
+        here a moment for the new token, so that the client does not log in at their members too. Blocking is harmless,
+        since each of these threads serves a single stream, which has ended.
+        """
         with self._lock:
             if self._token == token:
                 self._token = None

@@ -24,7 +24,7 @@ _ADVICE: Final = "name a folder that `raftkv setup` or `raftkv app add` has writ
 class Target(NamedTuple):
     addresses: list[str]
     options: dict[str, Any]
-    """The client's other arguments, with the files of the profile in its place."""
+    """The client's other arguments. The profile's TLS files have replaced the argument `profile`."""
     profile: Path | None
     is_default: bool
     """Whether the program has named neither addresses nor a profile."""
@@ -35,7 +35,8 @@ class Target(NamedTuple):
 def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) -> Target:
     """Return the addresses and options that the client should use. Raises WrongValue and WrongType.
 
-    Arguments override environment variables. Among both, explicit addresses and files override those of a profile.
+    Arguments override environment variables. Among the arguments, and likewise among the variables, explicit addresses
+    and files override those of a profile.
     """
     addresses, in_url = ([], {}) if given is None else arguments.checked_addresses(given)
     options = options | in_url
@@ -84,7 +85,7 @@ def _read(source: str, name: object) -> tuple[Path, list[str]]:
     if not isinstance(name, str | os.PathLike):
         raise WrongType(f"{source} must be the path of a folder, not {type(name).__name__}")
     try:
-        # Links are not resolved: Kubernetes renews a mounted Secret by changing one.
+        # Don't resolve symbolic links: Kubernetes renews a mounted Secret by changing a link.
         folder = parse_path(os.fsdecode(name)).absolute()
     except ValueError as error:
         raise WrongValue(f"{source}: {error}") from None

@@ -49,7 +49,7 @@ class Renewal:
 
     def present(self, leader: str, members: Iterable[str]) -> None:
         """Connect to the leader and these members, so that they see a renewed certificate. Does nothing once a leader
-        has seen it."""
+        has seen the current certificate."""
         chain = self.tls.chain
         if chain == self._presented:
             return

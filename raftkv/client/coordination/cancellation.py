@@ -120,8 +120,8 @@ async def _cancel_page(store: RemoteStore, name: bytes, jobs: _KeysById) -> int:
 
 
 async def _read_between(store: RemoteStore, prefix: bytes, first_id: bytes, last_id: bytes) -> _KeysById | None:
-    """Return the keys with the prefix whose ids are in this range, or None if there are too many. That can happen in
-    `.taken`, where the priorities of all jobs may lie between two ids."""
+    """Return the keys with the prefix whose ids are in this range, or None if there are too many. There can be too many
+    under `.taken`, where the keys that store the priorities of all jobs may sort between two ids."""
     end = prefix + last_id + b"\0"
     found = await store.range(rpc.RangeRequest(key=prefix + first_id, range_end=end, keys_only=True, limit=2 * _PAGE))
     return None if found.more else _by_id(prefix, found.kvs)

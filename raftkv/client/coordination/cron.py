@@ -51,8 +51,8 @@ class _Progress(NamedTuple):
     """What the processes of a schedule remember besides the claims, in seconds since the epoch."""
 
     start: int
-    """When the first process started the schedule. It only ever moves back, so a correct clock overrules one that was
-    ahead."""
+    """When the first process started the schedule. This time is only ever lowered, so a process with a correct clock
+    overrules one whose clock was ahead."""
     handled: int
     """The due times up to this one are claimed, or logged as skipped."""
 
@@ -103,7 +103,8 @@ class CronSchedule(Schedule):
             except Error as error:
                 if in_doubt is not None and self._is_stopped():
                     return False
-                # NOT_FOUND, from old_nodes.py: the claim's lease has expired during a stall. Then retry at once.
+                # Retry at once after NOT_FOUND. It comes from the fallback in old_nodes.py, if the process or the
+                # cluster was so slow that the claim's lease expired before the claim was written.
                 if error.code != "NOT_FOUND":
                     await self._store.outage.pause(error, backoff)
                 continue
@@ -130,7 +131,8 @@ class CronSchedule(Schedule):
         while not self._is_stopped():
             if not self._lock.is_held():
                 self._idle = range(0)
-                # A ticket with a value tells DOCTOR that this long hold is intended.
+                # Store the expression in the lock's key: a value there tells DOCTOR that holding the lock for long is
+                # intended.
                 await self._take_lock(self._times.expression.encode())
             elif int(wall_time := time.time()) in self._idle:
                 await sleep(min(self._idle.stop - wall_time, POLL_S))
@@ -142,13 +144,14 @@ class CronSchedule(Schedule):
         """Claim the latest due time within the grace period, unless it is claimed. Log the runs that are skipped."""
         stored = await self._read_progress()
         wall_time = time.time()
-        called_at = max(int(wall_time - (now() - self._called_at)), 0)  # the clock may have been corrected since
+        # Compute when `cron` was called by the present wall clock, which may have been corrected since the call.
+        called_at = max(int(wall_time - (now() - self._called_at)), 0)
         start = called_at if stored is None else min(stored.start, called_at)
         handled = start if stored is None else stored.handled
         due = self._times.latest_between(max(start, wall_time - self._grace), wall_time)
         if due is not None and due <= min(handled, wall_time - _HOUR_S) and handled <= wall_time:
-            # Skip it: it may have run, and its claim expired, if the process that claimed it had a shorter grace
-            # period.
+            # Skip this due time. It may have run already: if the process that claimed it had a shorter grace period,
+            # the claim may have expired by now.
             due = None
         if due is not None and await self._read(_suffix_of(due)) is not None:
             due = None
@@ -175,7 +178,8 @@ class CronSchedule(Schedule):
         return True
 
     async def _record(self, progress: _Progress, unhandled: int) -> None:
-        """Store the progress, and log the skipped runs from the due time `unhandled` up to it."""
+        """Store the progress, and log the runs that were skipped from the due time `unhandled` up to
+        `progress.handled`."""
         while unhandled <= progress.handled and await self._read(_suffix_of(unhandled)) is not None:
             unhandled = self._times.next_after(unhandled)
         ttl = self._times.next_after(progress.handled) - progress.handled + _PROGRESS_TTL_S
@@ -201,7 +205,8 @@ class CronSchedule(Schedule):
         return False
 
     async def _withdraw(self, claim: _Claim) -> None:
-        """Leave the run to the next process, since this one was cancelled or stopped before it could begin."""
+        """Delete the claim, so that the next process makes the run. This process was cancelled or stopped before the
+        run could begin."""
         key = self._name + b"/" + claim.suffix
         is_own = rpc.Compare(key=key, target=rpc.Compare.VALUE, value=claim.value)
         deletion = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))

@@ -107,8 +107,8 @@ def decode_record(value: bytes | None, create_revision: int) -> JobFailure | Non
 
 
 async def delete_records(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> None:
-    """Delete the records of a few jobs that have left the failed jobs. If one of them has failed again already, the
-    records stay, and those without a job expire."""
+    """Delete the failure records of a few jobs that are no longer among the failed jobs. If one of these jobs has
+    already failed again, no record is deleted, and the records without a job expire later."""
     request = rpc.TxnRequest(
         compare=[Absent(name + FAILED + id).compare() for id in ids],
         success=[Delete(name + FAILURE_RECORDS + id).operation() for id in ids],

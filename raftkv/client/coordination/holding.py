@@ -1,7 +1,8 @@
 """The methods that locks, elections and jobs share. Below, "the lock" stands for all three.
 
-Such an object is a queue of tickets (tickets.py), one for each thread or task that wants it. The first one stays there
-until its release, even if its lease is lost. So a late `release` can't release the lock of the next thread.
+Each lock has a local queue with a `Ticket` (tickets.py) for each thread or task that wants the lock. The first ticket
+stays in the queue until it is released, even if its lease is lost. So a late `release` can't release the lock of the
+next thread.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ class AsyncHolding(AsyncReleasing):
     _is_reentrant = False
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
-        # Set first, so that an attempt to pickle this object fails with the clear error of `RemoteStore.__reduce__`.
+        # `_renewer` must be the first attribute. Pickle then reaches the renewer's store before any other attribute,
+        # and fails with the error of `RemoteStore.__reduce__`, which explains why a lock can't be pickled.
         self._renewer = renewer
         self._wait_queue = WaitQueue(1)
         self._epoch = renewer.epoch
@@ -208,7 +210,7 @@ class AsyncHolding(AsyncReleasing):
             ticket.close()
 
     async def undo(self, is_held: bool) -> None:
-        """Undo a `take` with this result."""
+        """Undo a call of `take` that has returned `is_held`: if the call has acquired the lock, release that hold."""
         self._unwind(self._holds() - is_held)
 
     def _own_tickets(self) -> list[Ticket]:

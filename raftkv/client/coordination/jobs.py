@@ -136,7 +136,8 @@ class _JobTicket(Ticket):
                 jobs.seems_empty = not job.has_more
                 self.lease.trusts_clock = self.is_void() or not self._through_outages
                 return self.lease.is_alive
-            is_empty = not (applied.revision or self.lease.has_run_out())  # with a revision, there may be another job
+            # A failed operation that returns a revision means that the queue may have another job.
+            is_empty = not (applied.revision or self.lease.has_run_out())
             self._replace_lease()
             if applied.value:
                 self._log_set_aside(job)
@@ -176,8 +177,8 @@ class _JobTicket(Ticket):
         LOG.warning(text, repr(job.id)[2:-1], self._name, job.attempts, extra=log_fields(self._name, job))
 
     def is_sent(self) -> bool:
-        """Whether a request to take a job has been sent; an unsent one is withdrawn. An attempt that gave up after
-        sending would take a job, only to return it."""
+        """Whether a request to take a job has been sent. If the request is still unsent, this withdraws it. Once it is
+        sent, the caller should await the response: giving up would take a job, only to return it."""
         return self._call is not None and self._call.code != CALL and not self._call.withdraw()
 
     def conditions(self) -> list[rpc.Compare]:
@@ -240,7 +241,8 @@ class _JobTicket(Ticket):
                 self._has_key = False
             except Error as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
-                if shared and not error._has_timed_out:  # the cause may be the other write, so try alone
+                # The other write in the same request may have caused the error, so retry the acknowledgement alone.
+                if shared and not error._has_timed_out:
                     continue
                 if await self.pause_if_refused(error):
                     continue
@@ -351,8 +353,8 @@ class AsyncJob(AsyncHolding, Generic[V]):
         return self._ticket
 
     def _own_tickets(self) -> list[Ticket]:
-        """Return the `Ticket` by which the job is held. Unlike a lock, a job may be finished by any thread, so it does
-        not matter which thread calls this."""
+        """Return the `Ticket` (tickets.py) that represents the worker's hold on the job. The result is the same for all
+        threads: unlike a lock, a job may be finished by any thread."""
         return self._wait_queue.front()
 
 

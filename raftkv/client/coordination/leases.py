@@ -60,8 +60,9 @@ _RENEWALS: Final = 3
 _MAX_SENDERS: Final = 16
 """The most requests with renewals in flight."""
 _TICK_S: Final = 0.1
-"""How often the background thread looks for new leases. Waking it for each would double the cost of a lock. It also
-reads the clock at each tick, since no timer counts the time for which the machine was suspended."""
+"""How often the background thread looks for new leases. Waking the thread for each new lease would double the cost of a
+lock. The thread also reads the clock at each tick, since no timer counts the time for which the machine was
+suspended."""
 _SPARE_S: Final = 5.0
 """A lease without keys is kept for the next lock or job for at most this time after its last renewal."""
 _AGAIN_S: Final = 0.2
@@ -113,12 +114,12 @@ class KeptLease:
     _reporter: tuple[int, Reporter] | None = None
     """The token of the hold, and the source of the reports that its renewals carry."""
     has_finished_job = False
-    """Whether the lease's `Undo` acknowledges a job. If so, the end of the client's `with` block waits for it, unless
-    the lease is lost: then it is never sent."""
+    """Whether the lease's `Undo` acknowledges a job. If so, the end of the client's `with` block waits for the
+    acknowledgement. If the lease is lost, the acknowledgement is never sent, and the block does not wait."""
     _is_lost = False
     _is_in_doubt = False
-    """Whether the grant's response came so late that the lease may have ended. It is being renewed, and the program
-    does not have it yet."""
+    """Whether the grant's response came so late that the lease may have ended. The client is renewing the lease to find
+    out, and has not handed it to the program yet."""
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
         self._renewer = renewer
@@ -126,7 +127,8 @@ class KeptLease:
         self._epoch = renewer.epoch
         self.report_loss: Callable[[], None] | None = report_loss
         self._retirements: list[tuple[bool, Undo | None]] = []
-        """The arguments of each call of `retire`. The first call decides, so no revocation overtakes its undo."""
+        """The arguments of each call of `retire`. Only those of the first call are used, so that a later call can't
+        revoke the lease before the first call's `Undo` has run."""
 
     @property
     def id(self) -> int:
@@ -161,7 +163,7 @@ class KeptLease:
 
     def may_get_no_key(self) -> bool:
         """Whether a write that would attach a key to the lease must not be sent. That is so if the lease is lost, or
-        the client is being closed: the write could then be applied after the `Undo` that is meant for it."""
+        the client is being closed: the write could then be applied after the `Undo` that should reverse it."""
         return self._renewer._is_closed or self.has_run_out()
 
     def _until(self) -> float:
@@ -203,7 +205,8 @@ class KeptLease:
         self._reporter = token, reporter
         if self.renew_at > self._sent + REPORT_INTERVAL_S:
             self.renew_at = self._sent + REPORT_INTERVAL_S
-            self._renewer.new[self] = None  # the background may have set the timer already
+            # The background thread may have set a timer for the former time already, so let it set a new one.
+            self._renewer.new[self] = None
 
     def retire(self, has_keys: bool = True, undo: Undo | None = None) -> None:
         """Stop the renewals. Revoke the lease in the background, or keep one without keys for the next holder. This
@@ -219,7 +222,8 @@ class KeptLease:
             self._renewer.revoke(self._id, undo, self.has_finished_job and not self._is_lost)
         elif was_kept:
             self._renewer.keep_spare(self._id, self._ttl, self._sent)
-        self._renewer.reserved.pop(self, None)  # only now, so that `close` finds the lease or its revocation
+        # Do this last, so that a concurrent `close` finds either the lease or its revocation.
+        self._renewer.reserved.pop(self, None)
 
     # ---- for the background ------------------------------------------------------------------------------------------
 
@@ -294,8 +298,9 @@ class LeaseRenewer:
         # Any thread adds and removes items.
         self.kept: dict[KeptLease, bool] = {}
         self.reserved: dict[KeptLease, Undo | None] = {}
-        """The leases that may have a key which the program does not hold. `Ticket.hold` and `close` claim one by
-        removing it: the first hands the key out, the second undoes it."""
+        """The leases that may have a key which the program does not hold yet. `Ticket.hold` and `close` race to remove
+        a lease from this dict. If `hold` wins, the program gets the key. If `close` wins, it runs the lease's
+        `Undo`."""
         self.new: dict[KeptLease, None] = {}
         """The kept leases that are not in `_timers` yet."""
         self.has_changed = False
@@ -336,7 +341,9 @@ class LeaseRenewer:
     def keep(self, lease: KeptLease) -> None:
         self.kept[lease] = True
         self.new[lease] = None
-        self.check_open()  # only now, so that either `close` or the holder retires the lease
+        # Check only after adding the lease: then either a concurrent `close` finds the lease, or this raises and the
+        # holder retires it.
+        self.check_open()
         self._start()
 
     def keep_spare(self, id: int, ttl: int, sent: float) -> None:
@@ -347,7 +354,7 @@ class LeaseRenewer:
                 self._start()
 
     def reuse(self, lease: KeptLease, ttl: int, at: float) -> None:
-        """Let `lease` go on with the newest spare one, if that has enough time left."""
+        """Give `lease` the id of the newest spare lease with this ttl, if the spare one has enough time left."""
         try:
             id, sent = self._spares[ttl].popitem()
         except KeyError:
@@ -374,7 +381,7 @@ class LeaseRenewer:
                 return
 
     async def await_acknowledgements(self, seconds: float) -> None:
-        """Wait for the finished jobs that the background acknowledges, since their `work` has ended."""
+        """Wait until the background thread has acknowledged the finished jobs whose `work` loop has already ended."""
         until = now() + seconds
         for done in self._revocations.copy().values():
             if done.acknowledged is not None:
@@ -555,7 +562,8 @@ class LeaseRenewer:
         for (lease, id), ttl in zip(ids.items(), ttls, strict=True):
             if lease.id == id:  # else the program has revoked it, and granted it anew
                 lease.extend(ttl, sent)
-        # Retry soon: the user may get the missing right back before the lease ends, but after its last regular renewal.
+        # Retry refused renewals soon. The user may get the missing right back in the time between the lease's last
+        # regular renewal and its end.
         if NOT_RENEWED in ttls:
             await sleep(_AGAIN_S)
             self._due.update({lease: None for lease, ttl in zip(ids, ttls, strict=True) if ttl == NOT_RENEWED})

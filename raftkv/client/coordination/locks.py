@@ -43,8 +43,9 @@ class LockTicket(Ticket):
         return revision > 0 and self.lease.is_alive
 
     async def _enter(self, waits: bool) -> int:
-        """Write the key. If it is behind others, that also begins a wait, which the leader ends when the key is
-        deleted. Returns the revision of a `Wakeup`."""
+        """Write this client's key for the lock. If other clients are ahead and `waits` is true, the same operation
+        registers a wait at the leader, and this method awaits the leader's `Wakeup` (raft.proto). The leader also ends
+        the wait if the key is deleted. Returns a revision as in a `Wakeup`: positive if this client holds the lock."""
         token, wakeups = self._store.expect(self.wake, is_tentative=True) if waits else (0, [0])
         try:
             lock = ops.LockShared if self._is_shared else ops.Lock

@@ -28,7 +28,8 @@ class LoopMonitor(Generic[T]):
     def check(self, at: float) -> None:
         """Update `stalled_s`. Call this several times a second."""
         if self._awaits_callback:
-            # The callback waits behind all tasks that are ready, so a change of the running task counts as well.
+            # The callback has to wait behind all tasks that are ready. So the loop also counts as making progress if it
+            # runs another task than at the last check.
             before, self._task_id = self._task_id, id(asyncio.current_task(self._loop))
             earlier_s = self.stalled_s if self._task_id == before else 0.0
             self.stalled_s = earlier_s + min(at - self._checked_at, _LONGEST_INTERVAL_S)

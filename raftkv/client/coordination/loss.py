@@ -33,7 +33,8 @@ class _LossEvent:
 
     def clear(self) -> None:
         if self._signal.is_set():
-            self._signal = Signal()  # a waiter that has not woken up yet still finds the old one set
+            # Replace the signal, so that a waiter that has not woken up yet still finds the old signal set.
+            self._signal = Signal()
 
 
 class AsyncLoss(_LossEvent, asyncio.Event):

@@ -42,8 +42,8 @@ class Once:
                 self._store.outage.end()
                 return
             except Error as error:
-                # NOT_FOUND comes from the fallback in old_nodes.py: the lease for `<name>/done` has expired during a
-                # stall, before the key was written.
+                # Retry after NOT_FOUND too. For old nodes, old_nodes.py first grants a lease and then writes
+                # `<name>/done` with it. The write fails with NOT_FOUND if it was delayed until that lease had expired.
                 may_pass = error.code in ("NOT_FOUND", "PERMISSION_DENIED", "UNAUTHENTICATED")
                 if not (may_pass or self._store.outage.is_transient(error)) or self._lock.is_lost():
                     raise

@@ -174,7 +174,8 @@ class IntervalSchedule(Schedule):
             except NotHeld:
                 continue
             except Error as error:
-                # NOT_FOUND, from old_nodes.py: the claim's lease has expired during a stall. Then retry at once.
+                # Retry at once after NOT_FOUND. It comes from the fallback in old_nodes.py, if the process or the
+                # cluster was so slow that the claim's lease expired before the claim was written.
                 if error.code != "NOT_FOUND":
                     await self._store.outage.pause(error, backoff)
                 continue
@@ -216,7 +217,8 @@ class IntervalSchedule(Schedule):
         return False
 
     async def _await_predecessor(self) -> bool:
-        """Return True if the interval of the last run is over. Otherwise wait until it may be."""
+        """Return True if no other process's marker exists, so that a whole interval has passed since the last run.
+        Otherwise wait until the marker may have been deleted, and return False."""
         found = await self._store.range(RangeRequest(key=self._key))
         if not found.kvs or found.kvs[0].value == self._claim_id:
             return True

@@ -69,8 +69,8 @@ class AsyncSemaphore(AsyncReleasing):
         self._permits: dict[AsyncLock, _Owner] = {}
         """The held permits and their owners, oldest first. Removing an item is atomic."""
         self._deferred: list[set[AsyncLock]] = []
-        """For each block that has ended without a known permit: all permits that were held then. One was the
-        block's."""
+        """One set for each `with` block that has ended without knowing which permit was its own. The set has all
+        permits that were held at that moment, so it includes the block's permit."""
         self._renewer = renewer
 
     def __repr__(self) -> str:
@@ -114,8 +114,8 @@ class AsyncSemaphore(AsyncReleasing):
         """Release the permits that no open block can be using, without waiting for the cluster."""
 
         def release_unused() -> None:
-            # A later set has all remaining permits of the earlier ones. If these are no more than the blocks that have
-            # ended up to then, each belongs to one of those blocks.
+            # Each set in `_deferred` includes all permits of the earlier sets that are still held. So if the n-th set
+            # has at most n permits that are still held, each of them belongs to one of the first n ended blocks.
             for ended in range(len(self._deferred), 0, -1):
                 if len(unused := self._deferred[ended - 1].intersection(self._permits.copy())) <= ended:
                     del self._deferred[:ended]
@@ -157,7 +157,7 @@ class AsyncSemaphore(AsyncReleasing):
         while frame is not None and (not frame.f_code.co_flags & flag or frame.f_code.co_name == "<genexpr>"):
             frame = frame.f_back
         if frame is not None:
-            return id(frame)  # the frame itself would keep its variables alive
+            return id(frame)  # storing the frame itself would keep its local variables alive
         return _scope_of_thread(self._caller()) if self._renewer.for_threads else self._caller()
 
     def _own_permits(self) -> list[AsyncLock]:

@@ -133,7 +133,8 @@ class Ticket:
     _timeout = math.inf
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, kind: object) -> None:
-        """Tickets of the same name and `kind` wait for the same thing."""
+        """Tickets with the same `name` and `kind` wait for the same lock or queue, and count together towards
+        MAX_WAITERS."""
         self._renewer = renewer
         self._store = renewer.store
         self._name = name
@@ -171,7 +172,8 @@ class Ticket:
             if not (self._is_known_blocked() or (stop is not None and stop.is_set())):
                 raise self._timeout_error() from None
         self.close()
-        if self._has_key:  # until it is deleted, the next attempt of any client would find the lock taken
+        # Wait briefly until the key is deleted. As long as it exists, any client's next attempt finds the lock taken.
+        if self._has_key:
             await self._renewer.await_revocations(_WITHDRAWAL_S)
         return False
 
@@ -464,8 +466,9 @@ class Ticket:
         """Return True, after a pause, if the write that has failed should be repeated (`on_refusal`)."""
         if self.on_refusal is None or StatusCode[error.code] not in REFUSALS or self.is_void():
             return False
-        # Retry for at most a ttl after the first refusal, or while time remains. The limit is needed, since a client
-        # without a login never learns of its lease's end. And `remaining` alone is too low after an outage.
+        # Retry while the lease has time left, or for one ttl after the first refusal. A limit is needed, since a client
+        # that can't log in never learns that its lease has ended. `remaining` alone would not do, since it
+        # underestimates the lease's time after an outage.
         self._first_refused_at = min(self._first_refused_at, now())
         may_last = self.lease.remaining or now() < self._first_refused_at + self.lease.ttl
         if not (may_last and self.on_refusal(error)):

@@ -198,7 +198,7 @@ class WorkLoop(Generic[V]):
         return None
 
     async def _take_if_free(self) -> None:
-        with suppress(Error):  # if the cause persists, `_take` waits or raises it
+        with suppress(Error):  # if the error persists, `_take` waits for the cluster or raises the error
             await self._new_job().take(None, blocking=False, timeout=None)
 
     def _new_job(self) -> _LoopJob[V]:

@@ -158,9 +158,9 @@ class Cluster:
         return self.worker.wait(responses, min(until, monotonic() + member.status_timeout_s))
 
     def statuses(self, deadline: float) -> list[tuple[KnownMember, StatusReply | None]]:
-        """Return the status of each member, or None for one that fails or falls silent. That takes a second or two, so
-        `deadline` only limits how slowly a member may respond or check a password. A slow name server gets
-        CONNECT_S."""
+        """Return the status of each member, or None for one that fails or falls silent. A silent member is given up
+        after a second or two, so `deadline` only matters if a member sends its response or checks a password slowly. A
+        member whose host name is still being resolved is asked again, for up to CONNECT_S."""
         responses = Mailbox[tuple[KnownMember, StatusReply | None] | None]()
         replies: dict[KnownMember, StatusReply | None] = {}
         again: list[KnownMember] = []

@@ -18,7 +18,7 @@ member behind it is silent for two round trips."""
 STATUS_MARGIN_S: Final = 1.0
 """How much longer than usual a caller waits for a member's status."""
 _FARTHEST_S: Final = 1.0
-"""The longest time that distance alone is assumed to add to a status call. The rest is taken for load."""
+"""The longest time that distance alone is assumed to add to a status call. Any further delay is attributed to load."""
 _BACKOFF_RATIO: Final = 4
 _MAX_BACKOFF_S: Final = 4.0
 
@@ -53,14 +53,15 @@ class KnownMember:
         self.failure = NOT_ASKED
         """Why it did not respond the last time; NO_FAILURE if it did."""
         self.other_origin = b""
-        """If the failure is OTHER_CLUSTER: the origin of that cluster; empty if the node has no cluster id yet."""
+        """If the failure is OTHER_CLUSTER: the part of the other cluster's id that survives a restore (`origin_of` in
+        protocol/cluster_ids.py). Empty if the node has no cluster id yet."""
         self.refusals = 0
         """The result of `count_refusals`. If it is at least `CERTAIN`, the member and the client do not accept each
         other, and another attempt would fail."""
         self.response_s = 0.0
         """How long its last response took, on a new connection: two round trips, or three with TLS."""
         self.max_response_s = math.inf
-        """An upper limit for `response_s`, also for that of `relay` (`Search.limit_distance`)."""
+        """An upper limit for the `response_s` of this member and of its `relay`. `Search.limit_distance` sets it."""
         self.responded_at = 0.0
         self._fastest_s = _FARTHEST_S
         self.backoff_s = 0.0
@@ -98,8 +99,12 @@ class KnownMember:
 
     @property
     def last_alternative_at(self) -> float:
-        """When a status last showed that a new connection to this route's address may do better than a silent one.
-        A follower that still names this leader does not show that, since the leader may be waiting for its disk."""
+        """The time of the last status which suggests that a new connection to this route's address may work better than
+        the present, silent connection.
+
+        The status of a follower that still names this leader does not count, since the leader may only be waiting for
+        its disk.
+        """
         status = self.via.status
         is_its_follower = status and status.leader_id == self.id and status.id != self.id
         return self.responded_at if is_its_follower else self.last_status_at

@@ -23,8 +23,8 @@ _LOG: Final = logging.getLogger("raftkv.client.outage")
 _TRANSIENT: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED", "DATA_LOSS")
 """The codes of errors after which a later attempt may succeed. DATA_LOSS: the response of a transaction was lost."""
 _OF_LAST_ATTEMPT: Final = ("CANCELLED", "FAILED_PRECONDITION", "INTERNAL", "UNKNOWN")
-"""These are transient too if the call has timed out: the leader was stopping, had just been deposed, or had not heard
-from all members of a new cluster yet."""
+"""Further codes that count as transient if the call was retried until its timeout. They then describe only the last
+attempt: the leader was stopping, had just been deposed, or had not heard from all members of a new cluster yet."""
 STALL: Final = (
     "the client could not run meanwhile: a call into C held the interpreter's lock (GIL), the event loop was blocked, "
     "or the process was paused"

@@ -90,9 +90,9 @@ def search_address(member: KnownMember, last_leader: KnownMember | None) -> str:
 
 
 def is_bypassed(member: KnownMember, last_leader: KnownMember | None) -> bool:
-    """Whether a round skips this member's address: it has never worked, has just failed again, and another address
-    leads to the cluster. Behind a proxy, attempts at it would take much of the CPU time that a client needs to
-    reconnect."""
+    """Whether a round of the search skips this member's address: the address has never worked, has just failed again,
+    and another address leads to the cluster. Behind a proxy, attempts to connect to such an address would take much of
+    the CPU time that a client needs to reconnect."""
     if last_leader is None or not last_leader.may_be_shared or last_leader.error:
         return False
     is_useless = member.failure.has_occurred and not (member.is_given or member.responded_at)
@@ -119,8 +119,11 @@ def may_be_relayed(members: Sequence[KnownMember], leader: KnownMember | None) -
 def watch_address(
     members: Sequence[KnownMember], leader: KnownMember | None, tried: set[str], *, of_leader: bool
 ) -> str:
-    """Choose a random member for watches, or the leader. Avoids the addresses in `tried`, or clears that set."""
-    in_use = leader.address if leader else None  # at a load balancer, one failed status call proves nothing
+    """Return the address for a watch connection: that of a random member, or with `of_leader` the leader's. The
+    addresses in `tried` are skipped. Once all addresses have been tried, this empties `tried`."""
+    # The address in use and those of load balancers count as responding even after a failed status call, since a load
+    # balancer may choose another member next time.
+    in_use = leader.address if leader else None
     responding = [each.address for each in members if each.is_shared or each.address == in_use or not each.error]
     addresses = responding if responding and may_be_relayed(members, leader) else [member.address for member in members]
     if tried.issuperset(addresses):

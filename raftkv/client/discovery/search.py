@@ -135,8 +135,8 @@ class Search:
         another cluster by mistake. So if the leader's address comes from such a list, its status is used only if a
         member whose address the user gave belongs to the same cluster."""
         self.origin = b""
-        """The origin of the first `identity` (protocol/cluster_ids.py). The client follows no cluster of another
-        one."""
+        """The part of the first cluster's id that survives a restore (`origin_of` in protocol/cluster_ids.py). The
+        client never follows a cluster whose id differs in this part."""
         self.leader: KnownMember | None = None
         """The leader that was found last; None after `suspect`."""
         self._last_leader: KnownMember | None = None
@@ -247,7 +247,8 @@ class Search:
         accept them."""
         if any(member.failure.kind is Cause.CLOCK_BEHIND for member in self.members):
             return False  # after a boot, this failure lasts only until the clock is set
-        # A round may still wait for a relay. If it ended after `reset`, the next call would fail without a new attempt.
+        # Wait for the end of the round, which may still be waiting for a relay. If the round ended after `reset`, the
+        # next call would fail without a new attempt.
         has_all_responses = self._round is None and all(member.call is None for member in self.members)
         return self.has_found_none and has_all_responses and self._refusing() is not None
 
@@ -307,7 +308,8 @@ class Search:
         self.has_found_none = False
 
     def forget_cluster(self) -> None:
-        """Accept the next cluster of the same origin in which a leader is found."""
+        """Forget the cluster's identity, and accept the next cluster in which a leader is found, provided that its id
+        has the same `origin`, as that of a restored copy does."""
         self.identity = None
         self.leader = None
         self._leader_term = 0
@@ -349,7 +351,8 @@ class Search:
                 if routes.is_bypassed(member, self._last_leader):
                     continue
                 if member.may_be_shared and member.relay is not None and not routes.may_ask(member.relay):
-                    # The relay's call in progress makes another to the same address needless.
+                    # A relayed status call to this address is in progress, so wait for that call instead of making
+                    # another.
                     self._round.waiting.add(member.relay)
                 elif not (member.is_backing_off(now) and self._awaits_leader_of(member)):
                     self._ask_in_round(self._round, member)
@@ -403,7 +406,8 @@ class Search:
         self.has_found_none = True
         if self.leader is not None:
             self._next_round = now + _PROBE_INTERVAL_S
-        elif ended.former_leaders:  # they were partitioned or paused, so the client uses one only if it finds no other
+        # Leaders of outdated terms were partitioned or paused, so the client uses one only if it finds no other leader.
+        elif ended.former_leaders:
             self._follow(*ended.former_leaders[max(ended.former_leaders)])
         else:
             self._next_round = now + self._backoff.next_seconds()
@@ -443,8 +447,8 @@ class Search:
     def _read_files(self) -> float:
         """Read the client's files again (access/renewal.py). If a leader is known, present a renewed certificate to it.
 
-        While there is no leader, take the addresses in the files as those that the user gave. The cluster's identity
-        stays, and the former addresses are still asked until its leader lists others.
+        While there is no leader, treat the profile's addresses as the addresses that the user gave. The client keeps
+        its cluster's identity, and still asks the former addresses until a leader no longer lists them.
         """
         assert self._access.renewal is not None
         addresses = self._access.renewal.read()
@@ -554,7 +558,9 @@ class Search:
     def _learn_from(self, member: KnownMember, reply: StatusReply) -> None:
         """Store the member's status and id, and the members that it lists."""
         if member.status is not None and member.status.id != reply.id and reply.HasField("reachability"):
-            member.is_shared |= any(named.id == member.status.id for named in reply.members)  # else it was replaced
+            # Another member has responded at this address. If the earlier one is still a member, the address is that of
+            # a load balancer. Otherwise the earlier member was replaced.
+            member.is_shared |= any(named.id == member.status.id for named in reply.members)
         member.status = reply
         member.id = reply.id
         for named in reply.members:

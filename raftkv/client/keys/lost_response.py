@@ -19,8 +19,8 @@ ReadRange = Callable[[rpc.RangeRequest], Awaitable[rpc.RangeResponse]]
 async def read_again(
     operations: Sequence[rpc.RequestOp], outcome: RequestOutcome, read_range: ReadRange
 ) -> AsyncIterator[rpc.ResponseOp]:
-    """Yield the responses to the operations that were carried out. Those of writes are empty, since no caller uses
-    them, except that of a single deletion. Raises OutcomeUnknown if a read can't be reconstructed."""
+    """Yield the responses to the operations that were carried out. The responses to writes are empty, since no caller
+    uses them, except for the response to a single deletion. Raises OutcomeUnknown if a read can't be reconstructed."""
 
     async def read(request: rpc.RangeRequest, revision: int) -> rpc.RangeResponse:
         past = rpc.RangeRequest()

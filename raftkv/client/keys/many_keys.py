@@ -1,8 +1,9 @@
 """`get_many` for more keys or bytes than one request or response holds.
 
-The first pass reads all keys in steps, each at the current revision. The second pass reads those again that were read
-before the last write, at the newest of these revisions. Reading at the revision of the first step would not do: the
-leader deletes an overdue key only when a read names it, so that revision may still have keys that had expired.
+The first pass reads all keys in steps, each at the current revision. The second pass takes the newest of these
+revisions, and rereads at this revision the keys that were read at an older one. Reading at the revision of the first
+step would not do: the leader deletes an overdue key only when a read names it, so that revision may still have keys
+that had expired.
 """
 
 from __future__ import annotations
@@ -86,7 +87,8 @@ async def _read_twice(step: _Step, call: ManyKeysCall) -> _Values:
         try:
             current, _ = await _read_in_steps(step, [call.keys[position] for position in stale], newest)
         except NotApplied as error:
-            if error.code != "OUT_OF_RANGE" or monotonic() > call.deadline:  # else it was compacted meanwhile
+            # OUT_OF_RANGE means that the revision `newest` was compacted meanwhile, so start again.
+            if error.code != "OUT_OF_RANGE" or monotonic() > call.deadline:
                 raise
         else:
             for position, value in zip(stale, current, strict=True):

@@ -35,7 +35,8 @@ class KeyScan:
             if page.more:
                 request.key = page.kvs[-1].key + b"\0"
             keys = [each for each in page.kvs if each.create_revision <= self._first_revision]
-            # With this filter the leader examines the whole rest of the range, so use it only to skip many new keys.
+            # Set `max_create_revision` only after a page that had nothing but new keys. With this filter, the leader
+            # examines the whole rest of the range.
             request.max_create_revision = 0 if keys else self._first_revision
             if keys:
                 return keys

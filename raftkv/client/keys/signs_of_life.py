@@ -52,7 +52,8 @@ def _lease_id(name: str, ttl: int) -> int:
 
 
 async def make_leases(store: RemoteStore, keys: Iterable[bytes]) -> None:
-    """Turn the time to live of each key into a lease that ends with the key. Its first renewal does that."""
+    """Turn the time to live of each key into a lease that ends with the key. The cluster converts a time to live when
+    it is first renewed, so this renews each one once."""
 
     async def renew(key: bytes) -> None:
         for found in (await store.range(RangeRequest(key=key, keys_only=True))).kvs:

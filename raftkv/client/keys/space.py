@@ -84,7 +84,9 @@ async def change_quota(store: RemoteStore, prefix: str | bytes, max_bytes: int |
     size = 0 if max_bytes is None else checked_size(max_bytes)
     is_counted = await store.apply(*encode_arguments(SetQuota(prefix, size, evict)))
     try:
-        while not is_counted:  # repeating the write would undo another client's change, and restart the count
+        # Poll with a read until the cluster has counted the prefix's keys. Repeating the write instead would undo
+        # another client's change of the quota, and restart the count.
+        while not is_counted:
             await sleep(_POLL_S)
             data = await store._call("Usage", wire.UsageRequest(prefix=prefix, only_quotas=True), NOT_READ)
             is_counted = not any(each.is_counting for each in wire.UsageResponse.FromString(data).quotas)

@@ -73,7 +73,7 @@ class _Prefix(Generic[V]):
 
     def callback(self, on_change: Callable[[str, V | None], object] | None) -> Any:
         if not callable(on_change):
-            return on_change  # the mirror refuses it, unless it is None
+            return on_change  # the mirror raises the error for a value that is neither callable nor None
         return lambda key, data: (
             self.covers(key) and on_change(self.name(key), None if data is None else self.codec.decode(key, data))
         )

@@ -27,9 +27,9 @@ class LoopDriver(Driver):
         self._ended_together = 0
         """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
         self._has_new_holder = False
-        """Whether the latest step has passed a lock to a task. Sending is then left to the next step. Otherwise a task
-        that releases the lock at once would first have to wait for a whole commit of other calls, and so would all
-        later holders."""
+        """Whether the latest I/O step has woken a task that now holds a lock. If so, queued calls are sent only in the
+        next step. Otherwise, if the task released the lock at once, its release would have to wait for a whole commit
+        of those calls, and so would all later holders."""
 
     async def finish(self, call: PendingCall) -> Any:
         if RUNNER.get() is not EVENT_LOOP:

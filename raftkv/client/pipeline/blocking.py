@@ -144,7 +144,8 @@ class BlockingDriver(Driver):
             self._callers[call] = None
             if self.enqueue(call):
                 if len(self._callers) > _FEW_CALLERS and not self._is_busy:
-                    # The last response has woken the others too. Let their next calls join this one.
+                    # The last response has woken the other calling threads too. Yield to them, so that their next calls
+                    # share a request with this call.
                     self._responses_due = (call.kind,)
                     time.sleep(0)
                 self.run_step()

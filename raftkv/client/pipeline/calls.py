@@ -27,8 +27,8 @@ CALL: Final = -3
 EXISTS: Final = -4
 TTL: Final = -5
 GET_MANY: Final = -6
-"""These codes exist only in the client; those of writes are in protocol/operations.py. CALL calls a method of etcd's
-API: the call's `key` is the method's name, and its `value` is the request."""
+"""The negative codes above exist only in the client; the codes of writes are in protocol/operations.py. CALL calls a
+method of etcd's API: the call's `key` is the method's name, and its `value` is the request."""
 READS: Final = {GET: wire.VALUES, EXISTS: wire.EXISTENCE, TTL: wire.TIMES_TO_LIVE, GET_MANY: wire.VALUES_TOGETHER}
 """The reads of keys. Calls with the same code share a request."""
 

@@ -18,7 +18,8 @@ class CircuitBreaker:
     waiting_since: float = 0.0
     """Since when calls have waited without a successful response."""
     why_open: str = ""
-    """The error text while calls fail at once. The driver then probes the cluster, and clears it."""
+    """The error text with which calls fail while the breaker is open; empty while it is closed. The driver probes the
+    cluster meanwhile, and clears the text when the cluster responds."""
     _probed_at: float = 0.0
     """The time of the last step while the breaker was open."""
     _trial_until: float = 0.0

@@ -42,7 +42,8 @@ class Connection:
 
         A slow leader still responds to a ping, and a slow link still carries bytes. grpcio shows neither."""
         stream = self.transport
-        # On the direct route, a proxy needs no special ping: there the search's status calls reach this very member.
+        # On the direct route, the transport's ping is enough even through a proxy, since the search's status calls
+        # reach the same member as this connection.
         if self.leader.route is Route.DIRECT or not getattr(stream, "is_proxied", False):
             return bool(stream.ping()) if hasattr(stream, "ping") else session.is_probing()
         # A proxy responds to the transport's pings itself, so ping the member with a request.

@@ -105,7 +105,8 @@ _OUTAGE_S: Final = 10.0
 _REPORT_S: Final = SLOW_S / 6
 """How often exchanges tell the supervisor that the leader serves. The supervisor trusts a report much longer."""
 _BATCHED_KINDS: Final = {code: (READ,) if kind == READ else () for code, kind in KINDS.items()}
-"""The code of a lone call -> `_responses_due` during its exchange, unless it is a write."""
+"""Maps the code of a call other than a write to the value that `_responses_due` has while the call is in an
+exchange."""
 _WRITES: Final = (WRITE,)
 
 
@@ -413,7 +414,7 @@ class Driver(ABC):
         """A step that sends the call if the driver is idle. Returns whether it has."""
         io = self.io
         now = monotonic()
-        stream.ends_wait = False  # before the inbox is read
+        stream.ends_wait = False  # reset before the inbox is read, since another thread may add a call
         if self._is_busy or self._inbox or io.step == "running" or io.bug is not None or self.worker.is_closed:
             return False
         if stream is not self._readable or self._breaker.why_open or now > self._supervisor.status_due_at:
@@ -456,7 +457,8 @@ class Driver(ABC):
             if self._timeout >= NO_TIMEOUT_S:
                 self.outage.end()
             self._supervisor.responded_at = self._breaker.waiting_since = now
-            self._responses_due = ()  # before the inbox is read
+            # Reset before the inbox is read, so that a call that arrives later asks for another step.
+            self._responses_due = ()
             if not (self._inbox or session.finished):
                 self._is_busy = False
                 io.step = "complete"
@@ -510,7 +512,8 @@ class Driver(ABC):
         if self._connection is not None:
             requests = session.next_requests(now)
             kinds, waited = session.awaited(now)
-            if waited < TICK_S:  # set these before sending, since sending lets other threads run
+            # Set the batching state before sending, since sending lets other threads run.
+            if waited < TICK_S:
                 self._batches_until = now - waited + TICK_S
                 self._responses_due = kinds
             if not session.has_unsent():
@@ -544,7 +547,9 @@ class Driver(ABC):
             self._is_supervised = True
             self._run_own_step(lambda: wake_at.append(self._supervise(now)), reads=session.waited(now) >= TICK_S)
             self._is_supervised = self._is_busy and not self._is_left_to_callers(now)
-            if self._is_busy and not self._is_supervised:  # until now `submit` has relied on the next tick
+            # While `_is_supervised` was true, `submit` did not wake the worker, and relied on its next tick. So keep
+            # ticking if such a call is in the inbox.
+            if self._is_busy and not self._is_supervised:
                 self._is_supervised = any(call.needs_worker for call in self._inbox.copy())
             if self._closes_when_idle and all(type(call) is _Notice for call in session.calls()):
                 self._closes_when_idle = False
@@ -677,7 +682,8 @@ class Driver(ABC):
         leader = connection.leader
         callbacks = partial(self._received, connection), partial(self._ended, connection)
         connection.stream = self.cluster.access.open(leader.address, PATH, *callbacks, leader.connect_s)
-        self._opened.append(connection)  # at once, so that a repair cancels it
+        # Record the stream at once, so that `_repair` cancels it if an interrupt ends this step.
+        self._opened.append(connection)
         if connection.needs_greeting:
             connection.stream.send(GREETING.SerializeToString())
 

@@ -89,8 +89,9 @@ MAX_FULL_REQUESTS: Final = 16
 """The most requests with writes in flight while enough writes wait to fill a request. With only two, a link with high
 latency would be idle."""
 MIN_CALLS: Final = 300
-"""A request with fewer calls waits for the response to the one before it, so that more calls can join it. With 180 or
-450, the slowest calls take a sixth longer at half the highest rate. A timer of 1 or 2 ms makes them 40% slower."""
+"""A request with fewer calls than this waits for the response to the previous request, so that more calls can join it.
+At half the maximum throughput, a value of 180 or 450 makes the slowest calls take a sixth longer, and batching by a
+timer of 1 or 2 ms makes them 40% slower."""
 _BATCH_DELAY_S: Final = 0.02
 """The longest time that a request with fewer than MIN_CALLS calls waits for the response to the one before it."""
 MAX_METHODS: Final = 32
@@ -126,8 +127,8 @@ _NO_VERSION: Final = (
     "a member of the cluster is of an earlier release, or has been down since the cluster was founded or upgraded, "
     "so this operation is not available: upgrade it, or start it"
 )
-"""The text names both causes, since a status does not tell them apart: a leader records a version only once each member
-has reported it."""
+"""The error for an operation that the cluster's version lacks. It names both possible causes, since a status does not
+tell them apart: a leader records a version only once each member has reported it."""
 _NEW_STATUS_S: Final = 1.0
 """How long an `UnattendedCall` waits for a status with its version. An idle client's status may predate an upgrade."""
 _IF_DONE: Final[dict[int, Any]] = {
@@ -135,7 +136,7 @@ _IF_DONE: Final[dict[int, Any]] = {
     for code, row in OPERATIONS.items()
     if row.returns in (Returns.NOTHING, Returns.CONDITION)
 }
-"""The writes whose status alone gives their result -> that result if they are done."""
+"""Maps the code of each write whose result follows from its status alone to the result for the status DONE."""
 
 
 @dataclass(slots=True)
@@ -144,7 +145,8 @@ class _Request:
     calls: list[PendingCall]
     """Empty if the request opens the session, or is a probe or a ping."""
     waiting_since: float
-    """When it was sent, or when the last response to an earlier request arrived: until then the link was busy."""
+    """When the request was sent, or when the last response to an earlier request arrived, whichever is later. Until
+    that response, the link was busy with the earlier request."""
     lowest_pending: int = 0
     size: int = 0
     sent_at: float = 0.0
@@ -190,7 +192,7 @@ class ClientSession:
     def __init__(self, timeout: float) -> None:
         """`timeout` is that of the client's calls, in seconds."""
         self.id = 0
-        """0: no session is open."""
+        """The session's id; 0 if no session is open."""
         self.finished: list[PendingCall] = []
         """The driver takes these calls, and notifies their waiters."""
         self.etcd_api_enabled = False
@@ -599,7 +601,8 @@ class ClientSession:
         end = lowest + self._max_span
         if self._abandoned:
             self._abandoned = {number for number in self._abandoned if number >= lowest}
-            # An abandoned write on this stream is no obstacle, since it can't be overtaken.
+            # An abandoned write that is in flight on this stream does not hold later writes back, since they can't
+            # overtake it.
             end = min([end, *self._abandoned.difference(call.sequence for call in sent)])
         calls = self._take(stream, _Request(WRITE, [], now, lowest), end)
         return ClientRequest(batch=encode_operations(calls, self.id, lowest)) if calls else None
@@ -635,8 +638,8 @@ class ClientSession:
                     break
                 if call.code in _VERSIONS and self.state_version < _VERSIONS[call.code] and not call.in_doubt:
                     waited = request.waiting_since - (call.deadline - self._timeout)
-                    # SET_QUOTA has no fallback for old nodes, like the call of a future. So it waits too if the version
-                    # is unknown: a new cluster records its version within a moment.
+                    # Like the call of a future, SET_QUOTA has no fallback for old nodes. So it also waits instead of
+                    # failing while the cluster's version is unknown: a new cluster records its version within a moment.
                     is_early = call.code == Code.SET_QUOTA and not self.state_version
                     if (is_early or type(call) is UnattendedCall) and waited < min(_NEW_STATUS_S, self._timeout / 2):
                         break
@@ -674,7 +677,7 @@ class ClientSession:
             del stream.in_flight[reply.id]
             return True  # a ping overtakes other requests, so its time says nothing about theirs
         if reply.id == stream.probe_id:
-            pass  # even a refusal proves the connection
+            pass  # any response to a probe, even a refusal, proves that the connection works
         elif reply.code:
             still_leads = self._on_error(stream, request, reply, now)
         elif not responses.matches(reply, request.calls):
@@ -696,7 +699,7 @@ class ClientSession:
     def _measure_link(self, stream: _Stream, request: _Request, id: int, now: float) -> None:
         self.response_s = now - request.waiting_since
         if request.bytes_in_flight <= SMALL_BYTES and self.response_s < _BATCH_DELAY_S and not stream.in_flight:
-            return  # this says nothing about the link
+            return  # a fast response to a small request says nothing about the link's bandwidth
         link_bytes = self._adapted(stream.link_bytes, request.size, self.response_s)
         stream.link_bytes = min(max(link_bytes, MIN_BYTES), MAX_BYTES)
         stream.window_bytes = self._adapted(stream.window_bytes, request.bytes_in_flight, now - request.sent_at)

@@ -107,7 +107,8 @@ class Supervisor:
         """The member to which the client has connected ahead of the search's result. A failed attempt is not
         repeated."""
         self._route_retries_left = 0
-        """How many more races may fail before a search begins. Silence or a refusal uses up all of them."""
+        """How many more races of connections may fail before a search for the leader begins. A silent connection or a
+        refusal sets this to 0."""
         self._has_hung = False
         """Whether the last connection was given up because it did not respond."""
 
@@ -184,13 +185,16 @@ class Supervisor:
         """Return the route on which a race should begin or continue, or None if the client connects without one."""
         leader = self._search.leader
         if self._session.suspects_size_limit and not self._has_hung:
-            return None  # a proxy can name its limit only before the first response
+            # Don't race, since a race begins with a greeting: a proxy can report that a request exceeds its size limit
+            # only before the stream's first response.
+            return None
         if leader is not None and leader.may_be_balanced and (self._has_hung or leader.is_shared):
             return leader
         route = self._search.last_balanced_route()
         if route is None or self.race:
             return route
-        # The search's calls may go to a hung member too, and are too few to get past it in time.
+        # Race also if the search is stuck. The load balancer may send the search's status calls to a hung member too,
+        # and these calls are too few to reach another member in time.
         waited_s = now - max(self._session.retry_at, route.last_status_at)
         is_search_stuck = route.last_status_at < self._search.asked_at and waited_s > self._silence_s / 2
         return route if leader is None and (self._route_retries_left or is_search_stuck) else None
@@ -221,7 +225,8 @@ class Supervisor:
         else:  # from a node of 1.5.0 or earlier, whose cluster only a search can identify
             leader = connection.leader if self._search.is_route_confirmed(connection.leader, now) else None
         connection.leader = leader or connection.leader
-        # Keep it open even if it is misrouted: a refusal will prove that its calls had no effect.
+        # Keep the active connection open even if it does not lead to the leader: the member's refusal will prove that
+        # the calls on it had no effect.
         if connection is self.active:
             connection.is_misrouted = leader is None
         elif leader is not None:
@@ -320,7 +325,9 @@ class Supervisor:
 
     def _ping_timeout_s(self, leader: KnownMember) -> float:
         seconds = self._silence_s + leader.response_s + self._session.upload_s()
-        if not leader.may_be_shared:  # else a slow status may mean that a proxy has tried a hung member first
+        # Allow for the leader's load, but not behind a load balancer: there a slow status may only mean that the
+        # balancer has tried a hung member first.
+        if not leader.may_be_shared:
             seconds += leader.backoff_s
         return self._backoff.factor * seconds
 
@@ -356,8 +363,8 @@ class Supervisor:
             session.stream_was_cut(text)
         elif code is StatusCode.INTERNAL:  # once the response has begun, nginx can only reset the stream
             session.stream_was_cut()
-        # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server may
-        # have processed the others.
+        # RESOURCE_EXHAUSTED alone does not prove that the stream had no effect: a proxy or gRPC itself may have refused
+        # a single message, and the server may have processed the others.
         self.reconnect(loggable(status), was_refused=is_exhausted and status.had_no_effect)
 
     def reconnect(self, reason: str, *, was_refused: bool = False) -> None:
@@ -379,6 +386,7 @@ class Supervisor:
         self._keep_only([])
 
     def _keep_only(self, connections: list[Connection]) -> None:
-        """Close all other connections, and end the race. The caller assigns these their new role."""
+        """Close all connections except `connections`, and end the race. Afterwards none is active: the caller assigns
+        the remaining connections their new role."""
         self.connections = connections
         self.active = self.race = self._presumed_leader = None

@@ -11,8 +11,8 @@ from raftkv.protocol import clock
 from raftkv.rpc.clock import monotonic
 
 _read: Final = clock.now if hasattr(time, "clock_gettime") else monotonic
-"""The underlying clock. On Windows it is `monotonic`, which runs during suspend there, because a program's tests could
-freeze `clock.now`."""
+"""The underlying clock. On Windows, a program's tests could freeze `clock.now`, so `monotonic` is used instead. On that
+system it also runs while the machine is suspended."""
 _LONG_S: Final = 1e10
 """How far the clock jumps at a fork. The jump ends all earlier leases, since no thread renews them in the child."""
 

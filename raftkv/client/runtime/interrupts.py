@@ -49,7 +49,8 @@ class IoState:
     owners: set[int] = field(default_factory=set)
     """The thread that runs an I/O step, and those that wait to run one."""
     holder: int = 0
-    """The owner that has the lock; 0 if there is none, or if it has only just got it."""
+    """The id of the thread in `owners` that holds the client's lock; 0 if none does, or if the thread has only just
+    acquired the lock."""
     step: Literal["running", "complete"] = "complete"
     """A step that is still "running" when the next one begins was interrupted."""
     is_suspended: bool = False

@@ -197,7 +197,7 @@ def _resolve(futures: list[asyncio.Future[None]]) -> None:
         for future in futures:
             if not future.done():  # else its task was cancelled
                 future.set_result(None)
-    except BaseException:  # if the loop runs again, it has to wake the other tasks
+    except BaseException:  # after an interrupt, wake the remaining tasks when the loop runs again
         futures[0].get_loop().call_soon(_resolve, futures)
         raise
 
@@ -215,7 +215,8 @@ RUNNER: Final[ContextVar[Runner]] = ContextVar("raftkv_runner", default=EVENT_LO
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine on the calling thread. It never yields, since each of its waits blocks."""
-    # A copy of the context restores `RUNNER`: unlike a `finally` block, the return from `run` can't be interrupted.
+    # Set `RUNNER` in a copy of the context, so that the caller's value is restored when `context.run` returns. Unlike a
+    # `finally` block, that return can't be interrupted.
     context = copy_context()
     context.run(RUNNER.set, CALLERS_THREAD)
     try:

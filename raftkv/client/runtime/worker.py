@@ -106,7 +106,9 @@ class Worker:
             # Not a `threading.Thread`: after an exception in its `start`, threading.enumerate() may list it for ever.
             is_starting = Flag(is_set=True)
             _thread.start_new_thread(self._run, (is_starting,))
-            self._is_starting = is_starting  # only now: if the thread does not start, nothing would clear it
+            # Publish the flag only after the start has succeeded: if the thread did not start, nothing would clear the
+            # flag.
+            self._is_starting = is_starting
 
     def try_wake(self) -> None:
         """Like `wake`. If the system cannot start a thread, the work waits for the next attempt."""
@@ -182,7 +184,8 @@ class Worker:
 
     def _work(self) -> float:
         """Run the checks, jobs and steps. Returns after how many seconds to call this again."""
-        for check in self.checks:  # the thread may be woken more often than they are due
+        # Run the checks here too: if the thread is woken often, it never sleeps long enough for `_sleep` to run them.
+        for check in self.checks:
             check()
         while self._jobs:
             self._jobs.popleft()()

@@ -60,8 +60,9 @@ class Feed(RemoteWatcher):
         self.worker = hub.worker
         self._hub = hub
         self._first = revision or 0
-        """The first revision to deliver. A watch of a future revision begins at the present one and drops the earlier
-        events, because a member reports no progress on a connection that has a watch of a future revision."""
+        """The first revision to deliver. If the program asks for a future revision, the feed watches from the present
+        revision, and drops the events before this one. The reason is that a member reports no progress on a connection
+        that has a watch of a future revision."""
         self._with_state = with_state
         self._bytes = 0
         """The size of `events`."""
@@ -213,9 +214,9 @@ def _event(event: kv.Event) -> Event:
 
 
 def _state(items: Iterable[kv.KeyValue], revision: int) -> Iterator[Event]:
-    """Convert the state to events: a "reset" at `revision`, which the watch had reached before, then a "put" for each
-    key, sorted by revision. So a program that stops in the middle can begin again at the revision of the last event
-    that it has seen."""
+    """Convert the existing keys to events. The first is a "reset" at `revision`, the revision that the watch had
+    reached before. A "put" for each key follows, sorted by revision. With this order, a program that stops in the
+    middle can begin again at the revision of the last event that it has seen."""
     yield Event("reset", b"", None, max(revision, 1))
     for item in sorted(items, key=lambda item: item.mod_revision):
         yield Event("put", item.key, item.value, item.mod_revision)

@@ -82,8 +82,8 @@ class RemoteWatcher:
         self.is_created = False
         """Whether the member on the current connection has confirmed the watch."""
         self.was_created = False
-        """Whether any member has confirmed the watch. If so, the watch waits when a member is at its limit of watches.
-        Otherwise each reconnection could end it."""
+        """Whether any member has confirmed the watch. Such a watch waits instead of failing when a member is at its
+        limit of watches. Without this rule, any reconnection could end a running watch."""
         self.needs_leader = False
         """Whether a follower has refused the watch. The follower may lack the latest change of users or roles, so the
         hub asks the leader."""
@@ -193,7 +193,8 @@ class RemoteWatchHub:
         if self.worker.is_over:
             watcher.fail(_closed())
             return
-        if watcher.cluster_id not in (0, self.cluster_id):  # a restore came while it was not served
+        # The cluster was restored while the hub was not serving this watcher.
+        if watcher.cluster_id not in (0, self.cluster_id):
             watcher.fail(_other_cluster())
             return
         self._last_id += 1
@@ -390,7 +391,8 @@ class RemoteWatchHub:
         elif response.canceled and self._store.cluster.access.renew_token(response.cancel_reason):
             raise StreamEnded("the token has expired")  # the next stream gets a new one
         elif response.created and watcher.was_created and kind_of(response.cancel_reason) is FailureKind.WATCH_LIMIT:
-            self._at_limit.append(id)  # if it falls behind meanwhile, `_check` tries another member
+            # If the watcher falls behind while it waits, `_check` switches to another member.
+            self._at_limit.append(id)
         elif response.created and not (response.compact_revision or watcher.needs_leader) and self._follows(address):
             watcher.needs_leader = True
             raise StreamEnded("a follower has refused a watch")
@@ -406,7 +408,8 @@ class RemoteWatchHub:
             watcher.take(response.events)
 
     def _follows(self, address: str) -> bool:
-        """Whether this address leads to a follower. It may do so even if its `RelayAddress` leads to the leader."""
+        """Whether this address leads to a follower. A plain address counts as a follower's even if the client reaches
+        the leader through the `RelayAddress` with the same host and port."""
         leader = self._store.cluster.search.leader
         return leader is not None and (leader.address != address or type(leader.address) is not type(address))
 

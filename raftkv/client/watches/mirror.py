@@ -123,13 +123,14 @@ class _Copy(Mapping[bytes, bytes]):
         finally:
             if self._next_feed is feed:
                 self._next_feed = None
-        if self._feed is not feed:  # else another caller has waited for it too
+        if self._feed is not feed:  # another caller that waited for the same feed may have adopted it already
             self._adopt(feed)
 
     def _adopt(self, feed: Feed) -> None:
         self._has_pending = Signal()
         self._apply([feed.pop() for _ in range(len(feed.events))])
-        if not self._is_inherited():  # else `on_change` gets the changes since the fork
+        # After a fork, keep the pending changes, so that `on_change` gets the changes since the fork.
+        if not self._is_inherited():
             self._pending.clear()
         self._error = None
         self._is_closed = False

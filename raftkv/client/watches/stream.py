@@ -38,7 +38,7 @@ class MemberStream:
         self._arrived_bytes = 0
         """The size of all messages so far. Only the thread changes it."""
         self._taken_bytes = 0
-        """The size of those that the loop has taken. Only the loop changes it."""
+        """The size of the messages that the loop has taken. Only the loop changes this number."""
         self._news = news or Signal()
         self._taken = Wakeup()
         """Set when the loop has taken messages."""
