@@ -101,7 +101,7 @@ class CopyOnWriteDict:
         """The keys of `half_merged` that are not merged yet."""
         self._is_frozen = False
         self._merged = PARTS
-        """The number of parts without a dict on top; they are the first ones."""
+        """The number of parts that have no dict on top. Parts are merged in order, so these are the first parts."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the key's record, or None."""
@@ -189,8 +189,9 @@ class CopyOnWriteDict:
         return part
 
     def shrink_part(self, number: int) -> None:
-        """Replace a part whose table is mostly empty, since a dict does not shrink when keys are deleted. Does nothing
-        unless all parts are merged. A reader that still looks into the old dict finds what was current just now."""
+        """Replace a part by a compact copy if its hash table is mostly empty, since a dict does not shrink when keys
+        are deleted. Does nothing unless all parts are merged. A thread that still reads the old dict finds the records
+        that were current when the part was replaced."""
         part = self.below.parts[number]
         if self.is_merged and sys.getsizeof(part) > _SPARSE_BYTES_PER_KEY * (len(part) + 16):
             start, end = _STARTS[number : number + 2]

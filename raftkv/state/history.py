@@ -35,7 +35,8 @@ _SLACK: Final = 8
 be slower."""
 _CHUNK_CHANGES: Final = 4096
 _CHUNK_BYTES: Final = 4 << 20
-"""The newest changes become a chunk at either limit. Indexing or freeing a chunk takes a few milliseconds at most."""
+"""The newest changes become a chunk when they reach _CHUNK_CHANGES or _CHUNK_BYTES. With these limits, indexing or
+freeing a chunk takes a few milliseconds at most."""
 
 
 class Change(NamedTuple):
@@ -182,7 +183,8 @@ class History:
         """What has changed since a revision in the keys from `start` up to but not including `end` (None: no end)."""
         indexes: list[ChunkIndex] = []
         for chunk, first, _ in self._parts(self.position_of(revision + 1), len(self)):
-            # With the replica's lock, a search is faster than building an index that only later reads would gain from.
+            # Only a copy of the history builds a missing index. The original is read with the replica's lock held, and
+            # searching the chunk takes less time than building an index, which would help only later reads.
             may_build = self._copy_token is not None and chunk.keys is not self.new_keys
             if not first and (may_build or chunk.index is not None):
                 indexes.append(chunk.build_index())
@@ -197,7 +199,7 @@ class History:
             index = chunk.index
             if index is not None:
                 count += len(index.places(start, end))
-            elif chunk.keys is self.new_keys:  # these never have an index
+            elif chunk.keys is self.new_keys:  # the changes that are in no chunk yet never have an index
                 count += len([key for key in self.new_keys[first:] if start <= key < end])
             else:
                 count += len(chunk.keys) - first

@@ -53,7 +53,7 @@ def encode_changes(history: History, records: ShardedDict) -> Iterator[bytes]:
                 size += record_length
             if previous is None:
                 previous_length = _NONE
-            elif mod_revision_of(previous) >= oldest:  # so the history has the change that wrote it
+            elif mod_revision_of(previous) >= oldest:  # `previous` is the record of an earlier change in the history
                 previous_length = _SHARED
             else:
                 previous_length = len(previous)

@@ -218,8 +218,9 @@ class KeyIndex(SortedKeys):
             self._orders[start, end] = CreationOrder(start, end, self._find, self.keys(start, end))
 
     def remove_range(self, keys: list[bytes]) -> None:
-        """Note the deletion of all keys of a range, as `keys` has returned them. Many are removed at once: merging a
-        million changed keys would take seconds, and reads of ranges would wait for that."""
+        """Record that all keys of a range were deleted. `keys` must be the result of the method `keys` for that range.
+        If there are many, they are removed from the index at once instead of being added to `changed`: merging a
+        million changed keys would take seconds, and reads of ranges would have to wait."""
         if len(keys) <= _FEW or self._is_copied:
             self.changed += keys
             return
@@ -264,7 +265,7 @@ class KeyIndex(SortedKeys):
         for bounds, order in [*self._orders.items()]:
             order.note(keys)
             if len(order.changed) > _MAX_NOTED:
-                del self._orders[bounds]  # it has not been read for long
+                del self._orders[bounds]  # no client has read this order for a long time
 
     def _is_searched(self, start: bytes, end: bytes | None) -> bool:
         """Whether the latest search has included this range, and no key has changed since."""
@@ -279,7 +280,8 @@ class KeyIndex(SortedKeys):
             self.merge(_FEW)
         elif not self._is_searched(start, end):
             self.was_searched = True
-            for some in in_pieces(self.changed, self._pause):  # they stay in `changed`: a second update is harmless
+            # The keys stay in `changed`, which is harmless: updating a key twice gives the same result.
+            for some in in_pieces(self.changed, self._pause):
                 self._update(_within(some, start, end))
             self._searched = start, end, len(self.changed)
 

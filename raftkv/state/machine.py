@@ -351,7 +351,7 @@ class StateMachine(Store):
         ]
 
     def _renew_leases(self, payload: bytes) -> None:
-        # The first such entry renews all leases, since the log lacks their earlier renewals.
+        # The log's first RENEWALS entry renews all leases, since their earlier renewals were not logged.
         ids = decode_renewals(payload) if self.has_renewals else [*self.leases]
         for some in in_pieces(list(ids), self.pause):
             for id in some:

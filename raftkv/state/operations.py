@@ -101,7 +101,8 @@ def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[
 
 
 def _ttls_of_sets(store: Store, codes: bytes, operations: list[Fields]) -> dict[bytes, int] | None:
-    """The argument for `Store.set_all`; None if an operation may fail for a reason that only `_guard` knows."""
+    """Return the argument `ttls` for `Store.set_all`. Returns None if the batch can't use `set_all`, for example
+    because `_guard` might refuse one of its operations."""
     ttls: dict[bytes, int] = {}
     if _SET_WITH_TTL not in codes:
         return ttls

@@ -11,7 +11,8 @@ RevisionTimes = tuple[tuple[int, int], ...]
 _STEP_MS: Final = 1000
 _MAX_TIMES: Final = 2000
 _PRECISION: Final = 32
-"""If there are too many times, some are dropped. An age is then too high by about 1/32."""
+"""Once `_MAX_TIMES` revisions are recorded, some are dropped. An estimated age may then be too high by about
+1/_PRECISION of its value."""
 
 
 def with_time(times: RevisionTimes, revision: int, time_ms: int) -> RevisionTimes:

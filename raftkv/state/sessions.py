@@ -17,7 +17,7 @@ from raftkv.protocol.operations import DONE, Fields, Result
 @dataclass(slots=True)
 class SessionRecord:
     last_active_ms: int
-    """The time (`Entry.time_ms`) of the log entry with its last batch."""
+    """The log time (`Entry.time_ms`) of the entry with the session's last batch."""
     lowest_pending: int = 1
     """The client has the results of all lower numbers. Never decreases."""
     results: dict[int, Result] = field(default_factory=dict)

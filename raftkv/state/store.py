@@ -367,7 +367,8 @@ class Store:
         return DEADLINE_BYTES if self.cluster_version >= DEADLINES_VERSION else LEASE_BYTES
 
     def stays_leased(self, key: bytes, value_bytes: int) -> bool:
-        """Whether the key's time to live is a lease, as before version 9, and the store has no space for a deadline."""
+        """Whether a write with a time to live must give the key a lease again, instead of a deadline. This is the case
+        if the key's present time to live is a lease, as before version 9, and the store has no space for a deadline."""
         if not self._overflows(key, value_bytes + DEADLINE_BYTES) or (old := self.find(key)) is None:
             return False
         return old[FLAGS_AT] == 0x80 and self.leases[lease_of(old)].ends_with_keys
@@ -476,7 +477,7 @@ class Store:
         if not ttl:
             return 0
         id = _FIRST_LEASE + revision - 1
-        while self.leases.is_in_use(id):  # a client has chosen it
+        while self.leases.is_in_use(id):  # a client has chosen this id for a lease of its own
             id += 1
         self.grant(id, ttl, ends_with_keys=True)
         return id

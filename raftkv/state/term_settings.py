@@ -1,8 +1,8 @@
 """The limits of the state machine, which the leader writes into the log.
 
 A new leader's first entry, a NO-OP, has all limits except those of the history. The leader then proposes a SETTINGS
-entry, which has all limits, unless the log already has the same ones. That kind raises the format of the log's segment,
-so programs without a history refuse the directory.
+entry, which has all limits, unless the log already has the same ones. A SETTINGS entry needs a newer format of the
+log's segment, so releases that keep no history refuse the data directory.
 
 The state machine takes its limits from the log, never from a node's configuration file, so all members apply the same
 limits.

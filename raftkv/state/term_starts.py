@@ -33,7 +33,8 @@ def with_start(starts: TermStarts, entry: Entry) -> TermStarts:
 
 
 def has_another_term_at(starts: TermStarts, position: LogPosition) -> bool:
-    """Whether a log with these starts, if it is long enough, is known to have another term at this index."""
+    """Whether `starts` show that their log has a term other than `position.term` at `position.index`. The log is
+    assumed to reach that index."""
     terms = [start.term for start in starts if start.first_index <= position.index]
     return bool(terms) and terms[-1] != position.term
 

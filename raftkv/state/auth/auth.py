@@ -37,12 +37,13 @@ class Auth:
     revision: int = 1
     """Grows with every change of users, roles or permissions, and when authentication is disabled."""
     token_key: bytes = field(default=b"", repr=False)
-    """Signs tokens. All members have the same. It is random and new each time that authentication is enabled."""
+    """The key that signs tokens. All members have the same key. A new random key is chosen each time that
+    authentication is enabled."""
     users: Mapping[str, User] = field(default_factory=dict)
     roles: Mapping[str, AuthRole] = field(default_factory=dict)
     restricted_at: int = 0
     """The `revision` of the last change that may have taken a right from a user. While authentication is enabled, the
-    state machine refuses writes whose rights were checked at a lower one."""
+    state machine refuses writes whose rights were checked at a lower revision."""
     _rights: dict[str, Rights] = field(default_factory=dict, init=False, repr=False, compare=False)
     """The cache of `rights`, by user name."""
 

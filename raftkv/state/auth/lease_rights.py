@@ -15,7 +15,7 @@ Allows = Callable[[bytes, bytes], bool]
 """`may_read` or `may_write` of a `Rights`. Its results never change, since new rights are a new object."""
 
 _MAX_CHECKS: Final = 32
-"""The most checks that are kept for a lease. Each costs time when a key is attached."""
+"""The most rights whose results are cached for one lease. Each key that is attached is checked against all of them."""
 
 
 def allows_all(allows: Allows, keys: tuple[bytes, ...]) -> bool:

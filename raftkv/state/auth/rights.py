@@ -22,7 +22,8 @@ class PermissionType(IntEnum):
 
 
 class _Ranges:
-    """A set of keys: disjoint ranges that do not touch, so a range is covered only if one of them covers it."""
+    """A set of keys, stored as ranges that neither overlap nor touch. So the set covers a requested range only if a
+    single stored range does."""
 
     def __init__(self, ranges: Iterable[KeyRange]) -> None:
         self._begins: list[bytes] = []

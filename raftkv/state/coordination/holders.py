@@ -1,4 +1,7 @@
-"""What the operations of locks and of queues share: the lease of a holder, and the proof that it still holds."""
+"""Helpers that locks and queues share.
+
+They check or grant a client's lease, and verify that the client still holds its lock or job.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Knows the next free job of each queue (protocol/queue_keys.py), and how many jobs are in each state.
 
-The index is derived from the keys, and any write keeps it right, also one of an older worker or of etcd's API. What it
-returns to operations depends only on the keys, so it is the same whenever the index was built.
+The index is derived from the keys, and every write updates it, even a write by an older worker or through etcd's API.
+The results that operations get from the index depend only on the keys, and not on when the index was built.
 """
 
 from __future__ import annotations
@@ -117,7 +117,8 @@ class JobIndex:
                 return heap[0][_REVISION_BYTES:], record
             heappop(heap)
             queue.items -= 1
-            if not queue.items % _PIECE:  # half of a long queue may have been cancelled
+            # Pause now and then: this loop may have to skip half of a long queue, if those jobs were cancelled.
+            if not queue.items % _PIECE:
                 self._pause()
         del queue.heaps[priority]
         return None

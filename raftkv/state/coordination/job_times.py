@@ -29,7 +29,8 @@ class JobTimes:
     """The times and attempts of one queue's jobs. The dicts are keyed by job id, with the oldest item first."""
 
     running: dict[bytes, float | None] = field(default_factory=dict)
-    """The jobs that workers hold. In the value, the server caches when the task's countdown ends."""
+    """The ids of the jobs that workers hold. The server uses each value to cache the time at which the task's countdown
+    ends."""
     freed: dict[bytes, int] = field(default_factory=dict)
     """For each free job that was delayed or taken before: when its delay or its last attempt ended."""
     retried: dict[bytes, int] = field(default_factory=dict)
@@ -102,7 +103,8 @@ class RecentQueues:
             queues.popitem(last=False)
 
     def long_lived_since(self, name: bytes, times: JobTimes | None, time_ms: int) -> int | None:
-        """Return when a long-lived queue was first used, and None for other queues. `times` is None if it is empty."""
+        """Return when a long-lived queue was first used, and None for other queues. `times` is None if the queue is
+        empty."""
         if name in self._long_lived:
             return self._long_lived[name][0]
         if times is None:

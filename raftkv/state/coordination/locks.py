@@ -120,7 +120,9 @@ def _has_capacity(store: Store, claim: Claim, holders: bytes, queue: bytes = b""
     waiting = store.tickets.of(queue) if queue else ()
 
     def values() -> Iterator[bytes]:
-        for tickets in (holding[:1], waiting):  # a writer is admitted only if nobody holds, so it is the oldest holder
+        # Of the holders, only the oldest has to be read. A writer is admitted only while nobody holds the lock, so a
+        # writer that holds it is the oldest holder.
+        for tickets in (holding[:1], waiting):
             for _, key in tickets:
                 yield store.get(key) or b""
 

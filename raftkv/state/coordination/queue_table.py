@@ -31,8 +31,9 @@ class QueueIndex:
     held: dict[bytes, bool] = field(default_factory=dict)
     """The id of each job that has a key in `.taken` -> True if the job is delayed, False if a worker holds it."""
     heaps: dict[int, list[bytes]] = field(default_factory=dict)
-    """Priority -> for each free job its create revision, big-endian, and its id. Bytes need half the memory of tuples.
-    An item stays when its job is no longer free, until it comes to the top."""
+    """A heap of the free jobs for each priority. An item is a job's create revision, big-endian, followed by its id:
+    bytes need half the memory of tuples. The item of a job that is no longer free is removed only when it reaches the
+    top."""
     items: int = 0
     """The number of items in all heaps."""
     large_bytes: int = 0

@@ -92,7 +92,8 @@ def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], tu
     use_lease(store, op.lease, op.ttl, op.process)
     store.put(name + TAKEN + id, b"", op.lease, store.revision)
     store.put(name + JOBS + id, value_of(job), 0, store.revision)
-    if lease_of(job) and (priority := _priority_record(store, name, id, job)):  # it no longer expires either
+    # A job that is taken no longer expires, so the key with its priority must not expire either.
+    if lease_of(job) and (priority := _priority_record(store, name, id, job)):
         store.put(name + PRIORITY + id, value_of(priority), 0, store.revision)
     response = _encode_job(store, op, names, name, id, store.revision) if store.needs_responses else None
     return Result(Status.DONE, to_etcd(store.revision), response)

@@ -28,8 +28,9 @@ class TicketIndex:
         """The keys of the tickets that were written or deleted. None unless the server has put a list here to collect
         them."""
         self.since: dict[bytes, int | None] = {}
-        """The key of each ticket -> the log time since which it holds or waits, the oldest first. None: since before
-        `restored_ms`. The times and the order are soft state, on which no result depends."""
+        """The key of each ticket -> the log time since which its client has held the lock or waited for it, the oldest
+        first. None means that this began before `restored_ms`. The times and the order are soft state, on which no
+        result depends."""
         self.restored_ms = 0
 
     @property
@@ -71,7 +72,8 @@ class TicketIndex:
             self.since.setdefault(key, time_ms)
         elif key.endswith(SCHEDULE_MARK):
             self._markers.add(key)
-            if runners := self.of(key.removesuffix(SCHEDULE_MARK)):  # each run of a schedule restarts its holder's time
+            # The marker is written at each run of a schedule, so the holder's time in `since` starts anew.
+            if runners := self.of(key.removesuffix(SCHEDULE_MARK)):
                 self._begin_hold(runners[0][1], time_ms)
 
     def remove(self, key: bytes, record: bytes, new: bytes | None, time_ms: int) -> None:
@@ -81,7 +83,8 @@ class TicketIndex:
             return
         name = name_of(key)
         tickets = self._tickets[name]
-        has_ended = new is None or lease_of(new) != lease_of(record) or ttl_of(new)  # else only its value changes
+        # A write that changes only the ticket's value does not end the ticket.
+        has_ended = new is None or lease_of(new) != lease_of(record) or ttl_of(new)
         if has_ended:
             self.since.pop(key, None)
         if isinstance(tickets, bytes) or len(tickets) == 1:

@@ -90,12 +90,13 @@ class OpenGap(NamedTuple):
     began_ms: int
     revision: int
     uncounted_ms: int
-    """The most by which the gap may have been longer. If the clocks show more, they have been set ahead since."""
+    """An upper bound on the gap's uncounted time. If the wall clocks later show more than this, they must have been set
+    ahead in the meantime."""
 
 
 class LateGap(NamedTuple):
-    """Time of a gap that was counted only after newer keys had been written. Keys that got their deadlines up to
-    `began_ms` expire `length_ms` before these deadlines."""
+    """The part of a gap that was counted only after newer keys had been written. A key that got its deadline at or
+    before `began_ms` expires `length_ms` earlier than that deadline."""
 
     began_ms: int
     length_ms: int
@@ -150,7 +151,8 @@ class Clock(NamedTuple):
             if not is_corrected and (length < -TOLERANCE_MS or latest - earliest > TOLERANCE_MS):
                 still_open.append(gap._replace(uncounted_ms=gap.uncounted_ms + uncounted - clock.counted_since(before)))
         del still_open[_MOST_OPEN_GAPS - 1 : -1]
-        # The oldest keys are from before all gaps, so time that one gap has counted must not count in another.
+        # The oldest keys were written before all gaps, so every late gap applies to them. Time that was just counted
+        # for one gap must therefore not be counted again for another.
         still_open = [gap._replace(origin_ms=gap.origin_ms + clock._late_since(self)) for gap in still_open]
         return clock._replace(
             origin_ms=latest - clock.skipped_ms,
@@ -200,13 +202,15 @@ class Clock(NamedTuple):
         for each in gaps:
             if each.revision == revision:  # all keys are from before the gap
                 skipped = max(skipped, min(earliest - each.origin_ms, _MAX_SKIPPED_MS))
-        gap = min(gaps, default=None)  # the longer one
+        # If there are two gaps, keep the longer one, which has the lower origin.
+        gap = min(gaps, default=None)
         if gap is not None:
             rest = earliest - gap.origin_ms - skipped
             if rest > TOLERANCE_MS:
                 late += (LateGap(gap.began_ms, rest, last_id),)
                 gap = gap._replace(origin_ms=gap.origin_ms + rest)
-            # The first entry of a term may be from before the leader serves, so the second one closes the gap.
+            # A term's first clock entry may be from before the leader began to serve, so only its second clock entry
+            # can close the gap.
             clocks_agree = rest >= -TOLERANCE_MS and latest - earliest <= TOLERANCE_MS
             if not last_id or (clocks_agree and self.unmeasured is None):
                 gap = None

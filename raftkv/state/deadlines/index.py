@@ -43,7 +43,9 @@ class DeadlineIndex:
 
     def __init__(self) -> None:
         self.count = 0
-        self._lock = threading.Lock()  # a check of rights must not miss a key while it moves
+        # Other threads call `key_of` to check a user's rights. This lock keeps them from missing a key while keys are
+        # being moved within or between chunks.
+        self._lock = threading.Lock()
         self._ids: list[array[int]] = [array("q")]
         """The ids, in sorted chunks. A chunk may be empty only if it is the only one."""
         self._keys: list[list[bytes]] = [[]]
@@ -98,7 +100,9 @@ class DeadlineIndex:
             tries += 1
             if tries < 3:
                 id += tries
-            else:  # each key has its own sequence, which spreads to the next milliseconds if this one is crowded
+            else:
+                # Try ids that are derived from a hash, so that each key tries different ones. Further tries spread to
+                # the following milliseconds, in case the deadline's own millisecond has few free ids.
                 digest = blake2b(b"%d %d %b" % (revision, tries, key), digest_size=7).digest()
                 id = first + int.from_bytes(digest, "little") % (1 << _SHIFT + min(tries // 3 - 1, _SPREAD_BITS))
         return id

@@ -64,13 +64,14 @@ class Leases(dict[int, LeaseRecord]):
         """The ids of new leases. None unless the lessor has put a list here to collect them. Not part of the replicated
         state."""
         self._bounded = {id for id, each in self.items() if each.keys and _is_bounded(each, next(iter(each.keys)))}
-        """The leases that exist only for their keys, and have one. No result may depend on this."""
+        """The ids of the leases that exist only for the sake of their keys, and have at least one key. They do not
+        count towards the limit on leases. No result of an operation may depend on this set."""
         self._rights: dict[int, LeaseRights] = {}
 
     @property
     def counted(self) -> int:
-        """The number of leases that count towards the limit on leases. The others each have a key, so the store's size
-        limit bounds them. Safe from any thread."""
+        """The number of leases that count towards the limit on leases. Each of the other leases has a key, so the
+        store's size limit bounds their number. Safe from any thread."""
         return max(len(self) - len(self._bounded), 0)
 
     def is_counted(self, id: int) -> bool:
@@ -93,7 +94,9 @@ class Leases(dict[int, LeaseRecord]):
 
     def keys_of(self, id: int) -> tuple[bytes, ...]:
         """The keys of a lease or a deadline. Safe from any thread."""
-        if (key := self.deadlines.key_of(id)) is not None:  # first, since a deadline may just be becoming a lease
+        # Look among the deadlines first: another thread may be turning this deadline into a lease, and it adds the
+        # lease before it removes the deadline.
+        if (key := self.deadlines.key_of(id)) is not None:
             return (key,)
         lease = self.get(id)
         return () if lease is None else tuple(lease.keys)  # this copy is atomic
@@ -104,7 +107,7 @@ class Leases(dict[int, LeaseRecord]):
         if lease is None or len(lease.keys) <= _FEW_KEYS:
             return allows_all(allows, self.keys_of(id))
         rights = self._rights.setdefault(id, LeaseRights())
-        if id not in self:  # another thread has just ended it
+        if id not in self:  # another thread has just ended the lease
             self._rights.pop(id, None)
         return rights.cover(allows, lambda: self.keys_of(id))
 

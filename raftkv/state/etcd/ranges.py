@@ -172,7 +172,8 @@ def bounds_of_all(requests: Iterable[RangeRequest]) -> tuple[bytes, bytes | None
 def copy_ranges(store: Store, *requests: RangeRequest, is_one_of_many: bool = False) -> RangeCopy:
     """Copy what the requests need. The caller holds the replica's lock.
 
-    `is_one_of_many` says that the response needs several copies. Then this one is made small rather than fast.
+    `is_one_of_many` says that the response needs several copies. Each copy should then take little memory, even if
+    making it takes longer.
     """
     index = store.index.frozen(*bounds_of_all(requests))
     records: ShardedDict | dict[bytes, bytes | None]

@@ -205,7 +205,8 @@ def lease_grant(store: Store, request: rpc.LeaseGrantRequest) -> rpc.LeaseGrantR
 
 def lease_revoke(store: Store, request: rpc.LeaseRevokeRequest) -> rpc.LeaseRevokeResponse:
     store.make_lease(request.ID)
-    lease = store.leases.remove(request.ID)  # first, so that its keys need not be detached one by one
+    # Remove the lease before its keys, so that they need not be detached from it one by one.
+    lease = store.leases.remove(request.ID)
     if lease is None:
         raise errors.LEASE_NOT_FOUND.new()
     store.activity.revoked_leases += 1

@@ -50,7 +50,8 @@ class RangeReader:
             self.has_too_many_keys = True
             return rpc.RangeResponse()
         if request.range_end and isinstance(store, Store) and takes_long(store, request):
-            # A transaction holds the replica's lock, so it just copies the range.
+            # A transaction holds the replica's lock, so it only copies a large range. The copy is read later, without
+            # the lock (`LargeResponse.read_copies`).
             require_sort_target(request)
             copy = copy_ranges(store, request, is_one_of_many=bool(self.put_off))
             self.put_off[number] = copy, request

@@ -1,7 +1,8 @@
 """Decides whether writes fit into the store and into their quotas. Writes that need no more space always do.
 
-Workers have to write to empty a full store, so their writes may exceed either limit by a reserve. Each level of it lies
-above the one before, which therefore can't use it up. All members must use the same numbers.
+Workers have to write to empty a full store, so their writes may exceed either limit by a reserve. The reserve has
+several levels. Each level allows more than the one below it, so writes of a lower level can't use up the space of a
+higher one. All members must use the same numbers.
 """
 
 from __future__ import annotations

@@ -17,7 +17,8 @@ _GROUP_SIZE: Final = 1 << _GROUP_BITS
 class EvictionOrder:
     def __init__(self) -> None:
         self._groups: dict[int, dict[bytes, int]] = {}
-        """The high bits of a revision -> key -> the low bits. These take no memory, since Python shares small ints."""
+        """The groups of keys, by the high bits of their revisions. A group maps each key to the low bits of its
+        revision. These small ints take no memory, since Python shares them."""
         self._numbers: list[int] = []
         """The keys of `_groups`, sorted."""
         self._next: list[tuple[int, bytes]] = []

@@ -101,7 +101,9 @@ class Quotas:
                 raise errors.QUOTA_OVERLAPS.new(details=text)
             if len(self.all) >= MAX_QUOTAS:
                 raise errors.TOO_MANY_QUOTAS.new()
-        if quota is not None and quota.ceiling >= 0:  # the entry's earlier writes were admitted because they evict
+        # Evict before the quota changes: this entry's earlier writes were admitted only on the condition that other
+        # keys are evicted for them.
+        if quota is not None and quota.ceiling >= 0:
             self._touched.remove(quota)
             self._evict(store, [quota], None)
         if quota is not None and by_user and not quota.by_user:
@@ -187,7 +189,8 @@ class Quotas:
         return sum([quota.excess() for quota in self._touched])
 
     def finish_entry(self, store: LimitedStore) -> None:
-        """Evict what the entry has displaced, and do a step of the first quota that has work left."""
+        """Evict keys to make room for the current entry's writes. Also do one step of counting or evicting for the
+        first quota that has such work left."""
         if not (self._touched or self._unsettled):
             return
         first = self._unsettled[0] if self._unsettled else None

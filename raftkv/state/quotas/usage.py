@@ -21,7 +21,8 @@ _TABLES: Final = 251
 """The number of dicts that hold the sums. One dict with millions of names would stop all threads while it grows, and
 when it is freed."""
 _SIZE_UNIT: Final = 1 << 32
-"""The size of a part and its number of keys share one integer, which the garbage collector need not visit."""
+"""The sums for a sub-prefix are stored as one integer, size * _SIZE_UNIT + number of keys, because the garbage
+collector need not visit integers."""
 _AT_ONCE: Final = 1000
 """Other threads run after this many keys or names."""
 
@@ -33,7 +34,8 @@ class Share(NamedTuple):
 
 
 def measure(items: Iterable[tuple[bytes, bytes]], prefix: bytes) -> tuple[Share, list[Share]]:
-    """Return the total and its largest parts. `items` are the keys with the prefix and their records, in any order."""
+    """Return the total usage of the prefix, and that of its largest sub-prefixes. `items` are the keys with the prefix
+    and their records, in any order."""
     tables: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
     keys = total = 0
     for key, record in items:
