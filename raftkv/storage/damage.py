@@ -78,10 +78,12 @@ class DamagedFiles:
         try:
             return sum(map(is_quarantine, self._directory.names()))
         except StorageError:
-            return 0  # the checks of the files report it
+            return 0  # the checks of the files will report the error
 
     def _stored_files(self) -> list[StoredFile]:
-        written = sorted(self._directory.written.items())  # the identity first: see `_rewrite`
+        # Sorting puts the identity before the metadata, so that `_rewrite` notices a replaced data directory before it
+        # overwrites any file there.
+        written = sorted(self._directory.written.items())
         small = [StoredFile(self._directory.path_of(name), len(data), crc32c(data)) for name, data in written]
         log = self._log
         snapshot = self._snapshot()
@@ -116,7 +118,8 @@ class DamagedFiles:
         self.report(next(file for file in self._stored_files() if file.path == self._log.path(number)), error)
 
     def open_snapshot(self, open_file: Callable[[str], SnapshotReader]) -> SnapshotReader:
-        """Open the valid snapshot, such that its damage is reported. Raises StorageError."""
+        """Open the valid snapshot. Damage that is found while it is opened or read is passed to `report`. Raises
+        StorageError."""
         stored = self._snapshot()
         assert stored is not None, "there is no snapshot"
         if self.affects_snapshot:

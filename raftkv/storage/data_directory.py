@@ -201,8 +201,9 @@ class DataDirectory:
     # Repair
 
     def incarnations(self) -> set[bytes]:
-        """The incarnations that the readable segments name. They tell whose directory this is if its identity is
-        lost. A log that has never had an entry names none: no leader may know it yet, and there is nothing to lose."""
+        """Return the incarnations in the headers of the readable segments. They show whose directory this is if the
+        file `identity` is lost. The result is empty if the log has never had an entry: such a directory may not be
+        known to any leader yet, and has no data to lose."""
         found = set()
         for number in segment_numbers(self.names()):
             with suppress(StorageError):
@@ -226,8 +227,9 @@ class DataDirectory:
             lock.release()
 
     def _unfinished_folder(self, names: Sequence[str]) -> str:
-        """The folder of a `clear` that a crash has interrupted, and that has left these files; empty if there is none.
-        With a new folder for each attempt, power cuts could use up the folders."""
+        """Return the folder into which `clear` was moving files when a crash interrupted it; empty if there is none.
+        `names` are the files that remain to be moved. If each attempt made a new folder, repeated power cuts could
+        reach the limit on the number of folders."""
         folder = newest_folder(self._disk, self.path)
         if not folder:
             return ""
@@ -345,7 +347,9 @@ def make_directories(disk: Disk, path: str) -> None:
     except OSError as error:
         if not is_new and error.errno == errno.EINVAL:  # squashfs, for example, is read-only and has no fsync
             return
-        if is_new:  # if it stayed, the next start would sync again, and the kernel may then wrongly report success
+        # Remove the new directory. If it stayed, the next start would repeat the failed sync, for which the kernel may
+        # wrongly report success.
+        if is_new:
             with suppress(OSError):
                 disk.remove_directory(path)
         raise

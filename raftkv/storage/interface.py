@@ -98,15 +98,18 @@ class Identity:
     removed_by: int = 0
     """A committed entry at which, according to a peer, this member was removed; 0: none."""
     caught_up_at: int = 0
-    """The index that this member has to apply before it may show its state (raft/catch_up.py). 0 if the log suffices to
-    tell that."""
+    """The index that this member has to apply before it may show its state (raft/catch_up.py). 0 if the log alone shows
+    whether the member has caught up."""
     founders_with_data: frozenset[int] = frozenset()
-    """The founding members at whose addresses this empty member has found data, while it knows no cluster's id."""
+    """The founding members that had data when this member polled them. Recorded only while this member has an empty log
+    and knows no cluster id."""
     former_peers: tuple[str, ...] = ()
-    """In a derived cluster: the original cluster's addresses that the new one lacks, kept until the new one has a
-    leader and a second voter. In an empty directory: `CommandLine.callers`."""
+    """Addresses to poll besides those of the members. A cluster that was derived from another by force, restore or
+    recovery stores the original's addresses that are not its own, until it has a leader and a second voter. An empty
+    directory stores `CommandLine.callers` here."""
     rivals: tuple[bytes, ...] = ()
-    """The ids of other clusters of the same origin that this member has met while its own had a leader."""
+    """The ids of other clusters that this member has met while its own cluster had a leader. Only clusters that descend
+    from the same founded cluster as its own are recorded (`share_origin`)."""
     is_restored: bool = False
     """Whether a restore of several members has made this directory."""
     ancestors: tuple[bytes, ...] = ()
@@ -115,7 +118,8 @@ class Identity:
     """The digests of the lists of founding members that this member had in its ancestors. An empty digest matches any
     list: the member had joined that cluster, and had no list."""
     replaces_original: bool = False
-    """Whether the operator has said that no cluster may run at `former_peers`. They are then kept for ever."""
+    """Whether the operator has said that no cluster may run at `former_peers`. These addresses are then kept for
+    ever."""
 
     def may_give_way_to(self, cluster_id: bytes) -> bool:
         """Whether the cluster with this id may supersede this member's. The member's own cluster, its ancestors and its
@@ -204,8 +208,8 @@ class Damage(Protocol):
         """The entry that a snapshot must include to replace all damaged segments; 0 if there are none."""
 
     def check_files(self) -> Generator[None, None, None]:
-        """Return the steps that read all present files and report the damaged ones. Any thread may carry them out.
-        Each takes about a millisecond, plus disk time."""
+        """Return a generator that reads all present files in steps, and reports the damaged ones. Any thread may run
+        it. Each step takes about a millisecond, plus disk time."""
 
     def confirm(self) -> list[str]:
         """Process the reports, and return a line for the node's log about each damaged file. Raises StorageError,

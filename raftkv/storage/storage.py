@@ -81,9 +81,9 @@ class Storage:
         `address` is its own address, and `joined` the index of the entry that added it. `incarnation` identifies the
         directory, and is random by default. `joined` and `incarnation` are used only for a new directory.
 
-        A segment ends when it has `segment_bytes`; its file is filled with zeros by `fill_bytes` at a time, by default
-        so that no step of the padding exceeds a segment. The last `cache_bytes` of the log are kept in memory. Files
-        are removed in steps of `piece_bytes`.
+        A segment ends when it has `segment_bytes`. Its file is preallocated in steps of `fill_bytes`, whose default is
+        small enough that a step of the padding (segmented_log.py) does not exceed a segment. The last `cache_bytes` of
+        the log are kept in memory. Files are removed in steps of `piece_bytes`.
 
         Raises StorageError, and changes nothing, if the directory is in use, belongs to another member, or is damaged.
         """

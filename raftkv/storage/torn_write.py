@@ -34,7 +34,8 @@ def is_torn(data: bytes, segment: SegmentHeader, offset: int) -> bool:
     sectors = range(offset - offset % SECTOR_BYTES, end, SECTOR_BYTES)
     if not any(_is_unwritten(data, at, offset, end) for at in sectors):
         return False
-    # The zeros may be a client's value. Then one flipped bit elsewhere still explains the checksum.
+    # A sector of zeros may also be part of a client's value. So the batch still counts as damaged if a single flipped
+    # bit outside such sectors explains the wrong checksum.
     flipped = _flipped_byte(crc32c(data[body_at:end]) ^ header.body_checksum, header.body_bytes)
     return flipped is None or _is_unwritten(data, body_at + flipped, offset, end)
 
