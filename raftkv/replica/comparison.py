@@ -2,10 +2,10 @@
 
 A member begins a comparison after its start, after a change of the leader, and regularly. The state can be frozen for
 only one purpose at a time, and under sustained writes a member is nearly always saving a snapshot. So the member
-finishes its save and announces the comparison, and all hold back their next ones. When none is saving, it invites them
-to an index that they are about to apply. Each freezes its state there, hashes it in the background, asks the others for
-their hashes, and draws its own conclusion. Nothing is written to the log. A member that is past the index or is still
-saving gives no hash, and a missing hash never counts against a member.
+finishes its save and announces the comparison, and all members postpone their next saves. When no member is saving, it
+invites the others to compare at an index that they are about to apply. Each member freezes its state at that index,
+hashes it in the background, asks the others for their hashes, and draws its own conclusion. Nothing is written to the
+log. A member that is past the index or is still saving gives no hash, and a missing hash never counts against a member.
 
 Only replies are evidence, because they come from a member's own address. A request may come from a copy of a member.
 """
@@ -218,7 +218,8 @@ class Comparison:
             self._open(request.index)
         if self._is_open and request.index == self._index and not request.stops:
             if sender not in self._hashes():
-                self._replies.pop(sender, None)  # it takes part, whatever it has replied before
+                # The sender takes part in this comparison, so forget an earlier reply that had no hash.
+                self._replies.pop(sender, None)
             self._freeze(has_partner=True)
         return HashReply(self._index, self._hash)
 
@@ -275,14 +276,15 @@ class Comparison:
             self._ask(self._peers, invites=True)
 
     def _can_join(self, request: HashRequest) -> bool:
-        if self._is_open:  # of two invitations, all members choose the later index
+        if self._is_open:  # if two invitations overlap, all members choose the one with the later index
             return not self._job and not self._hash and request.index > self._index
         if request.index == self._index:
             return request.invites
         return request.index >= self._replica.machine.applied_index
 
     def _open(self, index: int) -> None:
-        # The state of an idle member is hashed again only for the regular comparison: its memory may have failed.
+        # If no entry was applied since the last hash, that hash is reused. Only the regular comparison computes it
+        # again, because faulty memory may have changed the state.
         is_old = self._now - self._hashed_at >= self._interval / 2 and index == self._replica.machine.applied_index
         if index != self._index or is_old:
             self._hash = b""

@@ -305,7 +305,8 @@ class Replica:
             self._serve(self._readers.pop(token))
 
     def _process_housekeeping(self, item: Housekeeping, now: float) -> None:
-        self._wants_housekeeping = True  # not now: another input of this round may have begun to replace the log
+        # Leave the work to the end of the round: another input of this round may have begun to replace the log.
+        self._wants_housekeeping = True
 
     def _process_saved(self, item: SnapshotSaved, now: float) -> None:
         if self.raft.disk_speed.is_slow:

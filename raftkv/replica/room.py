@@ -29,7 +29,8 @@ class Room:
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
         self.memory = math.inf
-        """How many bytes of keys and history fit into memory, with no room to spare. Any thread may set this."""
+        """The most bytes of keys and history that fit into memory, without any safety margin. Any thread may set
+        this."""
         self.long_key_bytes = 0
         """A cached result of `History.long_key_bytes`, which takes too long to compute in each round. Any thread may
         set this."""
@@ -83,8 +84,9 @@ class Room:
 
     @property
     def lacks_snapshot_space(self) -> bool:
-        """Whether the next snapshot certainly does not fit, although its estimate may be a third too high. A small one
-        is always worth an attempt, since the log that it replaces can free more than it takes."""
+        """Whether the next snapshot certainly does not fit on the disk, even if `snapshot_size` is a third too high.
+        False for a small snapshot, which is always worth an attempt: deleting the log that it replaces can free more
+        space than it takes."""
         size = self.snapshot_size
         return size > LEAST_ROOM and self.free_disk < 0.75 * size + LEAST_ROOM
 
@@ -94,14 +96,16 @@ class Room:
 
     @property
     def is_disk_short(self) -> bool:
-        """Whether the next snapshot would soon not fit. After that, nothing could free the space of the log."""
+        """Whether the disk will soon have no space for the next snapshot. Without a snapshot, the log could never be
+        compacted to free space."""
         free = self.free_disk
         # The first comparison is only a shortcut for large disks.
         return free < 2 * self.state_size + 4 * LEAST_ROOM and free < 1.5 * self.snapshot_size + 4 * LEAST_ROOM
 
     @property
     def is_memory_short(self) -> bool:
-        """Whether the memory can't hold the last frozen state and the present one completely apart."""
+        """Whether the last frozen state and the present state would not fit into memory together if they shared no
+        data."""
         return self._frozen_bytes + self.state_size > self.memory
 
     def must_restart_for(self, size: int) -> bool:

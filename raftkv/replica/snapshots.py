@@ -46,8 +46,9 @@ _MERGED_AT_ONCE: Final = 4000
 """The number of keys that each round merges while a request, a repair or a comparison waits: about a millisecond's
 work."""
 _MOST_HELD_BACK: Final = 8
-"""A save that is held back begins all the same when the log has grown by this many times its limit. Under sustained
-writes it may grow by three times during this member's own last save, and again while another member finishes one."""
+"""A save that `hold_back` has postponed begins anyway once the log has grown by this many times the limit for a save.
+Under sustained writes, the log may grow by three times that limit during this member's own last save, and as much again
+while another member finishes its save."""
 _MERGED_EACH_SECOND: Final = 100_000
 """While there are few writes, the rounds merge up to about this many keys per second, which takes 1% or 2% of the
 time. A read of a large range copies all keys, which takes several times as long while some are not merged."""
@@ -136,7 +137,8 @@ class Snapshots:
         self._check_space_at = 0
         """The value of `Room.logged_bytes` at which a round next checks whether a save is due for space."""
         self._largest_size = max(self._size, storage.snapshot_bytes)
-        """The largest size of the keys and the history that a restart would reach."""
+        """The largest size that the keys and the history would reach while a restart loads the snapshot and replays the
+        log."""
         self._largest_history = max(machine.history.size, storage.snapshot_bytes - machine.state_bytes)
         """Like `_largest_size`, for the history alone."""
         self._sent_index = 0
@@ -174,8 +176,8 @@ class Snapshots:
 
     @property
     def needs_housekeeping(self) -> bool:
-        """Whether a merge or a save may be due that no applied entry would begin. A single node without writes has no
-        rounds, and the free disk space changes without them. Safe from any thread."""
+        """Whether a merge or a save may be due even though no entry is being applied. A single node without writes runs
+        no rounds, but its free disk space can still change. Safe from any thread."""
         if self.room.is_frozen:
             return False
         return not self._machine.can_freeze or self._is_due_for_space() or self._may_retry
@@ -251,7 +253,8 @@ class Snapshots:
         self.room.freeze(progress, self._storage.log_bytes(applied + 1) if applied < self._storage.last_index() else 0)
 
     def hold_back(self, until: float) -> None:
-        """Get ready for `lend`: merge quickly, and put off a regular save until then, or until `take_back`."""
+        """Prepare for `lend`: merge keys quickly, and postpone regular saves until the time `until`, or until
+        `take_back` is called."""
         self._held_until = until
 
     def lend(self, progress: Callable[[], float] = float) -> FrozenState | None:

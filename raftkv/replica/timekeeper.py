@@ -25,8 +25,8 @@ WallClocks = Callable[[], Mapping[int, tuple[float, float]]]
 ahead of the replica's `now`."""
 
 _IDLE_S: Final = 1.0
-"""The interval between clock entries while there are deadlines. Only the time since the last clock entry depends on
-wall clocks."""
+"""The interval between clock entries while there are deadlines. After an outage, only the time since the last clock
+entry has to be measured by the wall clocks."""
 _PAUSE_S: Final = 0.05
 """The pause after a clock entry. The keys that expire within it share the next one."""
 _MOST_IN_ENTRY: Final = 500
@@ -65,7 +65,7 @@ class Timekeeper:
         A read finds an overdue key by itself, but a waiting worker gets its job only once the delay's key is deleted.
         """
         if delays := delays_behind_sweep(self._machine, leader.log_time(now), _MOST_IN_ENTRY):
-            # Without bounds, since the entry just before has the same reading of the wall clocks.
+            # This entry needs no bounds of the wall clocks: the clock entry just before it has the same reading.
             self._last = self._raft.propose(Proposal(EntryKind.SETTINGS, ClockEntry(None, delays).encode()), now)
 
     def _is_due(self, leader: Leader, now: float) -> bool:
@@ -107,7 +107,8 @@ class Timekeeper:
             return None
         earliest = sorted(least for least, _ in clocks)[-quorum]
         latest = sorted(most for _, most in clocks)[quorum - 1]
-        serves_at = max(now, leader.serve_from)  # the log's time stands still until then, at most
+        # The log time may stand still until the leader begins to serve, but no longer.
+        serves_at = max(now, leader.serve_from)
         time_ms = leader.log_time(now)
         return math.floor((now + earliest) * 1000) - time_ms, math.ceil((serves_at + latest) * 1000) - time_ms
 
