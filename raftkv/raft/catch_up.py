@@ -34,8 +34,8 @@ def to_store(member: Member, stored: int) -> int:
     suffices."""
     index = member.committed_index
     is_named = member.is_serving or member.log.configurations.at(index).incarnation_of(member.id) == member.incarnation
-    # Being named is not enough: the first entry names the incarnations that have elected the first leader, even if they
-    # get that entry much later.
+    # It is not enough that the configuration names this member's incarnation. The log's first entry names all
+    # incarnations that have elected the first leader, even those that receive the entry much later.
     is_implied = is_named and member.caught_up_at != NOT_CAUGHT_UP
     return member.caught_up_at if stored or (index and not is_implied) else 0
 

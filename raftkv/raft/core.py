@@ -428,8 +428,8 @@ class Raft(Member):
     def _update_backlog(self, applying: list[Entry]) -> None:
         leaves_some = bool(applying) and applying[-1].index < self.log.committed_index
         self.backlog.update(payload_bytes(applying), self.log.bytes_after(applying[-1].index) if leaves_some else 0)
-        # A reply that acknowledges entries has to include them in its backlog, or the leader would take this member for
-        # up to date.
+        # Update the backlog in the queued replies, so that it includes the entries that they acknowledge. Otherwise the
+        # leader would take this member for up to date.
         for at, message in enumerate(self.outbox):
             if isinstance(message, AppendEntriesReply) and message.success:
                 self.outbox[at] = replace(message, backlog_ms=self.backlog.ms)
@@ -535,7 +535,9 @@ class Raft(Member):
         if isinstance(message, RequestVoteReply) and not self.configuration.allows_incarnation(
             message.sender, message.incarnation
         ):
-            return True  # neither its vote nor its term counts
+            # Ignore the term of a reply from an incarnation that has no vote. The handler does not count its vote
+            # either.
+            return True
         if isinstance(message, RequestVote | RequestVoteReply) and message.pre_vote:
             # A pre-vote request and its granted reply name a term that has not begun. A refusal has the voter's
             # current term.
@@ -586,7 +588,8 @@ class Raft(Member):
 def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:
     if replication.handle_append_reply(member, reply) and isinstance(member.role, Leader) and member.role.catching_up:
         configuration_change.promote_if_caught_up(member, member.role, reply.sender)
-    # This review is not done at a tick: while reads begin round after round, no heartbeat becomes due.
+    # Review the disk's speed and the priorities after a reply, not when a heartbeat is due: while reads keep beginning
+    # new rounds, no heartbeat ever becomes due.
     if isinstance(member.role, Leader) and member.now >= member.role.review_due:
         transfer.transfer_if_disk_lags(member, member.role)
         priority.review_priorities(member, member.role)

@@ -31,8 +31,8 @@ time."""
 def time_out(member: Member) -> None:
     """Handle an election timeout: stand for election, but if this member has a backlog, let the others go first.
 
-    The wait ends when the backlog does. So it costs little if no other member can win: this one could not have served
-    meanwhile.
+    The member stops waiting once it has applied its backlog. So little time is lost if no other member can win: this
+    member could not have served clients before then anyway.
     """
     role = member.role
     if isinstance(role, Follower) and member.backlog.ms / 1000 > member.config.election_timeout:
@@ -86,9 +86,9 @@ def _named(members: Iterable[int], conjunction: str) -> str:
 
 
 def _may_start_election(member: Member) -> bool:
-    """Whether this member has a vote, or had one before its removal, which is not committed yet. In the second case its
-    own vote does not count, but it must be able to stand, because it may be the only member that can win (dissertation,
-    4.2.2)."""
+    """Whether this member may stand for election: it has a vote, or had one before a removal that is not committed yet.
+    In the second case its own vote does not count, but it must be able to stand, because it may be the only member that
+    can win (dissertation, 4.2.2)."""
     if member.is_removal_committed:
         return False
     if member.abstains or (member.is_listening and not member.log.last_index):
@@ -149,8 +149,9 @@ def _has_vote_for(member: Member, request: RequestVote) -> bool:
         return False
     if request.voter_incarnation:
         return request.voter_incarnation == member.incarnation
-    # An empty data directory may mean a first start, or a member that has lost entries that it had acknowledged. If the
-    # candidate can't tell either, the member helps only to elect the cluster's first leader.
+    # An empty data directory may mean a first start, or a member that has lost entries that it had acknowledged. The
+    # request names no incarnation, so the candidate can't tell these cases apart either. An empty member therefore
+    # votes only for a candidate with an empty log, that is, for the cluster's first leader.
     may_have_forgotten = bool(member.incarnation) and not member.log.last_index
     return member.may_vote() and not (may_have_forgotten and request.last.index)
 
@@ -161,7 +162,8 @@ def _respond_to_pre_vote(member: Member, request: RequestVote, may_grant: bool) 
     # A pre-candidate that receives no replies keeps asking for ever, so each one may delay this member only once.
     may_defer = granted and member.deferred_to.get(request.sender) != request.term
     if may_defer and is_rival:
-        # If both continued, they would split the votes, which costs an election timeout.
+        # Yield to the other pre-candidate. If both continued, they would split the votes, which costs an election
+        # timeout.
         member.role = Follower(member.draw_election_deadline())
         member.deferred_to[request.sender] = request.term
     elif may_defer and isinstance(member.role, Follower) and member.role.leader_seems_stopped:
@@ -255,7 +257,8 @@ def _longest_silence(member: Member, follower: Follower) -> float:
     heartbeat that arrives clears `leader_seems_stopped`, so a working leader is not deposed. Waiting for two heartbeats
     does not delay the new leader, which usually has to wait longer for the old leader's lease to end.
 
-    This member's own syncs do not count: if all disks were as slow, the candidate would have waited as long.
+    Unlike `Member.election_timeout`, the result is not lengthened by this member's slow syncs: if all disks were as
+    slow, the candidate would already have waited that long.
     """
     config = member.config
     if follower.leader_seems_stopped:
@@ -309,7 +312,9 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
         member.failover_at = member.now
     term_start_index = member.log.last_index + 1
     member.found_leader()
-    member.timeout.back_off(member.now - candidate.began_at, member.now)  # its first round takes as long as the votes
+    # Lengthen the timeout if the election was slow: the leader's first round of requests will take as long as
+    # collecting the votes did.
+    member.timeout.back_off(member.now - candidate.began_at, member.now)
     promised_until = {**candidate.promised_until, member.id: member.promises.until(candidate.released)}
     serve_from = _end_of_promises(member, promised_until)
     member.role = leader = Leader(

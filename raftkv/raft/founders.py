@@ -2,7 +2,8 @@
 
 A founder's vote is vacant until the log names its incarnation (incarnations.py). The first entry names those that have
 granted a vote or a pre-vote, and the leader binds the others as they respond. Meanwhile the driver holds writes back.
-They then follow the binding in the log, so every majority that has a write also knows of the votes.
+So in the log, the writes come after the entry that binds the votes, and every majority that has a write also has that
+entry.
 """
 
 from __future__ import annotations

@@ -57,8 +57,8 @@ def review_incarnations(member: Member, leader: Leader) -> None:
 
 
 def _others_can_commit(member: Member, leader: Leader) -> bool:
-    """Whether a quorum of intact members responds. If not, a vote stays with its incarnation, which may still come
-    back."""
+    """Whether the members that still have their data form a quorum and respond. If not, the leader makes no vote
+    vacant, since the data directory that has the vote may still come back."""
     since = member.now - member.election_timeout
     intact = [
         peer

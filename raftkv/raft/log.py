@@ -177,8 +177,8 @@ class Log:
     def holds(self, position: LogPosition) -> bool:
         """Whether the log has an entry with this index and term: the consistency check of AppendEntries (5.3).
 
-        Compacted entries match if their term is possible. They were committed, so every later leader has the same ones
-        (5.4.3)."""
+        A position among the compacted entries matches unless its term is higher than that of the last compacted entry.
+        These entries were committed, so every later leader has the same ones (5.4.3)."""
         if position.index < self.previous.index:
             return position.term <= self.previous.term
         return position.index <= self.last_index and self.term(position.index) == position.term

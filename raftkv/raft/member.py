@@ -116,7 +116,7 @@ class Leader:
     """The log time (see `Entry.time_ms`) when the leader begins to serve."""
     quorum_first: QuorumFirst
     judged_from: float
-    """Only the leader's own delays after this time make it hand over (`transfer_if_slow`)."""
+    """`transfer_if_slow` considers only those of the leader's own syncs and pauses that end after this time."""
     reads: deque[WaitingRead] = field(default_factory=deque)
     """The reads that wait, in the order of their arrival."""
     has_quorum_until: float = -math.inf
@@ -275,11 +275,13 @@ class Member:
         """The voters that have responded since this member last asked for pre-votes, itself included. Empty once a term
         has begun or a leader is known."""
         self.deferred_to: dict[int, int] = {}
-        """Pre-candidate -> the term for which this member has put off its own election in that one's favour."""
+        """Pre-candidate -> the term for which this member has postponed its own election, to let that pre-candidate go
+        first."""
         self.supporters: dict[int, bytes] = {}
         """Founder -> the incarnation that has granted a vote or pre-vote while this log was empty (founders.py)."""
         self.first_heard_at: dict[int, float] = {}
-        """Voter -> when it first responded to a request for a vote, or while its vote was vacant."""
+        """Voter -> when this member first heard from it: in a reply to a vote request, or in a reply to this leader
+        while the voter's vote was vacant."""
         self._noted: set[str] = set()
         self.hard_state = hard_state
         """The current hard state, durable or not. It is replaced by a new object if, and only if, a value changes."""

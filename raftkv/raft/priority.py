@@ -2,7 +2,8 @@
 
 Priority never decides a vote. So it can't affect safety, and a member of low priority leads whenever no other can.
 Followers report their priorities in their replies. Once in each election timeout, the leader reviews them: it ranks the
-voters for the election after its own end, and hands over to one of higher priority that has been healthy for a while.
+voters for the election that would follow its own failure, and hands over to a voter of higher priority that has been
+healthy for a while.
 
 The leader can't see whether that voter would win, or could bear the load. So each attempt doubles the wait before the
 next one, until this member has seen the voter lead for some time (`_follow` in replication.py).

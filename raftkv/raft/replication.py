@@ -201,8 +201,8 @@ def _send_entries(member: Member, leader: Leader, peer: int, progress: Progress)
         and progress.next_index <= log.previous.index
         and _is_unbound_and_silent(member, leader, peer)
     ):
-        # The follower's first reply has to show whether it has entries. A reply to a snapshot, or to a request for
-        # index 0, would not.
+        # Probe at the end of the log first, because the follower's first reply has to show whether the follower has any
+        # entries. A reply to a snapshot, or to a request for index 0, would not show that.
         progress.probe(log.last_index + 1)
     if progress.next_index > log.last_index or not progress.can_send(member.config):
         return False
@@ -326,8 +326,9 @@ def _comes_from_known_incarnation(
     log = member.log
     if configuration.is_vacant(peer):
         member.first_heard_at.setdefault(peer, member.now)
-        # In a log of an earlier version, the first entries name no incarnation. A new incarnation must not vote by
-        # these entries while a member that does not know of the vacancy can still be elected.
+        # In a log of an earlier version, the first entries name no incarnation, so a new incarnation that received them
+        # could vote. That must not happen while a member that does not know of the vacancy can still be elected. So
+        # ignore the new incarnation until the vacancy is committed.
         has_had_vote = configuration.incarnation_of(peer) != NO_INCARNATION
         if has_had_vote and not log.configurations.at(log.committed_index).is_vacant(peer):
             return False
@@ -431,7 +432,7 @@ def _send_commit(member: Member, leader: Leader, peer: int) -> None:
         and progress.commit_sent < min(log.committed_index, progress.match_index)
         and progress.next_index > log.last_index
         and (not progress.in_flight or progress.is_distant)
-        and progress.match_index >= log.previous.index  # else its term is not known any more
+        and progress.match_index >= log.previous.index  # the term of a compacted entry is not known
     ):
         _send_append(member, leader, peer, progress.match_index, [], is_notice=True)
 
@@ -451,8 +452,9 @@ def _commit(member: Member, index: int) -> None:
 
 
 def has_lost_quorum(member: Member, leader: Leader) -> bool:
-    """Whether no quorum has responded for an election timeout (CheckQuorum; dissertation, 6.2). The leader's latest
-    sync does not count. Earlier ones do, or a leader whose clients keep its disk busy would never step down."""
+    """Whether no quorum has responded for an election timeout (CheckQuorum; dissertation, 6.2). The time that the
+    leader spent in its latest sync is added to the timeout. Earlier syncs are not added, or a leader whose clients keep
+    its disk busy would never step down."""
     responded_at = leader.rounds.quorum_responded_at(member.configuration.voters, member.now)
     synced_at, sync_seconds = leader.last_sync
     leader.has_quorum_until = (

@@ -66,7 +66,8 @@ def begin_transfer(
     leader.transfer = transfer = Transfer(target, deadline=member.now + timeout, by_operator=by_operator)
     transfer.is_forced = is_forced
     leader.quorum_first.send_to_all()
-    if len(targets) > 1:  # the first may have stopped since its last reply
+    # The first target may have stopped since its last reply, so begin a round to see which targets respond.
+    if len(targets) > 1:
         begin_round(member, leader)
         transfer.alternatives = tuple(targets)
         transfer.round = leader.rounds.current
@@ -77,7 +78,8 @@ def begin_transfer(
 
 
 def require_log(member: Member, target: int) -> None:
-    """Raise TargetBehind if the target lacks more than the leader sends at once: writes would wait while it is sent."""
+    """Raise TargetBehind if the target lacks more of the log than the leader can send at once. During a transfer,
+    writes would have to wait until all the missing entries are sent."""
     leader = member.role
     log = member.log
     if isinstance(leader, Leader) and member.is_serving:
@@ -202,8 +204,8 @@ def transfer_before_leaving(member: Member, leader: Leader) -> None:
 
 
 def transfer_after_stall(member: Member, leader: Leader) -> None:
-    """Let another member take over: this leader could not send heartbeats for an election timeout. But stay if
-    every quorum of the others has a member that reports such delays too."""
+    """Hand over because this leader could not send heartbeats for an election timeout. If other voters report similar
+    delays, hand over only if the voters without such delays form a quorum without this leader."""
     voters = member.configuration.voters
     stall = member.now - leader.heartbeat_due
     limit = max(stall / _MUCH_FASTER, member.config.election_timeout / 2)

@@ -130,7 +130,8 @@ that no member has, which has the right effect."""
 
 
 def is_another_incarnation(named: bytes, incarnation: bytes) -> bool:
-    """Whether a configuration that has `named` for a member shows that the member has had another directory."""
+    """Whether `named`, the incarnation that a configuration records for a member, belongs to a data directory other
+    than the one with `incarnation`."""
     return named not in (b"", NO_INCARNATION, incarnation)
 
 
@@ -203,9 +204,9 @@ class Config:
     """The largest total payload of the entries that one Ready returns to be applied. While a member applies them, its
     other inputs wait. So this limit keeps the wait short if the member has many entries to apply."""
     slow_sync: float = 0.001
-    """If its syncs take this long, a leader applies and responds before it starts the next one (`Raft.ready`). The
-    additional Ready and the driver's thread switches cost a lone writer about 0.2 ms, which is a tenth of a write's
-    time on a fast local disk."""
+    """The duration from which a sync counts as slow. A leader with slow syncs applies the committed entries and
+    responds to their clients before it starts the next sync (`Raft.ready`). The additional Ready and the driver's
+    thread switches cost a lone writer about 0.2 ms, which is a tenth of a write's time on a fast local disk."""
     repairs: bool = True
     """Whether a leader passes the vote of a member that has lost its data to the member's new incarnation."""
     term_settings: bytes = b""

@@ -13,7 +13,8 @@ from collections import deque
 from typing import Final
 
 _SYNCS_TO_SWITCH: Final = 8
-"""After this many slow syncs, the disk counts as slow until fast ones have cancelled all of them."""
+"""The disk counts as slow once a counter of slow syncs reaches this number, and until fast syncs have brought the
+counter back to 0."""
 _FAST_SYNC_WEIGHT: Final = 4
 """A fast sync cancels this many slow ones. On a busy machine many syncs only seem slow, as the thread awaits a CPU."""
 _LAG_TIMEOUTS: Final = 120

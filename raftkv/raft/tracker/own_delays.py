@@ -47,7 +47,8 @@ class OwnDelays:
 
     def timeout_for_syncs(self, now: float) -> float:
         """The election timeout that members need if all disks are as slow as this one. A single slow sync does not
-        count. Without syncs the result is halved in each period; one more slow sync restores it."""
+        count. While there are no syncs, the result is halved after every PERIOD configured election timeouts. One more
+        slow sync restores the full value."""
         latest = self._syncs[2]
         needed = _SYNCS_IN_TIMEOUT * min(self._syncs[1].seconds, latest.seconds)
         if needed <= self._timeout:
@@ -66,8 +67,8 @@ class OwnDelays:
         """Find three delays after `since` that show that this member is slow.
 
         These are three syncs in a row of at least half an election timeout, or three recent delays of at least a whole
-        one. Returns the length of the shortest, and the log's last index at the second. Returns zeros if the member is
-        not slow.
+        one. Returns the length of the shortest of the three delays, and the log's last index when the second of them
+        ended. Returns zeros if the member is not slow.
         """
         delays = [sync for sync in self._syncs if sync.ended_at > since and sync.seconds >= self._timeout / 2]
         if len(delays) < 3:

@@ -47,8 +47,9 @@ class Progress:
     matched_in_round: int = 0
     """The leader's round when `match_index` last increased."""
     rewound_in_round: int = 0
-    """The leader's round when a rejection last lowered `next_index`. Rejections of earlier rounds report the same gap.
-    On a slow link they arrive long after that of a heartbeat, when the missing entries are already in flight."""
+    """The leader's round when a rejection last lowered `next_index`. Rejections from earlier rounds are ignored, since
+    they report the same missing entries. On a slow link, they arrive long after the rejection of a heartbeat, when
+    those entries are already in flight."""
     state: ProgressState = ProgressState.PROBE
     probe_sent: bool = False
     """PROBE only: no more entries are sent until the follower responds to the last request or a heartbeat."""
@@ -162,8 +163,8 @@ class Progress:
 
     def call_failed(self) -> None:
         """Return to PROBE, because requests in flight may be lost. The next heartbeat is the next probe: a probe sent
-        at once could fail at once, in an endless loop. It asks for the last entry that was sent, so that entries which
-        have arrived are not sent again."""
+        at once could fail at once, in an endless loop. The probe checks whether the follower has the last entry that
+        was sent, so that entries which have arrived are not sent again."""
         self.probe(self.match_index + 1 if self.state is ProgressState.SNAPSHOT else self.next_index)
         self.probe_sent = True
 

@@ -42,7 +42,8 @@ class AdaptiveTimeout:
         """
         self.age(now)
         if MARGIN * (now - due_at) > self._minimum and due_at >= self._delay_ended_at:
-            delay = min(now - due_at, self.seconds)  # a longer one may have been an outage
+            # Count no more than the present timeout: a longer delay may have been an outage.
+            delay = min(now - due_at, self.seconds)
             repeated = min(delay, self._longest_delay)
             self._longest_delay = max(delay, self._longest_delay)
             self._delay_ended_at = now
@@ -50,7 +51,7 @@ class AdaptiveTimeout:
             self.seconds = max(self.seconds, self._needed)
 
     def age(self, now: float) -> None:
-        """Halve the timeout if a period has passed whose delays did not call for it."""
+        """At the end of each period, halve the timeout, but not below what the delays of that period require."""
         if now >= self._period_ends_at:
             self.seconds = max(self.seconds / 2, self._needed)
             self._longest_delay /= 2
