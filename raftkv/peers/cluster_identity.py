@@ -109,7 +109,8 @@ class ClusterIdentity:
         return self.is_asking or (self._succession.phase is Phase.ELECTING and bool(self._news))
 
     def awaited_peers(self) -> set[int]:
-        """Those of `peers_to_ask` that hold up an election."""
+        """Return the peers among `peers_to_ask` whose status this member awaits before it votes or stands for
+        election."""
         if self.is_asking:
             return {peer for peer in self.peers_to_ask() if self._succession.awaits(self.address_of(peer))}
         return self.peers_to_ask() if self.action is Action.LISTEN else set()
@@ -160,7 +161,8 @@ class ClusterIdentity:
     def log_refusal(self, sender: int, where: str, why: str, now: float) -> None:
         peer = sender if sender in self._peers.membership.addresses else 0
         last_reason, when = self._refusals.get(peer, ("", float("-inf")))
-        # Each unknown sender has a reason of its own. If they took turns, logging each new reason would fill the log.
+        # All unknown senders share one item in `_refusals`, but each is refused for a different reason. If a changed
+        # reason were logged for them too, two senders that take turns would fill the log.
         if (peer and why != last_reason) or now - when > _REFUSAL_INTERVAL_S:
             self._refusals[peer] = why, now
             log.warning("refuses node %d at %s: %s", sender, where, why)
@@ -271,7 +273,8 @@ class ClusterIdentity:
         try:
             check_place(stored, self._peers.membership, status)
         except Misplaced:
-            self._peers.change_identity(replace(stored, former_peers=(self._caller,)))  # the next start asks it
+            # Store the caller's address, so that the node polls it at its next start.
+            self._peers.change_identity(replace(stored, former_peers=(self._caller,)))
             raise
 
     def _take_status(self, peer: int, status: wire.StatusReply | None) -> None:
@@ -324,8 +327,8 @@ class ClusterIdentity:
         if status is None or not (text := describe_rival(self._peers.membership, has_leader, peer, address, status)):
             self._rivals.pop(peer, None)
             return
-        # Record a rival only if both clusters have had a leader. One that has had none gives way by itself. If the
-        # operator overrules that, it is a successor.
+        # Record a rival only if both clusters have had a leader. A cluster that has had no leader stops by itself. If
+        # the operator makes it run anyway, it counts as the successor of the other cluster.
         both_have_served = has_leader and has_begun(status)
         if (
             both_have_served

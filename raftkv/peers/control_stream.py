@@ -131,7 +131,8 @@ class ControlStream:
             self._is_open = self.is_connected = False
             self._pinged_at = None
             self._pending = 0
-        # A member that waits for its first leader sends only pings, and its log has to say why none gets through.
-        # A repeated denial does not count, because each failure pauses the votes too.
+        # Report a denied connection too: a member that waits for its first leader sends only pings, and its log has to
+        # say why they fail. Do not report the same denial again, because each reported failure also pauses the vote
+        # requests.
         if has_worked or is_denied:
             self._broken(status, has_lost_requests or is_denied)

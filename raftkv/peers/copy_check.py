@@ -1,8 +1,9 @@
 """Checks that a candidate is the process at its member's address, and not a copy of that member's data directory.
 
-A copy lacks what the member has acknowledged since, and a leader never learns of it. So a voter calls the address, and
-asks which process listens there. That takes several round trips, so it is done in advance, when the member's pings
-arrive (control_stream.py). A vote waits for the call only if the candidate has just been started.
+A copy lacks the entries that the member has acknowledged since the copy was made, and a leader never learns that the
+copy exists. So a voter calls the member's address, and asks which process listens there. That takes several round
+trips, so it is done in advance, when the member's pings arrive (control_stream.py). A vote waits for the call only if
+the candidate has just been started.
 """
 
 from __future__ import annotations

@@ -46,7 +46,8 @@ class SilenceTimeout:
 
 
 class LinkEstimate:
-    """The round-trip time and the rate of a link. One thread at a time may add to each, and any thread may read."""
+    """Estimates the round-trip time and the rate of a link. Each of the two estimates may be updated by one thread at a
+    time. Any thread may read them."""
 
     def __init__(self) -> None:
         self.round_trip: float | None = None

@@ -149,7 +149,8 @@ class Membership:
         # Accept an unknown sender of the same cluster. It may be a new member that this node does not know yet, or a
         # leader whose own removal is not committed yet (dissertation, 4.1 and 4.2.2).
         is_of_cluster = bool(self.cluster_id) and header.cluster_id == self.cluster_id
-        # A member that has lost its directory knows only the founding members, but any later one may have to repair it.
+        # A member that has lost its data directory knows only the founding members. It must also accept a sender that
+        # was added later, which may be the leader that has to repair it.
         repairs = not self.cluster_id and header.cluster_id and header.joined and header.recipient == self.me
         if claimed in (0, self.me) or (claimed not in self.addresses and not is_of_cluster and not repairs):
             raise MisdirectedRequest(self._unknown_peer(claimed, header))
@@ -175,8 +176,8 @@ class Membership:
         elif self.cluster_id and not isinstance(request, wire.RequestVoteRequest):
             self._require_known_leader(claimed, header.incarnation)
         if header.recipient_joined and not self.cluster_id and self.digest:
-            # This node takes itself for a founding member. If one with the same id was removed, this node might vote in
-            # its place.
+            # This node was started as a founding member, but the sender's cluster has added its id later. If a founding
+            # member with the same id was removed, this node might vote in that member's place.
             what = f"{self._here} has been added to an existing cluster, but was started as a founding member"
             raise MisdirectedRequest(f"{what}: start it with --join and a new directory")
 
@@ -231,7 +232,7 @@ class Membership:
         """Check a leader that does not know the cluster's id. Raises MisdirectedRequest.
 
         A leader that has yet to learn of the first commit has an incarnation that this member's log names. Any other
-        was elected by empty members, and its log would replace this member's.
+        leader without the id was elected by empty members, and its log would replace this member's.
         """
         if incarnation and self.incarnations.get(leader) != incarnation:
             cluster = self.cluster_id.hex()[:8]

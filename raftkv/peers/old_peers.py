@@ -66,5 +66,6 @@ class OldPeers:
     def _on_status(self, peer: int, status: wire.StatusReply | None) -> None:
         if status is not None and status.id == peer and is_too_old(status.version):
             self.refused.add(peer)
-        else:  # also without a response, since the peer may have been upgraded
+        else:
+            # Also stop refusing a peer that has not responded, since it may have been upgraded.
             self.refused.discard(peer)

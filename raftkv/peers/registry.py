@@ -196,7 +196,8 @@ class PeerRegistry:
             incarnations=configuration.incarnations,
             claimed_address=self._claimed_address(address),
         )
-        if is_first:  # existing senders have the addresses and the claim from before this node had a log
+        # Close all senders: they still use the addresses and the `claimed_address` from before this node had a log.
+        if is_first:
             for peer in [*self.senders]:
                 self._close_senders(peer)
         else:
@@ -215,8 +216,9 @@ class PeerRegistry:
         return "" if is_numeric(self._address) else self._address
 
     def _unseen_configurations(self) -> list[Configuration]:
-        """The configuration from which `membership` was created, and all later ones. If the log does not have it any
-        more, for example because a snapshot has replaced the log, only the latest one follows."""
+        """The configuration from which `membership` was created, and all later ones. If the log no longer has the first
+        of these, for example because a snapshot has replaced the log, the result is that configuration and the latest
+        one."""
         known = self._configuration
         history = self._raft.log.configurations.all
         if known is None:
@@ -312,9 +314,9 @@ class PeerRegistry:
 
     def sender(self, peer: int) -> PeerSender | None:
         """The sender to a peer; None if its address is not known. Until a peer that moves has responded at its new
-        address, this is the sender to the old one. But while that one pauses after a failure, requests go to the new
-        address. So does the first request after each failure, even if the pause is over. Otherwise rare requests, such
-        as those for votes, might never go to the new address."""
+        address, this is the sender to the old address. But while that sender pauses after a failure, requests go to the
+        new address. The first request after each failure goes there too, even if the pause is over. Otherwise rare
+        requests, such as those for votes, might never go to the new address."""
         sender = self.senders.get(peer)
         if sender is None:
             self.follow_configuration()  # the configuration may just have changed

@@ -386,7 +386,8 @@ class PeerSender:
             self._fail(bug)
 
     def _control_connected(self) -> None:
-        """End the pause after a failure. A follower would otherwise keep it until its next election."""
+        """Record that the peer is reachable again, which ends the pause after a failure. A follower sends no other
+        requests, so its pause would otherwise last until its next election."""
         if self._heartbeats.failure.startswith(_UNREACHABLE):
             self._recover(self._heartbeats)
 
@@ -403,7 +404,7 @@ class PeerSender:
         try:
             reply = reply_type.FromString(data)
         except DecodeError:
-            call.cancel()  # the same as no response
+            call.cancel()  # treat a reply that can't be decoded like a missing one
             return
         is_due = self._end_call(call)
         call.cancel()

@@ -151,7 +151,8 @@ class SnapshotReceiver:
         return SnapshotReceived(message, writer, state)
 
     def _read(self, file: SnapshotContent) -> tuple[SnapshotMeta, FrozenState | Contents]:
-        if self._must_restart_for(MOST_COUNTED_PER_BYTE * file.size):  # else the file need not be read twice
+        # Measure the state first only if it might not fit into memory, since that takes a second read of the file.
+        if self._must_restart_for(MOST_COUNTED_PER_BYTE * file.size):
             contents = check(file)
             if self._must_restart_for(counted_size(contents)):
                 return contents.meta, contents

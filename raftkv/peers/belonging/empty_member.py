@@ -163,7 +163,8 @@ class EmptyMember:
             self._without_data.add(peer)
             stored = self._drop_id_if_all_are_empty(stored)
         else:
-            self._without_data.clear()  # the others may have got data from this peer since they responded
+            # Forget which peers were empty: they may have received data from this peer since they responded.
+            self._without_data.clear()
         return self._record_founders_with_data(stored)
 
     def _record_founders_with_data(self, stored: Identity) -> Identity:
@@ -178,7 +179,8 @@ class EmptyMember:
     def _add_peer_with_data(self, stored: Identity, peer: int, cluster_id: bytes) -> Identity:
         self._peers_with_data[peer] = cluster_id
         if stored.members and peer not in stored.members:
-            # This member has no address at which it could ask that peer again.
+            # The peer is no founder, so this member has no address at which to poll it again. Store that the peer had
+            # data.
             return replace(stored, later_members=stored.later_members | {peer})
         return stored
 

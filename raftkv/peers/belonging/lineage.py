@@ -86,8 +86,9 @@ def _non_member_addresses(addresses: Iterable[str], members: Mapping[int, str]) 
 def check_force(stored: Identity, configuration: Configuration, peers: Peers) -> None:
     """Check that force-new-cluster would not create a second running cluster.
 
-    Raises Stop if this member's cluster or another of the same origin still runs, and Superseded if that other one has
-    replaced it. `Succession` would detect both at the next start, but by then the data directory has been rewritten."""
+    Raises Stop if this member's cluster or another of the same origin still runs, and Superseded if the other cluster
+    has replaced this member's. `Succession` would detect both cases at the next start, but by then the data directory
+    has been rewritten."""
     ours = stored.cluster_id
     own = stored.own_address
     others = lineage_of(configuration, {stored.member_id: own}, stored).former_peers

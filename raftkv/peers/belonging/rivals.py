@@ -32,10 +32,13 @@ def _is_rival(membership: Membership, peer: int, address: str, status: wire.Stat
         return False
     if peer not in membership.addresses:  # a former peer's machine is free for other uses, such as a test of a backup
         if entry_at(membership.address_of(membership.me), status) is not None:
-            return bool(status.leader_id)  # the origin is ignored: empty members may have founded that cluster
+            # The other cluster lists this member's address, so its origin does not matter: empty members may have
+            # founded it.
+            return bool(status.leader_id)
         is_original = membership.replaces_original and theirs in membership.ancestors
         return share_origin(ours, theirs) and bool(status.leader_id) and (is_original or not is_marked_as_copy(theirs))
-    # If the founders have lost their data and founded a new cluster, it lacks the members that were added later.
+    # If the founders have lost their data and founded a new cluster, the new cluster does not list the members that
+    # were added to the old one. So it is enough that the other cluster lists the peer at this address.
     return is_related(membership, status) or has_member(status, status.id, address)
 
 

@@ -244,7 +244,8 @@ def _refuse_other_directory(stored: Identity | None, entry: wire.Member) -> None
 
 def _new_place(entry: wire.Member, status: wire.StatusReply) -> Place:
     """Return the `Place` for a new data directory. If the member has had another directory, `joined` is at least the
-    commit index. Otherwise the new one could vote by an old configuration entry that names no incarnation."""
+    commit index. Without that, the member could vote with its new directory because of an old configuration entry that
+    names no incarnation."""
     joined = max(entry.joined, status.commit_index) if entry.disk not in (b"", NO_INCARNATION) else entry.joined
     others = tuple(each.address for each in status.members)
     return Place(entry.address, status.cluster_id, True, joined, others, token=status.token, action=Action.JOIN)

@@ -99,7 +99,8 @@ class Succession:
             successors = find_successors(ours, voters, membership.incarnations, others)
             address = next((each for each in successors if others[each].leader_id), "")
             why = "which has replaced it by force-new-cluster or a restore, so this member stops"
-            is_in_doubt = bool(successors)  # after a power cut, both clusters boot at the same time
+            # Wait for a successor that has no leader yet: after a power cut, both clusters boot at the same time.
+            is_in_doubt = bool(successors)
         waited = now - self._asks_since
         if waited < self._timeout and any(map(self.awaits, voters.values())):
             return
@@ -146,10 +147,11 @@ def find_incumbent(own: str, responses: Responses, replaces_original: bool = Fal
 def find_successors(
     ours: bytes, voters: Mapping[int, str], incarnations: Mapping[int, bytes], others: Responses
 ) -> list[str]:
-    """Return the addresses of our voters at which a later cluster runs that has had a leader.
+    """Return those addresses of this cluster's voters at which a later cluster runs and has had a leader.
 
-    If our cluster was founded, every derived one of its origin is later. If ours is derived too, the other is known to
-    be later only if our log records an incarnation of that voter, which proves that ours ran there first."""
+    If this cluster is not derived, every derived cluster with the same origin is later. If both are derived, the other
+    cluster is known to be later only if this cluster's log records an incarnation of the voter, which proves that this
+    cluster ran at the address first."""
     found = []
     for voter, address in voters.items():
         status = others.get(address)
