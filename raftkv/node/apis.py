@@ -143,12 +143,14 @@ class Apis:
             loop.start_substitute()
 
     def _follow_schemes(self) -> None:
-        """Let members do without TLS for as long as one of them has an http URL."""
+        """Accept connections from members without TLS for as long as any member has an http URL."""
         server = self._server
         tls = self._listener.member_tls
         addresses = server.host.membership.addresses
         recorded = server.host.state.schemes
-        if not (recorded or server.host.status().has_vote):  # its log may end before today's members were added
+        # Ignore the addresses in the log of a node without a vote: that log may end before the present members were
+        # added.
+        if not (recorded or server.host.status().has_vote):
             addresses = {}
         if tls is None or server.limits.members.has_plain_members(addresses, recorded) == tls.has_plain_members:
             return

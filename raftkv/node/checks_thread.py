@@ -104,7 +104,8 @@ class ChecksThread:
     def stop(self, reason: str) -> None:
         self._server.admission.end_in(State.DIVERGED)
         error = self._storage.mark_diverged(reason)
-        self._sender.wait()  # the others report this member once they know why it has stopped
+        # Wait until the peers have been told why this member stops, so that they can report it.
+        self._sender.wait()
         raise error
 
     def raise_alarm(self) -> None:

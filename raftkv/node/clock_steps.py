@@ -14,7 +14,8 @@ log = logging.getLogger("raftkv")
 def log_steps(before: Clock, after: Clock, has_deadlines: bool = True) -> None:
     """Log the steps between the clock before and after a clock entry. Call this before the entry deletes keys."""
     counted_ms = after.counted_since(before)
-    if counted_ms > STEP_MS and not has_deadlines:  # then an idle leader writes no entries, so the gap may be no outage
+    # Without deadlines, an idle leader writes no clock entries, so the gap need not have been an outage.
+    if counted_ms > STEP_MS and not has_deadlines:
         log.info("the deadlines' clock steps ahead by %s, while no key has a deadline", _show(counted_ms))
     elif counted_ms > STEP_MS:
         log.warning(
@@ -25,7 +26,7 @@ def log_steps(before: Clock, after: Clock, has_deadlines: bool = True) -> None:
     old, new = before.origin_ms, after.origin_ms
     if old is None or new is None or not after.settings:
         return
-    # A single clock may move the origin, but only a majority confirms a setting.
+    # Compare with the recorded settings, which a majority has confirmed: a single wrong clock can move `origin_ms`.
     if left := [each.origin_ms for each in after.settings if new < each.origin_ms - STEP_MS <= old]:
         log.warning(
             "the clocks of a majority have gone back by %s: no key expires early for that, but check these clocks",

@@ -125,7 +125,7 @@ class DiskMonitor:
         membership = self._membership()
         peers = {id: address for id, address in membership.addresses.items() if id != membership.me}
         if not self._write.poll_at:
-            self._poll.outcomes.clear()  # they are from an earlier write
+            self._poll.outcomes.clear()  # these statuses were polled during an earlier write
         if now >= self._write.poll_at:
             self._write.poll_at = now + status_poll.INTERVAL_S
             self._poll.ask(membership, peers)
@@ -137,7 +137,8 @@ class DiskMonitor:
     def _shows_progress(self, peer: wire.StatusReply, membership: Membership) -> bool:
         """Whether another leader has committed entries without this member, and this member's disk is the reason."""
         own = self._replica_status()
-        # A leader of this member's own term may have used its acknowledgements to commit all that is on its disk.
+        # A leader of this member's own term may have committed all entries on this member's disk with this member's own
+        # acknowledgements. So in that term, only a commit beyond those entries shows progress without it.
         own_index = self._durable_index() if peer.term == own.term else own.applied_index
         # A peer reports no time if it has not synced yet, or runs 1.6.0. Its disk is probably like this member's.
         peer_sync_s = peer.disk.sync_ms / 1000 or self._storage.sync_times.latest_s

@@ -236,12 +236,14 @@ class RaftNode:
         for note in (*unusual(start.config), *notes):
             log.warning(note)
         self._arguments = start
-        self._node.apis.import_deferred()  # not later in a thread, since the program may fork
+        # Import now, and not later in a background thread, since the program may fork.
+        self._node.apis.import_deferred()
         self._node.start()
         self._is_running = True
 
     def _restart(self) -> None:
-        time.sleep(_RESTART_PAUSE_S)  # the peer that has named another place may be out of date
+        # Pause before the restart: the peer that has reported another member at this address may be out of date.
+        time.sleep(_RESTART_PAUSE_S)
         with self._lock:
             if not self._is_running:
                 return

@@ -114,7 +114,8 @@ class Founding:
 
     def log_wait(self, status: ReplicaStatus, now: float) -> None:
         if status.leader_id:
-            self._poll.outcomes.clear()  # they would be out of date when the leader is lost
+            # Drop the polled statuses, which would be out of date by the time that the leader is lost.
+            self._poll.outcomes.clear()
         identity = self.identity
         wait = describe_wait(
             status,
@@ -142,8 +143,9 @@ class Founding:
         cluster_id = machine.cluster_id
         if cluster_id and not self._has_applied_id:
             self._has_applied_id = True
-            # A member that comes later learns the id before its first entry. But so does a founder that is only slow,
-            # so a member that the first entry names counts too.
+            # A member that joins an existing cluster learns the cluster's id before it gets any entry. But so does a
+            # founder that is merely slow. So a member also counts as having seen the founding if the log's first entry
+            # names it.
             self.saw_founding = self._was_empty and (not self._peers.membership.cluster_id or self._is_in_first_entry())
         if cluster_id and not self._peers.membership.cluster_id:
             self._peers.learn_cluster(cluster_id)

@@ -124,7 +124,8 @@ def _as_committed(member: int, cluster: Cluster, deadline: float) -> tuple[str, 
         status = _status_after_a_read(cluster, leader, deadline)
         if status is None:
             cluster.suspect(leader)
-            if error is None or time.monotonic() < deadline:  # else the attempt may only have been too short
+            # Keep an earlier error if the deadline has passed: this attempt may have failed only for lack of time.
+            if error is None or time.monotonic() < deadline:
                 error = cluster.no_leader()
         else:
             place = entry_of(member, status)

@@ -34,14 +34,15 @@ class LimitFitter:
         machine = self._machine
         state_limit = machine.max_state_bytes
         _, history_limit = machine.history_limits
-        # Writes that were in the log before a limit was lowered may have exceeded it, which would leave no reserve for
-        # locks. So their size counts as in force, up to the previous limit.
+        # Writes that were in the log before the limit was lowered may have grown the state beyond the new limit, which
+        # would leave no reserve for locks. So treat the state's size as the limit in force, but at most the previous
+        # limit.
         in_force = state_limit and max(state_limit, min(machine.state_bytes, self._last_limit))
         self._last_limit = state_limit
         usage = StoreUsage(machine.state_bytes, machine.history.size, in_force, history_limit)
         self.fitted = fitted = fit_limits(self._config, usage, budgets, voters)
-        # A leader logs a limit only once the one that it wants is in force, since it knows the reason only for that
-        # one.
+        # A leader logs a limit only once the value in force equals the value that the leader has computed, since it
+        # knows the reason only for its own value.
         if not is_leader or state_limit == fitted.state:
             self._log("MAX_STATE_BYTES", state_limit, fitted.state_shortage if is_leader else {})
         if not is_leader or history_limit == fitted.history:

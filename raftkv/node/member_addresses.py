@@ -1,7 +1,7 @@
 """Tells TLS at which addresses the members are, so that it accepts certificates for these hosts (rpc/tls/members.py).
 
-The log alone is not enough. A node that joins has none yet, and a node that was down may not know its new leader, from
-which it would have to get the entries that name this leader. So the node also asks the members that it knows.
+The log alone is not enough. A node that joins has no log yet, and a node that was down may not know its new leader,
+from which it would have to get the entries that name this leader. So the node also asks the members that it knows.
 """
 
 from __future__ import annotations

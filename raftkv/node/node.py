@@ -419,7 +419,7 @@ class NodeRuntime:
         return self._replica.machine.etcd_api_enabled
 
     def supports(self, version: int) -> bool | None:
-        # What the peers once told a member that no longer leads may be out of date.
+        # Only a leader uses the versions that its peers have reported. A former leader's reports may be out of date.
         reported = self._peers.reported_versions() if self.is_leader else {}
         return cluster_supports(version, self._replica.machine.cluster_version, reported.values())
 
@@ -604,7 +604,7 @@ class NodeRuntime:
             self.apis.guard.check_open_calls()
 
     def _clock_advanced(self, before: Clock, after: Clock) -> None:
-        if self._has_started:  # else the log is being replayed, and its steps are no news
+        if self._has_started:  # do not log the old steps again while the log is being replayed
             log_steps(before, after, self.state.leases.deadlines.count > 0)
 
     def _session_observer(self) -> SessionObserver | None:

@@ -95,7 +95,8 @@ def storing_refusal(directory: Path) -> Iterator[None]:
     try:
         yield
     except Superseded as reason:
-        with locked(directory):  # a node that runs there decides for itself
+        # Locking fails if a node runs in this directory. That node decides for itself whether it is superseded.
+        with locked(directory):
             raise mark_superseded(str(directory), str(reason)) from None
 
 

@@ -60,7 +60,7 @@ def own_profile(config: NodeConfig) -> Profile:
     if not endpoints:
         listening = parse_endpoints(config.client_listen)
         tcp = [each for each in listening if not each.is_unix]
-        # A client on another machine would take a local address for one of its own machine.
+        # Prefer addresses other than loopback, which would lead a client on another machine to its own machine.
         endpoints = [each for each in tcp if not is_loopback(each.address)] or tcp or listening
     scheme = "https" if config.tls_cert and not config.plain else "http"
     urls = (Endpoint(each.scheme or scheme, (each.at("") if each.lacks_host else each).address) for each in endpoints)

@@ -81,11 +81,15 @@ class SettingsProposer:
         machine = self._host.state
         is_new = saw_founding or not (machine.cluster_version or machine.revision)
         version = self._common_version(peer_versions(), is_new)
-        if is_new and not (version or machine.cluster_version):  # clients would use their fallbacks for old releases
+        # A new cluster waits briefly for its members to report their versions. Until a version is recorded, clients
+        # would use their fallbacks for old releases.
+        if is_new and not (version or machine.cluster_version):
             self._waiting_since = min(self._waiting_since, monotonic())
             if monotonic() - self._waiting_since < _REPORTS_S:
                 return
-            if saw_founding:  # only an upgraded cluster can have a member that is older
+            # Record OLDEST_PEER_VERSION without the missing reports: only an upgraded cluster can have a member older
+            # than that.
+            if saw_founding:
                 self._submit(encode_version(OLDEST_PEER_VERSION), lambda: not machine.cluster_version)
         if version > machine.cluster_version and version >= DEADLINES_VERSION:
             self._submit(encode_version(version), lambda: self._common_version(peer_versions(), is_new) >= version)
@@ -107,7 +111,8 @@ class SettingsProposer:
 
     def _submit(self, payload: bytes, condition: Callable[[], bool]) -> None:
         self._last_proposal = caller = BlockingCaller()
-        # Not `submit`: this thread must not wait for the disk, since it is the one that notices a hung disk.
+        # Use `delegate`, not the host's `submit`: this thread is the one that notices a hung disk, so it must not wait
+        # for the disk itself.
         self._host.delegate(Write(Proposal(EntryKind.SETTINGS, payload), _ConditionalCaller(caller, condition)))
 
 

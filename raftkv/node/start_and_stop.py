@@ -38,7 +38,8 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
     began = time.monotonic()
     while (waited := time.monotonic() - began) < config.peer_backoff + _REPAIR_WAIT:
         configuration = raft.configuration
-        # If there has been an election, the responses to this member's first requests have its term.
+        # If the cluster had held an election, the responses to this member's first requests would have brought a term.
+        # So a term of 0 after a heartbeat interval means that the cluster is new.
         is_first = not raft.current_term and not raft.knows_cluster and waited > config.heartbeat_interval
         is_needed = raft.id not in configuration.learners and len(configuration.voters) != 1
         is_ready = raft.log.last_index and raft.has_vote and server.admission.state is not State.CATCHING_UP
@@ -57,7 +58,8 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
 
 
 def await_check(raft: Raft, config: NodeConfig, server: Server) -> None:
-    """Wait until the only voter of a forced or restored cluster has asked its former peers. It is not ready before."""
+    """Wait until the only voter of a forced or restored cluster has polled its former peers. Until then, the node is
+    not ready to serve."""
     deadline = time.monotonic() + TIMEOUTS_IN_DOUBT * config.peer_timeout
     while server.host.membership.former_peers and not raft.leader_id and time.monotonic() < deadline:
         if server.admission.state is State.STOPPING:
@@ -81,6 +83,8 @@ def hand_over(raft: Raft, config: NodeConfig, peers: PeerRegistry, submit: Calla
         if not isinstance(outcome, NotTransferred):
             return False
         if outcome.was_refused and time.monotonic() > began + 2 * config.election_timeout:
-            return False  # the others have stopped too, and a lengthened timeout must not delay this stop
+            # Give up: the other members seem to have stopped too. The limit uses the configured election timeout, so
+            # that a lengthened one does not delay this node's stop.
+            return False
         time.sleep(_TRANSFER_PAUSE)
     return False

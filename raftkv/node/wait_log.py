@@ -57,7 +57,8 @@ def describe_wait(
 
     `polled` has the result of the latest poll of each peer. `expects_cluster`: the member is empty, and may not found
     a cluster."""
-    if status.is_removed or status.is_stalled:  # both have been logged, and the peers are not the cause
+    # A removal and a stalled disk are logged elsewhere, and the peers cause neither.
+    if status.is_removed or status.is_stalled:
         return ""
     if status.leader_id:
         return _describe_catch_up(status, membership.me)
