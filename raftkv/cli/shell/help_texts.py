@@ -183,7 +183,8 @@ DETAILS: Final[Mapping[str, Details]] = {
             "the user has no permission for the lock, the lock was lost, or another error occurred",
             "126": "the program cannot be started",
             "127": "the program does not exist",
-            "1": "the lock's name is missing, or an option is wrong",
+            "1": "the lock's name is missing, or an option's value is wrong",
+            "2": "an option is unknown",
         },
     ],
     "LOCKS": [
