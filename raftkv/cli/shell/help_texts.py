@@ -417,7 +417,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     ],
     "IMPORT": [
         "Without a path, the command reads standard input. It overwrites the keys that the input has, and leaves all "
-        "other keys as they are.",
+        "other keys as they are. It cannot read a backup: convert that with EXPORT --backup first.",
         {"--missing": "write only the keys that do not exist"},
         "The command checks all lines before it writes, and so holds them in memory. It then writes up to "
         f"{MAX_OPERATIONS} keys at a time. If it fails midway, it says how many keys it has written. Run it again to "
