@@ -24,6 +24,7 @@ from raftkv.client.pipeline.calls import CALL
 from raftkv.client.runtime.tasks import Signal
 from raftkv.client.store import StoreCall
 from raftkv.protocol import signatures as ops
+from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.operations import encode_arguments
 from raftkv.protocol.queue_keys import (
     JOBS,
@@ -173,8 +174,8 @@ class _JobTicket(Ticket):
                 self._store.forget(token, tells_leader=True)
 
     def _log_set_aside(self, job: TakenJob) -> None:
-        text = "raftkv: job %s of the queue %r is set aside after %d attempts"
-        LOG.warning(text, repr(job.id)[2:-1], self._name, job.attempts, extra=log_fields(self._name, job))
+        text = "raftkv: job %s of the queue %s is set aside after %d attempts"
+        LOG.warning(text, repr(job.id)[2:-1], quoted(self._name), job.attempts, extra=log_fields(self._name, job))
 
     def is_sent(self) -> bool:
         """Whether a request to take a job has been sent. If the request is still unsent, this withdraws it. Once it is

@@ -280,7 +280,8 @@ def test_job_that_always_fails_is_set_aside_and_can_be_put_back(client, name, ca
         with pytest.raises(ZeroDivisionError), queue.take(0):
             raise ZeroDivisionError
     [(id, value)] = queue.failed.items()
-    assert (value, queue.count(), "set aside after 2 attempts" in caplog.text) == ("bad", 1, True)
+    assert (value, queue.count()) == ("bad", 1)
+    assert f"job {id} of the queue '{name}' is set aside after 2 attempts" in caplog.text
     assert (queue.retry(id), queue.retry(id), len(queue.failed)) == (True, False, 0)
     for value in ("good", "bad"):
         with queue.take(0) as job:
