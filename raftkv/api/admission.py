@@ -84,7 +84,8 @@ _IS_LOCAL: Final[Mapping[str, Callable[[bytes], bool]]] = {
 }
 """Path of a linearizable read -> whether a request makes it a local read."""
 NoteLimit = Callable[[str, AnyCall], None]
-"""Gets the path of a call that a limit has refused before its request was read, and the call."""
+"""A callback that reports a call which was refused with RESOURCE_EXHAUSTED before its request was read. Its arguments
+are the method's path and the call."""
 
 
 class Gate:

@@ -116,7 +116,11 @@ class _Majority:
         return sorted(limits, reverse=True)[self.voters // 2] if limits else 0
 
     def choose(self, limits: _Limits, in_force: int, lowest: int, highest: int) -> int:
-        """Return the new limit. It departs from `in_force` only as far as the reports prove that it should."""
+        """Return the new limit, given the current one (`in_force`) and the limits that the voters can hold.
+
+        The limit rises to what a majority certainly holds. If `may_lower` is set, it falls to the most that a majority
+        may hold. It is then clamped between `lowest` and `highest`. For small changes, see `_TOLERANCE`.
+        """
         sizes = [size for size, _ in limits.values()]
         wanted = max(in_force, self.at_least(sizes))
         if self.may_lower and self.voters:

@@ -62,7 +62,7 @@ class KV:
         """The number of writes for which the backend returned an RpcError, for metrics. Errors of the state machine do
         not count. The number may be slightly too low, since threads change it without a lock."""
         self.read_transactions = 0
-        """Likewise, the number of transactions without writes."""
+        """The number of transactions without writes, for metrics. Like `failed_writes`, it may be slightly too low."""
 
     def range(self, request: rpc.RangeRequest, caller: Caller, respond: Respond) -> None:
         checks.check_range(request)

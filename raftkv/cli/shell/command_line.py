@@ -141,7 +141,8 @@ def split_freely(argv: Sequence[str]) -> tuple[list[str], list[str]]:
                 break
     words += after
     if command.options and len(words) <= command.words[0] and any(word.startswith("--") for word in words):
-        # Report no command, since `parse` would take the option for a word that the command requires.
+        # There are so few words that `parse` would take an option for one of the command's required arguments.
+        # So return as if the line had no command.
         return [*argv], []
     return options, [argv[start], *words]
 

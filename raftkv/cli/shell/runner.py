@@ -123,7 +123,8 @@ class Shell:
         return list(self._execute(ParsedCommand(COMMANDS["STATUS"]), lambda: None, (signal.SIGINT,)))
 
     def _execute(self, request: ParsedCommand, meanwhile: Callable[[], None], signals: Sequence[int]) -> Any:
-        """Return the command's response. If the client finds lab nodes instead of real ones, run it on those."""
+        """Run the command, and return its response. If the client's addresses turn out to belong to a cluster of the
+        lab (`raftkv.lab`) instead of raftkv nodes, run the command on that cluster."""
 
         def look_for_lab() -> None:
             if self._lab is None:

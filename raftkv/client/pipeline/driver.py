@@ -675,7 +675,8 @@ class Driver(ABC):
             for token in self.waits.copy():
                 self._wake(token, 0)
             self._readable = None
-            self._is_supervised = False  # so that the worker is woken if there are calls
+            # The active connection has changed. Clear the flag, so that the worker is woken if calls need it.
+            self._is_supervised = False
         self._connection = supervisor.active
 
     def _open_stream(self, connection: Connection) -> None:

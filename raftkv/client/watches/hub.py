@@ -312,7 +312,11 @@ class RemoteWatchHub:
                     watcher.fail(error)
 
     async def _connect(self, address: str, is_retry: bool) -> MemberStream:
-        """Open a stream, by a race if a load balancer may choose a hung member. Raises StreamEnded."""
+        """Open a watch stream to the address. Raises StreamEnded.
+
+        If the address seems to be a load balancer, which may choose a hung member, open further streams until one gets
+        a response, and return that one.
+        """
         cluster = self._store.cluster
         cluster.search.log.add("%s: connecting for %d watches", address, len(self._watchers))
         for member in cluster.search.members:

@@ -59,8 +59,8 @@ class Purpose(Enum):
     WORK = auto()
     """A task or a result. A worker uses the reserve, and then waits. Other programs get StoreFull."""
     CONTROL = auto()
-    """A command, a reply or a binding. The write uses the larger reserve. If that is full too, a running task waits,
-    and other callers get StoreFull."""
+    """A remote control command, its reply, or a binding. The write may use extra space beyond the store's limit
+    (CONTROL_RESERVE). If that space is full too, a running task waits, and other callers get StoreFull."""
     PROGRESS = auto()
     """An event, or a state like STARTED. It is skipped."""
 

@@ -27,7 +27,11 @@ _MOST_FOR_RESULTS: Final = 64 << 20
 
 def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> bool:
     """Whether the store has space for all these keys with values of these sizes. Raises RpcError if they would exceed a
-    quota. Only `apply` may call this, since it may decide that a prefix evicts below its quota."""
+    quota.
+
+    Only `apply` may call this function, because it can change the state: if the store is full, it may make room by
+    having a prefix evict keys even though that prefix is within its quota.
+    """
     growth = 0
     growths: dict[PrefixQuota, int] = {}
     replaced: dict[PrefixQuota, int] = {}
