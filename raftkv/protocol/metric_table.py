@@ -97,7 +97,10 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             labels="member resource",
         ),
         "raftkv_history_limited_by": Row(
-            GAUGE, "The same for the limit of the history, MAX_HISTORY_BYTES.", labels="member resource"
+            GAUGE,
+            "On the leader: 1 for each voter whose memory or disk keeps the limit on the history's size from being "
+            "higher. There are no samples if a majority has room for a higher MAX_HISTORY_BYTES.",
+            labels="member resource",
         ),
         "raftkv_member_too_small": Row(
             GAUGE,
