@@ -7,7 +7,7 @@ meanwhile.
 from __future__ import annotations
 
 import math
-from collections import deque
+from array import array
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -104,15 +104,20 @@ class _RecentMaximum:
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
-        self._candidates: deque[tuple[float, int]] = deque()
-        """(time, value), with rising times and falling values."""
+        # Arrays hold no objects. Python frees an arena of 1 MiB only when it is empty, so an object for each
+        # measurement would keep most of the memory that a slow deletion of small keys has freed.
+        self._times = array("d")
+        self._values = array("q")
+        """The values that may still become the maximum, in falling order. `_times` says when each was added."""
 
     def add(self, value: int, now: float) -> int:
         """Add a value, and return the maximum."""
-        candidates = self._candidates
-        while candidates and candidates[-1][1] <= value:
-            candidates.pop()
-        candidates.append((now, value))
-        while candidates[0][0] < now - self._seconds:
-            candidates.popleft()
-        return candidates[0][1]
+        times = self._times
+        values = self._values
+        while values and values[-1] <= value:
+            del times[-1], values[-1]
+        times.append(now)
+        values.append(value)
+        while times[0] < now - self._seconds:
+            del times[0], values[0]
+        return values[0]
