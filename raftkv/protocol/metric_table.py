@@ -92,8 +92,8 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
         "raftkv_state_limited_by": Row(
             GAUGE,
-            "On the leader: 1 for each voter whose memory or disk keeps that limit from being higher. There are no "
-            "samples if a majority has room for a higher MAX_STATE_BYTES.",
+            "On the leader: 1 for each voter whose memory or disk keeps the limit of the store from being higher. "
+            "There are no samples if a majority has room for a higher MAX_STATE_BYTES.",
             labels="member resource",
         ),
         "raftkv_history_limited_by": Row(
