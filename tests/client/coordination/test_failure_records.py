@@ -83,7 +83,8 @@ class Unprintable(Exception):
     ],
     ids=["long", "surrogate", "unprintable"],
 )
-def test_any_message_is_recorded_in_bounded_form(client, name, queue, error, message):
+def test_any_message_is_recorded_in_bounded_form(client, name, queue, error, message, monkeypatch):
+    monkeypatch.setattr(work_loop.LOG, "propagate", False)  # pytest-xdist cannot send a captured log with a surrogate
     fail(queue, error)
     assert queue.failure("7").message == message
     assert len(client.get(f"{name}/.taken/.failed/7")) < 1500
