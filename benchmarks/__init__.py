@@ -1,4 +1,4 @@
-"""Benchmarks. docs/operating/performance.md has their commands and figures.
+"""Benchmarks. docs/operating/performance.md has their commands and figures, and README.md their methods.
 
 `scripts/bench.py`, raftkv beside etcd:
 

@@ -1,4 +1,4 @@
-"""Formats the rows of a run as the Markdown tables of docs/operating/performance.md and the README."""
+"""Formats the rows of a run as Markdown tables."""
 
 from __future__ import annotations
 
