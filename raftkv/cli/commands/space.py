@@ -38,8 +38,8 @@ def quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False
         print("warning: the prefix no longer evicts; to keep evicting, repeat this with --evict", file=sys.stderr)
     leader = cluster_of(client).search.leader
     if leader and leader.status and 0 < (limit := leader.status.quota_bytes) < parse_bytes(text):
-        problem = f"the quota is above the store's limit ({show_bytes(limit)}), so the prefix can fill the store"
-        print(f"warning: {problem}; choose a smaller size", file=sys.stderr)
+        problem = f"the quota is above the {show_bytes(limit)} that MAX_STATE_BYTES and the machines allow"
+        print(f"warning: {problem}, so the prefix can fill the store; choose a smaller size", file=sys.stderr)
     return "OK"
 
 
