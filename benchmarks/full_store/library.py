@@ -68,6 +68,11 @@ def _schedule(shop: Shop) -> None:
     shop.client.every(f"shop/schedules/{next(shop.numbers)}", 3600, stop.set, stop=stop)
 
 
+def _cron(shop: Shop) -> None:
+    stop = threading.Event()
+    shop.client.cron(f"shop/schedules/{next(shop.numbers)}", "* * * * * *", stop.set, stop=stop)
+
+
 def _work(shop: Shop, queue: Any) -> None:
     stop = threading.Event()
     shop.backlog.put(1)
@@ -163,6 +168,7 @@ _SMALL: Final[dict[str, Call]] = {
     "Election.delete, Election.compare, Election.resign": _lead,
     "run_once": lambda shop: shop.client.run_once(f"shop/once/{next(shop.numbers)}", int),
     "every": _schedule,
+    "cron": _cron,
     "queue, Queue.put, Queue.take, Job.ack": lambda shop: (shop.backlog.put(1), shop.backlog.take().ack()),
     "Queue.work": lambda shop: _work(shop, shop.backlog),
     "QueueGroup.work": lambda shop: _work(shop, shop.client.queue_group(["shop/mails", "shop/backlog"])),
@@ -171,6 +177,7 @@ _SMALL: Final[dict[str, Call]] = {
     "Queue.count": lambda shop: shop.backlog.count(),
     "Queue.stats": lambda shop: shop.backlog.stats(),
     "Queue.retry": lambda shop: shop.backlog.retry(shop.failed_job()),
+    "Queue.failure": lambda shop: shop.backlog.failure("00000000"),
     "Queue.failed: bool": lambda shop: bool(shop.backlog.failed),
     "Queue.clear: one job": _clear_queue,
     "Job.set, Job.delete, Job.compare": _hold_job,
