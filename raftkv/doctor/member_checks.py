@@ -18,6 +18,8 @@ from raftkv.protocol.units import show_bytes
 _LEADER_CHANGES: Final = 5
 """The lowest average number of leader changes per hour that is reported. A rolling restart may cause fewer."""
 _GIB: Final = 1 << 30
+_LOG_BYTES: Final = 128 << 20
+"""The free space that a member needs for its log, however small its disk is. BACKUP refuses to leave it less."""
 
 
 def check_clusters(view: ExaminedCluster) -> Iterator[Finding]:
@@ -137,9 +139,8 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
         free = member.metric("raftkv_disk_free_bytes", math.inf)
         needed = _GIB + 3 * size
         if member.derives("MAX_STATE_BYTES") and member.derives("MAX_HISTORY_BYTES"):
-            needed = min(
-                needed, max(member.metric("raftkv_disk_size_bytes") / 8, member.metric("raftkv_snapshot_size_bytes"))
-            )
+            eighth = member.metric("raftkv_disk_size_bytes") / 8
+            needed = min(needed, max(_LOG_BYTES, eighth, member.metric("raftkv_snapshot_size_bytes")))
         if free < needed:
             yield Finding.of(
                 "disk_full",
