@@ -96,12 +96,12 @@ ACCESS = [
     ),
     _mutant(
         "a read shows what was written after its user had lost the right",
-        *(_AUTHORIZE, "serve_authorized", "elif authorization.is_read:", "elif False:"),
+        *(_AUTHORIZE, "_AuthorizedCall._on_outcome", "elif self._authorization.is_read:", "elif False:"),
         _TEST_GUARD,
     ),
     _mutant(
         "a write fails because rights have changed since it was checked",
-        *(_AUTHORIZE, "serve_authorized", "outcome.kind is OLD_AUTH_REVISION and", "False and"),
+        *(_AUTHORIZE, "_AuthorizedCall._on_outcome", "outcome.kind is OLD_AUTH_REVISION and", "False and"),
         _TEST_GUARD,
     ),
     _mutant(

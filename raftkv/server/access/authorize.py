@@ -44,26 +44,37 @@ class Authorization:
 
 def serve_authorized(method: Method, request: Any, authorization: Authorization, respond: Respond) -> None:
     """Like `serve`, if the caller is authorized."""
-    attempts = 0
+    _AuthorizedCall(method, request, authorization, respond).begin()
 
-    def begin() -> None:
-        nonlocal attempts
-        attempts += 1
+
+class _AuthorizedCall:
+    """The attempts of one request. Two closures that call each other would form a reference cycle, which would keep the
+    request in memory until the next garbage collection."""
+
+    __slots__ = ("_attempts", "_authorization", "_method", "_request", "_respond")
+
+    def __init__(self, method: Method, request: Any, authorization: Authorization, respond: Respond) -> None:
+        self._method = method
+        self._request = request
+        self._authorization = authorization
+        self._respond = respond
+        self._attempts = 0
+
+    def begin(self) -> None:
+        self._attempts += 1
         try:
-            serve(method, request, authorization.check(), on_outcome)
+            serve(self._method, self._request, self._authorization.check(), self._on_outcome)
         except RpcError as error:
-            respond(error)
+            self._respond(error)
 
-    def on_outcome(outcome: object) -> None:
+    def _on_outcome(self, outcome: object) -> None:
         if isinstance(outcome, RpcError):
-            if outcome.kind is OLD_AUTH_REVISION and attempts < MAX_ATTEMPTS:
-                begin()
+            if outcome.kind is OLD_AUTH_REVISION and self._attempts < MAX_ATTEMPTS:
+                self.begin()
                 return
-        elif authorization.is_read:
+        elif self._authorization.is_read:
             try:
-                authorization.check()
+                self._authorization.check()
             except RpcError as denied:
                 outcome = denied
-        respond(outcome)
-
-    begin()
+        self._respond(outcome)
