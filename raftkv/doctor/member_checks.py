@@ -12,14 +12,12 @@ from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
-from raftkv.protocol.shortages import describe_shortage, shortage_fix
+from raftkv.protocol.shortages import LOG_RESERVE_BYTES, describe_shortage, shortage_fix
 from raftkv.protocol.units import show_bytes
 
 _LEADER_CHANGES: Final = 5
 """The lowest average number of leader changes per hour that is reported. A rolling restart may cause fewer."""
 _GIB: Final = 1 << 30
-_LOG_BYTES: Final = 128 << 20
-"""The free space that a member needs for its log, however small its disk is. BACKUP refuses to leave it less."""
 
 
 def check_clusters(view: ExaminedCluster) -> Iterator[Finding]:
@@ -140,7 +138,7 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
         needed = _GIB + 3 * size
         if member.derives("MAX_STATE_BYTES") and member.derives("MAX_HISTORY_BYTES"):
             eighth = member.metric("raftkv_disk_size_bytes") / 8
-            needed = min(needed, max(_LOG_BYTES, eighth, member.metric("raftkv_snapshot_size_bytes")))
+            needed = min(needed, max(LOG_RESERVE_BYTES, eighth, member.metric("raftkv_snapshot_size_bytes")))
         if free < needed:
             yield Finding.of(
                 "disk_full",

@@ -1,10 +1,13 @@
-"""Words for the resources that keep a limit of the store from being higher. The node and DOCTOR share them."""
+"""What the node, DOCTOR and BACKUP must agree on about a member that is short of memory or disk space."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
 
+LOG_RESERVE_BYTES: Final = 128 << 20
+"""The free disk space that a member needs for its log, however small its state is. BACKUP refuses to leave it less, and
+DOCTOR warns if it has less."""
 _NAMES: Final = {"memory": "memory", "disk": "disk space"}
 
 

@@ -20,14 +20,13 @@ from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.errors import NotApplied
 from raftkv.client.runtime.threads import start
+from raftkv.protocol.shortages import LOG_RESERVE_BYTES
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 _STATES: Final = 3
 """A node needs this many times a backup's size: for its log, its next snapshot, and a snapshot from the leader."""
-_LOG_BYTES: Final = 128 << 20
-"""The space that a node needs for its log even if the state is small."""
 _TOLERANCE_BYTES: Final = 32 << 20
 """By how much two readings of the free space may differ, since log segments are created and deleted between them."""
 _MAX_SHRINKAGE: Final = 2
@@ -45,7 +44,7 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[
     new backup is complete, since that backup may still fail. Until then, the new backup may take half of the space that
     is reserved for the nodes.
     """
-    reserve = _LOG_BYTES + _STATES * size
+    reserve = LOG_RESERVE_BYTES + _STATES * size
     try:
         total, _, free = shutil.disk_usage(directory)
     except OSError:
