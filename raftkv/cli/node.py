@@ -35,6 +35,7 @@ from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_pa
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.deployment import container_warnings
 from raftkv.node.discovery import find_address
+from raftkv.node.memory_release import reserve_pools
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, check_fallbacks, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
@@ -193,6 +194,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         fail(error)
     signals.is_starting = False
     _tune_garbage_collection()
+    reserve_pools()
     node_log.start(arguments.log_level, program.log_outputs)
     warnings = [*_address_warnings(place.address, server.hosts, members or {}), *(tls.warnings if tls else ())]
     warnings += container_warnings(config)

@@ -14,6 +14,7 @@ from typing import Final
 
 from raftkv.node.memory import resident_memory
 from raftkv.state.machine import StateMachine
+from raftkv.storage.interface import LogStorage
 
 _LEAST_BYTES: Final = 16 << 20
 _DELAYS_S: Final = (1.0, 5.0, 30.0)
@@ -27,14 +28,31 @@ _NEAR_LIMIT: Final = 0.6
 _GROWTH: Final = 0.03
 """Once a process uses more than `_NEAR_LIMIT` of its limit, it releases memory whenever it has grown by `_GROWTH` of
 the limit."""
+_pool_anchors: Final[list[object]] = []
+"""One object in each pool that `reserve_pools` has made."""
+
+
+def reserve_pools() -> None:
+    """Give Python's allocator 2 MiB of almost empty pools for objects of 32, 64 and 80 bytes. Call it at the start.
+
+    Without them, the numbers and small objects that a node makes during a large deletion get pools in the arenas that
+    the deleted keys have just left. A few of these objects live on, and each keeps its arena of 1 MiB from being freed.
+    """
+    objects: list[object] = [float(number) for number in range(25_000)]
+    objects += [bytes(24) for _ in range(12_000)]
+    objects += [bytes(40) for _ in range(6_000)]
+    _pool_anchors.extend(objects[::100])  # a pool has 16 KiB, so it holds more than a hundred of them
 
 
 class MemoryRelease:
     """Decides when to release memory, and does so. One thread calls `tick`, without the replica's lock."""
 
-    def __init__(self, machine: StateMachine, with_lock: Callable[[Callable[[StateMachine], None]], None]) -> None:
+    def __init__(
+        self, machine: StateMachine, storage: LogStorage, with_lock: Callable[[Callable[[StateMachine], None]], None]
+    ) -> None:
         """`with_lock` lets another thread call a function soon, with the replica's lock held."""
         self._machine = machine
+        self._storage = storage
         self._with_lock = with_lock
         self._largest_size = 0
         """The largest size of the keys and the history since they last shrank."""
@@ -63,10 +81,15 @@ class MemoryRelease:
             self._due_times = [now + delay for delay in _DELAYS_S]
         elif self._due_times and now >= self._due_times[0]:
             del self._due_times[0]
-            self._with_lock(StateMachine.shrink_tables)
+            self._with_lock(self._shrink)
             if len(machine) <= _FEW_KEYS:
                 gc.collect()
             _trim_heap()
+
+    def _shrink(self, machine: StateMachine) -> None:
+        # The entries of a deletion were allocated in the gaps that the deleted keys left, so they keep many arenas.
+        self._storage.drop_cache()
+        machine.shrink_tables()
 
 
 def _trim_heap() -> None:

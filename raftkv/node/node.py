@@ -337,7 +337,9 @@ class NodeRuntime:
             due_at = self.now() + TICK_S
 
     def _run_measurements(self, is_measured: threading.Event) -> None:
-        release = MemoryRelease(self.state, lambda work: self.delegate(LocalQuery(work, BlockingCaller())))
+        release = MemoryRelease(
+            self.state, self._storage, lambda work: self.delegate(LocalQuery(work, BlockingCaller()))
+        )
         while True:
             self._budget.measure(self.now())
             self._peer_calls.budget = encode_budget(self._budget.budget)

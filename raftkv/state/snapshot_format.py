@@ -162,7 +162,9 @@ def _encode_pieces(keys: list[bytes], records: list[bytes]) -> Iterator[bytes]:
         yield from _encode_pieces(keys[:half], records[:half])
         yield from _encode_pieces(keys[half:], records[half:])
     else:
-        yield b"".join([_COUNT.pack(len(keys)), struct.pack(f"<{len(lengths)}I", *lengths), *keys, *records])
+        # `struct.pack` would cache a hundred formats, each of which can keep an arena of 1 MiB after a large deletion.
+        packed_lengths = struct.Struct(f"<{len(lengths)}I").pack(*lengths)
+        yield b"".join([_COUNT.pack(len(keys)), packed_lengths, *keys, *records])
 
 
 def _encode_sessions(state: FrozenState) -> Iterator[bytes]:

@@ -107,6 +107,9 @@ class MemoryStorage:
             first -= 1
         return first
 
+    def drop_cache(self) -> None:
+        pass  # it has no second copy of the entries
+
     def begin_snapshot(self, at_disks_pace: bool = False) -> SnapshotWriter:
         self._use_disk()
         return _Bytes(self)

@@ -69,6 +69,16 @@ def test_addresses_and_peers_are_remembered(storage, restart):
 # ---- entries ---------------------------------------------------------------------------------------------------------
 
 
+def test_entries_are_read_alike_after_the_cache_is_dropped(storage):
+    log = entries(1, 6)
+    storage.persist(HardState(2), log, 0)
+    storage.drop_cache()
+    assert log_of(storage) == log
+    log[4:] = entries(5, 8, term=2)
+    storage.persist(None, log[4:], 0)
+    assert log_of(storage) == log
+
+
 def test_entries_are_there_at_once_and_after_a_restart(storage, restart):
     log = [Entry(1, 1, EntryKind.NO_OP, b"settings", 5), Entry(2, 1, EntryKind.TEXT, b"SET a b", 6)]
     log += [Entry(3, 3, EntryKind.BATCH, bytes(range(256)), 7), Entry(4, 3, EntryKind.BATCH)]
