@@ -88,7 +88,8 @@ class MemoryRelease:
 
     def _shrink(self, machine: StateMachine) -> None:
         # The entries of a deletion were allocated in the gaps that the deleted keys left, so they keep many arenas.
-        self._storage.drop_cache()
+        # The last applied entry and the later ones stay, since the member needs them even if their file is damaged.
+        self._storage.drop_cache(before=machine.applied_index)
         machine.shrink_tables()
 
 

@@ -37,6 +37,12 @@ class EntryCache:
         start = self._entries[0].index
         return self._entries[first - start : last - start + 1]
 
+    def drop_before(self, index: int) -> None:
+        if self._entries:
+            dropped = max(0, index - self._entries[0].index)
+            self._bytes -= self._size_of(self._entries[:dropped])
+            del self._entries[:dropped]
+
     def clear(self) -> None:
         self._entries.clear()
         self._bytes = 0

@@ -284,8 +284,8 @@ class LogStorage(LogStore, Protocol):
         """The lowest index at which a batch (the entries of one `persist`) begins, and from which the log has at most
         `max_bytes`; last_index() + 1 if even the last batch is larger."""
 
-    def drop_cache(self) -> None:
-        """Free the copies of entries that are kept in memory. Later reads of these entries use the disk."""
+    def drop_cache(self, before: int) -> None:
+        """Free the copies in memory of the entries before this index. Later reads of these entries use the disk."""
 
     def begin_snapshot(self, at_disks_pace: bool = False) -> SnapshotWriter:
         """Start writing a snapshot. Several may be written at the same time.

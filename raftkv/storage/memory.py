@@ -107,7 +107,7 @@ class MemoryStorage:
             first -= 1
         return first
 
-    def drop_cache(self) -> None:
+    def drop_cache(self, before: int) -> None:
         pass  # it has no second copy of the entries
 
     def begin_snapshot(self, at_disks_pace: bool = False) -> SnapshotWriter:

@@ -246,8 +246,8 @@ class Storage:
     def tail(self, max_bytes: int) -> int:
         return self._log.index.tail(max_bytes)
 
-    def drop_cache(self) -> None:
-        self._cache.clear()
+    def drop_cache(self, before: int) -> None:
+        self._cache.drop_before(before)
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], commit_index: int) -> None:
         assert_can_persist(self, hard_state, entries, commit_index)

@@ -39,3 +39,13 @@ def test_entry_larger_than_the_capacity_is_not_cached():
     assert cache.read(1, 1) is None
     cache.append(entries(2, 2))
     assert list(cache.read(2, 2)) == entries(2, 2)
+
+
+def test_dropping_the_first_entries_keeps_the_later_ones_and_makes_room():
+    cache = EntryCache(10_000)
+    log = entries(1, 70, payload=bytes(100))
+    cache.append(log[:35])
+    cache.drop_before(35)
+    assert cache.read(34, 35) is None
+    cache.append(log[35:])
+    assert cache.read(35, 70) == log[34:]

@@ -69,10 +69,11 @@ def test_addresses_and_peers_are_remembered(storage, restart):
 # ---- entries ---------------------------------------------------------------------------------------------------------
 
 
-def test_entries_are_read_alike_after_the_cache_is_dropped(storage):
+@pytest.mark.parametrize("before", [0, 4, 6, 9])
+def test_entries_are_read_alike_after_the_cache_is_dropped(storage, before):
     log = entries(1, 6)
     storage.persist(HardState(2), log, 0)
-    storage.drop_cache()
+    storage.drop_cache(before)
     assert log_of(storage) == log
     log[4:] = entries(5, 8, term=2)
     storage.persist(None, log[4:], 0)
