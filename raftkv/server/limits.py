@@ -63,7 +63,8 @@ class ServiceLimits(SizeLimits):
     slow_request: float = 0.0
     """A request that takes at least this long is logged; 0: none is."""
     max_read_bytes: int = MAX_READ_BYTES
-    """The most bytes of values in one response to a read of several keys. The client asks again for the rest."""
+    """The most bytes of values in one response to a read of several keys, if memory is short. The client asks again for
+    the rest."""
     default_state_bytes: int = 0
     default_history_bytes: int = 0
     """The default values of MAX_STATE_BYTES and MAX_HISTORY_BYTES; 0 if the setting was given explicitly. If the

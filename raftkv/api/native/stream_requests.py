@@ -66,6 +66,9 @@ _SMALL_BATCH_BYTES: Final = 4096
 follower needs the reply only for its flow control (server/leader_link.py). An immediate reply would wake a second
 thread in the follower while the first one applies the write. With a few callers, these wake-ups cost the members a
 tenth of their processor time."""
+_MEMORY_PER_BYTE: Final = 16
+"""The spare memory that each byte of a large response to a read needs. Encoding briefly takes several times the
+response's size, and several clients may read at once."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
@@ -253,8 +256,10 @@ class StreamRequests(NativeRequests):
         return True
 
     def _respond_with_keys(self, id: int, count: int, refused: Refusals, found: Found) -> None:
-        if found.size > self.context.limits.max_read_bytes:
-            found = found.first(self.context.limits.max_read_bytes)
+        # A cut response makes `get_many` of 1.7.0 read each key by itself, so cut only if memory is short.
+        max_bytes = self.context.limits.max_read_bytes
+        if found.size > max_bytes and found.size * _MEMORY_PER_BYTE > self.context.response_budget.largest_response:
+            found = found.first(max_bytes)
         needs_budget = not self._call.takes(found.size)
         if needs_budget and self.stream.is_full():  # other responses have filled the stream
             found = NOT_READ

@@ -401,6 +401,15 @@ def test_first_value_may_exceed_the_size_of_a_response(monkeypatch: pytest.Monke
         client.end()
 
 
+def test_small_machine_with_spare_memory_returns_all_values_in_one_response() -> None:
+    with fake_node(replace(LARGE_BUDGET, max_read_bytes=4)) as node:
+        client = Client(node)
+        client.set(1, b"a", b"v" * 10)
+        assert client.next().code == 0
+        assert client.ask(2, get=[b"a", b"a"]).found == bytes([FOUND, FOUND])
+        client.end()
+
+
 def test_client_that_does_not_read_delays_only_its_own_stream() -> None:
     with fake_node(LARGE, max_message_bytes=32 << 20) as node:
         node.serve(batch=batch(Operation(Code.SET, b"k", bytes(100_000))))
