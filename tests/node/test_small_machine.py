@@ -1,6 +1,7 @@
 """What a node does with lowered limits. tests/processes/test_small_machines.py fills real machines."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -68,6 +69,19 @@ def test_a_lack_of_disk_space_does_not_lower_the_limit_of_leases(short_of_disk):
     assert node.server.leases.limit.max_leases > 10_000
 
 
+@pytest.mark.parametrize(
+    ("memory", "share_of_keys", "least", "most"),
+    [(256 * MIB, 0, 30_000, 40_000), (256 * MIB, 1, 4000, 5000), (GIB, 0.4, 131_072, 131_072)],
+)
+def test_leases_may_use_the_memory_that_the_keys_leave_free(memory, share_of_keys, least, most):
+    machine = StateMachine()
+    fitter = LimitFitter(NodeConfig(), machine)
+    fitter.update({1: Budget(memory_budget(memory))}, {1}, is_leader=True)
+    machine.max_state_bytes = fitter.fitted.state
+    machine.state_bytes = int(share_of_keys * machine.max_state_bytes)
+    assert least <= LeaseLimit(SimpleNamespace(state=machine), lambda: fitter.fitted).max_leases <= most
+
+
 def test_the_limit_of_leases_advises_more_memory_if_a_higher_limit_would_not_fit():
     limit = LeaseLimit(None, lambda: FittedLimits(state_shortage={1: "memory"}))
     assert limit.fix.endswith("give the members more memory")
@@ -106,6 +120,7 @@ def test_a_lowered_limit_is_logged_once_unless_it_changes_a_lot(caplog):
 
 def test_a_node_with_little_memory_returns_many_values_in_several_responses(tmp_path, monkeypatch):
     monkeypatch.setattr("raftkv.node.node.memory_limit", lambda: 256 * MIB)
+    monkeypatch.setattr(Room, "spare_memory", 0)
     values = {f"key-{n}": bytes([n]) * 300_000 for n in range(12)}
     with RaftNode(1, free_addresses(1), tmp_path) as node:
         client = node.client(30)

@@ -39,6 +39,9 @@ from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
 STATE_BYTES_PER_LEASE: Final = 16 << 10
 """One lease is allowed for each multiple of this size in MAX_STATE_BYTES. A lease takes about 660 bytes, so all leases
 together take 4% of that limit."""
+_FREE_BYTES_PER_LEASE: Final = 2 << 10
+"""If the machines have lowered MAX_STATE_BYTES, one lease is allowed for each multiple of this size that the keys leave
+free, up to the number that large machines allow. A member's budget counts the memory of its leases."""
 MIN_LEASES: Final = 1000
 RESERVED_LEASES: Final = 10_000
 """The size of each `Reserve`."""
@@ -95,8 +98,14 @@ class LeaseLimit:
     @property
     def max_leases(self) -> int:
         """The limit on the number of leases; 0: none."""
-        max_bytes = self._host.state.max_state_bytes
-        return max_bytes and max(max(max_bytes, self._fitted().state_of_memory) // STATE_BYTES_PER_LEASE, MIN_LEASES)
+        state = self._host.state
+        if not state.max_state_bytes:
+            return 0
+        fitted = self._fitted()
+        max_bytes = max(state.max_state_bytes, fitted.state_of_memory)
+        in_free_space = (max_bytes - state.state_bytes) // _FREE_BYTES_PER_LEASE
+        by_default = fitted.default_state // STATE_BYTES_PER_LEASE
+        return max(max_bytes // STATE_BYTES_PER_LEASE, min(in_free_space, by_default), MIN_LEASES)
 
     @property
     def fix(self) -> str:

@@ -42,7 +42,7 @@ def leases(ids):
 class Leader:
     def __init__(self):
         self.is_leader, self.now, self._ids = True, 100.0, count(10**9)
-        self.state = SimpleNamespace(leases=leases(range(MIN_LEASES)), max_state_bytes=1)
+        self.state = SimpleNamespace(leases=leases(range(MIN_LEASES)), max_state_bytes=1, state_bytes=0)
         self.limit = LeaseLimit(self)
 
     def refused(self, *operations, skipped=(), **caller):
