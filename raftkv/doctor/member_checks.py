@@ -136,17 +136,19 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
         free = member.metric("raftkv_disk_free_bytes", math.inf)
         needed = _GIB + 3 * size
+        eighth = member.metric("raftkv_disk_size_bytes") / 8
+        needed_if_derived = min(needed, max(LOG_RESERVE_BYTES, eighth, member.metric("raftkv_snapshot_size_bytes")))
         if member.derives("MAX_STATE_BYTES") and member.derives("MAX_HISTORY_BYTES"):
-            eighth = member.metric("raftkv_disk_size_bytes") / 8
-            needed = min(needed, max(LOG_RESERVE_BYTES, eighth, member.metric("raftkv_snapshot_size_bytes")))
+            needed = needed_if_derived
         if free < needed:
-            yield Finding.of(
-                "disk_full",
-                f"{member.name} has {show_bytes(free)} of free disk space, and should have {show_bytes(needed)}",
+            problem = f"{member.name} has {show_bytes(free)} of free disk space, and should have {show_bytes(needed)}"
+            advice = (
                 "Free some space, or move the data directory to a larger disk. Without space, the node stops. "
-                "Check any backups on that file system too, since they fail first.",
-                [member.id],
+                "Check any backups on that file system too, since they fail first."
             )
+            if free >= needed_if_derived:
+                advice += " From 1.8.0 on, this disk suffices if MAX_STATE_BYTES and MAX_HISTORY_BYTES are not set."
+            yield Finding.of("disk_full", problem, advice, [member.id])
 
 
 def check_leader_changes(view: ExaminedCluster) -> Iterator[Finding]:

@@ -315,6 +315,14 @@ def test_only_what_is_wrong_is_named(change, found):
     assert findings(seen) == [found]
 
 
+@pytest.mark.parametrize(("free", "would_suffice"), [(9e8, True), (1e8, False)])
+def test_the_advice_on_a_small_disk_says_whether_the_default_limits_would_fit(free, would_suffice):
+    seen = cluster()
+    change_metric("raftkv_disk_free_bytes", free)(seen)
+    [finding] = report_on(ExaminedCluster(seen)).findings
+    assert ("MAX_STATE_BYTES and MAX_HISTORY_BYTES are not set" in finding.mend) == would_suffice
+
+
 @pytest.mark.parametrize(
     "change",
     [
