@@ -1,8 +1,8 @@
 """The metrics of queues."""
 
-import tracemalloc
 from types import SimpleNamespace
 from urllib.request import urlopen
+from weakref import WeakSet
 
 import pytest
 
@@ -97,12 +97,20 @@ def test_with_users_only_the_monitoring_port_names_the_queues(users, name):
 
 
 def test_scrape_keeps_only_the_queues_that_it_may_name():
-    readings = (QueueReading(wire.QueuesResponse.Queue(name=b"q%d" % n, waiting=n), since_ms=0) for n in range(5000))
-    tracemalloc.start()
-    try:
-        found = values(of_queues(readings, 2))
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
+    class Queue:  # a message can't be weakly referenced
+        def __init__(self, number):
+            self.message = wire.QueuesResponse.Queue(name=b"q%d" % number, waiting=number)
+
+        def __getattr__(self, name):
+            return getattr(self.message, name)
+
+    alive = WeakSet()
+
+    def readings():
+        for number in range(5000):
+            assert len(alive) <= 3  # those that may be named, and the last one
+            alive.add(queue := Queue(number))
+            yield QueueReading(queue, since_ms=0)
+
+    found = values(of_queues(readings(), 2))
     assert [count for key, count in found.items() if "waiting" in key] == [sum(range(4998)), 4999, 4998]
-    assert peak < 50_000
