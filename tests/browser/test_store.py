@@ -112,6 +112,14 @@ def test_tree_follows_the_keys(visit, client):
 
 
 @slow_test
+def test_page_asks_the_node_only_when_all_its_scripts_have_run(visit):
+    page = visit()
+    requests = "performance.getEntriesByType('resource').filter((each) => each.name.includes('raft.json'))"
+    first_request = page.wait_for(f"{requests}[0].startTime")
+    assert first_request >= page.run("performance.getEntriesByType('navigation')[0].domInteractive")
+
+
+@slow_test
 def test_keys_and_values_with_markup_stay_text(visit, client):
     client.set(MARKUP, "<script>document.title = 'bad'</script>")
     client.set(MARKUP, json.dumps({MARKUP: MARKUP}))

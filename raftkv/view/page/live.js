@@ -102,6 +102,9 @@
     login.querySelector("input").focus();
   };
 
-  document.addEventListener("visibilitychange", run);
-  run();
+  // A response that arrived between two of the page's scripts would be missed by the later one.
+  document.addEventListener("DOMContentLoaded", () => {
+    document.addEventListener("visibilitychange", run);
+    run();
+  });
 })();
