@@ -7,10 +7,10 @@ from tests.hosts.manual import commands
 from tests.hosts.test_apply import apply, follow, gather_wheels, set_common, steps_in
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
-from tests.support.releases import BEFORE_APPLY
+from tests.support.releases import BEFORE_APPLY, BEFORE_WINDOWS
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]
-FIRST_APPLY = "5747ba97"
+FIRST_APPLY = BEFORE_WINDOWS
 """1.5.0, which named an environment by the bytes of its wheels."""
 REPLACE_PYTHON = "mv /usr/bin/python3.13 ~; ln -sf /opt/python/bin/python3 /usr/bin/python3"
 
