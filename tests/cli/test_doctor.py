@@ -103,7 +103,7 @@ def test_slow_syncs_and_distance_are_named_and_the_network_is_not_blamed(tmp_pat
         return slow and ("short_lease",) in found and found
 
     with closing(ProxiedNetwork(3)) as network, Cluster(tmp_path, 3, addresses=network.addresses) as cluster:
-        prepare(cluster)
+        prepare(cluster, on_grpcio=False)
         network.connect(cluster)
         cluster.start()
         cluster.leader()
