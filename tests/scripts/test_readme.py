@@ -26,6 +26,7 @@ class Zsh(Terminal):
         variables = {
             "PS1": "[status %?]",
             "RAFTKV_BASE_PORT": str(clone.base_port),
+            "RAFTKV_LONG_TESTS": "0",  # a reader has not set it
             "PYTEST_ADDOPTS": "tests/raft/tracker/test_quorum.py",  # instead of all quick tests
         }
         super().__init__([sys.executable, str(starter)], variables, clone.directory)
