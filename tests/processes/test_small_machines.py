@@ -233,6 +233,41 @@ def test_limits_are_lowered_only_when_all_members_are_upgraded(make_cluster, tmp
 
 
 @long_test
+@pytest.mark.builtin_transport
+def test_a_full_cluster_is_downgraded_by_the_manual_and_upgraded_again(make_cluster, tmp_path):
+    cluster = make_cluster(size=3, is_forked=False)
+    new, old = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+    # By the formula in sizing.md, these need 2.2 * (96 + 18) MiB + 4 * 16 MiB + 400 MB, which is 696 MiB.
+    limits = ["RAFTKV_MAX_STATE_BYTES=96MiB", "RAFTKV_MAX_HISTORY_BYTES=16MiB", "RAFTKV_MAX_UNSENT_BYTES=16MiB"]
+    load, versions = LargeValues(), (b"%d" % n for n in itertools.count(1))
+    with SmallMachines(cluster, SMALL_MEMORY, SMALL_DISK) as machines:
+        cluster.start()
+        client = cluster.client(timeout=60)
+        stored = load.write(client, itertools.count(), b"0")[0] - 100  # the last ones may have been refused
+        keys = [f"data/{n}" for n in range(stored)]
+        machines.check()
+        machines.memory = dict.fromkeys(ALL, 768)
+
+        def rolling_restart(program, variables):
+            cluster.program, cluster.launcher = program, lambda _: [*in_container(768), "env", *variables]
+            for node in cluster.nodes:
+                version = next(versions)
+                assert load.write(client, range(stored), version) == (stored, None)
+                cluster.wait_caught_up(120)
+                machines.check()
+                node.stop()
+                node.start()
+                assert [key for key in keys if client.get(key) != PAGE + version] == []
+            cluster.wait_caught_up(120)
+            machines.check()
+
+        rolling_restart(old, limits)
+        wait_until(lambda: limit_of(cluster) == 96 * MIB, "the limit that is set applies")
+        rolling_restart(new, [])
+        wait_until(lambda: 96 * MIB < limit_of(cluster) < 384 * MIB, "the limit follows the machine again")
+
+
+@long_test
 def test_a_node_that_is_upgraded_with_1_gb_on_2_gib_keeps_accepting_writes(make_cluster, tmp_path):
     cluster = make_cluster(size=1, is_forked=False)
     new, cluster.program = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "old"))]
