@@ -246,25 +246,27 @@ def test_a_full_cluster_is_downgraded_by_the_manual_and_upgraded_again(make_clus
         stored = load.write(client, itertools.count(), b"0")[0] - 100  # the last ones may have been refused
         keys = [f"data/{n}" for n in range(stored)]
         machines.check()
-        machines.memory = dict.fromkeys(ALL, 768)
 
-        def rolling_restart(program, variables):
-            cluster.program, cluster.launcher = program, lambda _: [*in_container(768), "env", *variables]
+        def rolling_restart(program, memory, disk, variables):
+            cluster.program, cluster.launcher = program, lambda _: [*in_container(memory), "env", *variables]
             for node in cluster.nodes:
+                node.stop()
+                enlarge_disk(node.data_dir, disk)
+                node.start()
                 version = next(versions)
                 assert load.write(client, range(stored), version) == (stored, None)
                 cluster.wait_caught_up(120)
-                machines.check()
-                node.stop()
-                node.start()
-                assert [key for key in keys if client.get(key) != PAGE + version] == []
-            cluster.wait_caught_up(120)
-            machines.check()
+            peaks = [memory_of(node, "VmHWM") for node in cluster.nodes]
+            print(f"peak memory {peaks} of {memory} MiB")
+            assert all(0 < peak < memory for peak in peaks)
+            assert [key for key in keys if client.get(key) != PAGE + version] == []
 
-        rolling_restart(old, limits)
-        wait_until(lambda: limit_of(cluster) == 96 * MIB, "the limit that is set applies")
-        rolling_restart(new, [])
-        wait_until(lambda: 96 * MIB < limit_of(cluster) < 384 * MIB, "the limit follows the machine again")
+        rolling_restart(old, 768, 2048, limits)
+        assert limit_of(cluster) == 96 * MIB
+        rolling_restart(new, 768, 2048, limits)
+        rolling_restart(new, 256, 1024, limits)
+        rolling_restart(new, 256, 1024, [])
+        wait_until(lambda: limit_of(cluster) < 80 * MIB, "the limit follows the machine again")
 
 
 @long_test
