@@ -71,10 +71,10 @@ class MemoryRelease:
 
     def _release_after_shrinking(self, now: float) -> None:
         machine = self._machine
-        if not machine.can_freeze:
-            return  # a frozen state still has the deleted values
         size = machine.state_bytes + machine.history.size
         self._largest_size = max(self._largest_size, size)
+        if not machine.can_freeze:
+            return  # a frozen state still has the deleted values
         # The threshold is a quarter, since trimming the history to its limit never shrinks the state by that much.
         if self._largest_size - size > max(_LEAST_BYTES, self._largest_size // 4):
             self._largest_size = size
