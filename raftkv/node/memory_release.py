@@ -48,13 +48,18 @@ class MemoryRelease:
     """Decides when to release memory, and does so. One thread calls `tick`, without the replica's lock."""
 
     def __init__(
-        self, machine: StateMachine, storage: LogStorage, with_lock: Callable[[Callable[[StateMachine], None]], None]
+        self,
+        machine: StateMachine,
+        storage: LogStorage,
+        with_lock: Callable[[Callable[[StateMachine], None]], None],
+        recovery_peak: int = 0,
     ) -> None:
-        """`with_lock` lets another thread call a function soon, with the replica's lock held."""
+        """`with_lock` lets another thread call a function soon, with the replica's lock held. `recovery_peak` is the
+        largest size of the keys and the history while the log was replayed."""
         self._machine = machine
         self._storage = storage
         self._with_lock = with_lock
-        self._largest_size = 0
+        self._largest_size = recovery_peak
         """The largest size of the keys and the history since they last shrank."""
         self._due_times: list[float] = []
         self._least_resident = 0

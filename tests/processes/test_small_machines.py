@@ -15,6 +15,7 @@ from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run, wait_until
 from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.small_machines import MIB, SmallMachines, enlarge_disk, in_container, memory_of
+from tests.support.standalone import NODE
 
 pytestmark = slow_test
 
@@ -23,6 +24,18 @@ PAGE = os.urandom(100_000)
 ALL = (1, 2, 3)
 SMALL_MEMORY = dict.fromkeys(ALL, 256)
 SMALL_DISK = dict.fromkeys(ALL, 1024)
+NO_SNAPSHOT_ENDS = """
+import os, threading
+
+def hanging(sync):
+    def sync_unless_snapshot(descriptor):
+        if "new-snapshot" in os.readlink(f"/proc/self/fd/{descriptor}"):
+            threading.Event().wait()
+        sync(descriptor)
+    return sync_unless_snapshot
+
+os.fsync, os.fdatasync = hanging(os.fsync), hanging(os.fdatasync)
+"""
 
 
 def pipelined(futures, window):
@@ -421,6 +434,25 @@ def test_a_node_returns_the_memory_of_deleted_keys(make_cluster, count, size):
     full = memory_of(cluster[1])
     client.delete_prefix("data/")
     wait_until(lambda: memory_of(cluster[1]) < empty + (full - empty) / 3, "the memory falls")
+
+
+def test_a_node_returns_the_memory_of_a_deletion_that_it_has_replayed(make_cluster):
+    cluster = make_cluster(size=1, settings={"MAX_HISTORY_BYTES": "1 MiB"}, is_forked=False)
+    usual, cluster.program = cluster.program, ["-c", NO_SNAPSHOT_ENDS + NODE[1]]
+    cluster.start()
+    node, client = cluster[1], cluster.client(timeout=60)
+    empty = memory_of(node)
+    write_pages(client, 2000, keys=2000)
+    client.set("last", PAGE)  # it keeps the end of the heap in use
+    client.delete_prefix("pages/")
+    client.set("after", "1")  # its record tells the restarted node that the deletion is committed
+    node.kill()
+    cluster.program = usual
+    node.start()
+    assert client.get("last") == PAGE
+    peak = memory_of(node, "VmHWM")
+    assert peak > empty + 150
+    wait_until(lambda: memory_of(node) < empty + (peak - empty) / 3, "the memory falls")
 
 
 def test_restore_warns_of_a_backup_that_exceeds_the_memory(make_cluster, tmp_path):
