@@ -13,7 +13,7 @@ from raftkv import NotApplied
 from raftkv.doctor.diagnosis import diagnose
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run, wait_until
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
 from tests.support.small_machines import MIB, SmallMachines, enlarge_disk, in_container, memory_of
 from tests.support.standalone import NODE
 
@@ -219,7 +219,7 @@ def test_the_limits_follow_a_majority_and_doctor_names_the_smaller_member(make_c
 
 def test_limits_are_lowered_only_when_all_members_are_upgraded(make_cluster, tmp_path):
     cluster = make_cluster(size=3, is_forked=False)
-    new, old = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+    new, old = cluster.program, [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
     with SmallMachines(cluster, SMALL_MEMORY):
         cluster.program = old
         cluster.start()
@@ -235,7 +235,7 @@ def test_limits_are_lowered_only_when_all_members_are_upgraded(make_cluster, tmp
         cluster[3].start()
         wait_until(lambda: limit_of(cluster) < 100 * MIB, "the limit falls")
         assert "256 MiB of memory" in findings(client, "lowered_limit", production=True)[0].problem
-        # A member of the last release applies the lowered limits too.
+        # A member of 1.7.0 applies the lowered limits too.
         cluster.program = old
         follower = cluster.followers()[0]
         follower.stop()
@@ -249,7 +249,7 @@ def test_limits_are_lowered_only_when_all_members_are_upgraded(make_cluster, tmp
 @pytest.mark.builtin_transport
 def test_a_full_cluster_is_downgraded_by_the_manual_and_upgraded_again(make_cluster, tmp_path):
     cluster = make_cluster(size=3, is_forked=False)
-    new, old = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+    new, old = cluster.program, [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
     # By the formula in sizing.md, these need 2.2 * (96 + 18) MiB + 4 * 16 MiB + 400 MB, which is 696 MiB.
     limits = ["RAFTKV_MAX_STATE_BYTES=96MiB", "RAFTKV_MAX_HISTORY_BYTES=16MiB", "RAFTKV_MAX_UNSENT_BYTES=16MiB"]
     load, versions = LargeValues(), (b"%d" % n for n in itertools.count(1))
@@ -285,7 +285,7 @@ def test_a_full_cluster_is_downgraded_by_the_manual_and_upgraded_again(make_clus
 @long_test
 def test_a_node_that_is_upgraded_with_1_gb_on_2_gib_keeps_accepting_writes(make_cluster, tmp_path):
     cluster = make_cluster(size=1, is_forked=False)
-    new, cluster.program = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+    new, cluster.program = cluster.program, [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
     cluster.start()
     write_pages(cluster.client(timeout=60), 10_000, keys=10_000)
     cluster.stop()
@@ -383,11 +383,11 @@ def test_the_file_of_settings_leaves_the_limits_to_the_machine(make_cluster):
         assert names & {"small_memory", "disk_full", "member_too_small"} == set()
 
 
-def test_a_directory_of_the_last_release_that_has_filled_its_disk_recovers(make_cluster, tmp_path):
+def test_a_directory_of_1_7_that_has_filled_its_disk_recovers(make_cluster, tmp_path):
     cluster = make_cluster(size=1, is_forked=False)
     node, new = cluster[1], cluster.program
     with SmallMachines(cluster, disk={1: 512}) as machines:
-        cluster.program = [str(program_of(LAST_RELEASE, tmp_path / "old"))]
+        cluster.program = [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
         cluster.start()
         client = cluster.client(timeout=3)
         written = 0

@@ -1,4 +1,4 @@
-"""The client's calls that combine several writes in one request work with nodes of the last release."""
+"""The client's calls that combine several writes or reads work with nodes of 1.7.0, which is older than these calls."""
 
 import pytest
 
@@ -6,14 +6,14 @@ from raftkv.client.internal import put_if_exists
 from tests.client.coordination.test_work_loop import Handler, filled, remaining
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
 
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory):
-    released = program_of(LAST_RELEASE, tmp_path_factory.mktemp("released") / "source")
+    released = program_of(BEFORE_FITTED_LIMITS, tmp_path_factory.mktemp("released") / "source")
     with Cluster(tmp_path_factory.mktemp("cluster"), 1, is_forked=True) as cluster:
         cluster.program = [str(released)]
         cluster.start()

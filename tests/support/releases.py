@@ -11,7 +11,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "f6446e6b278c"
+LAST_RELEASE = "a37963288847"
+BEFORE_FITTED_LIMITS = "f6446e6b278c"
+"""1.7.0, whose limits do not follow the machine, and which lacks GetMany and the records of failed jobs."""
 BEFORE_HUNG_STATE = "cbb31d4f18e9"
 """1.6.0, whose leader keeps claiming that role while its disk hangs."""
 BEFORE_WINDOWS = "5747ba972712"
@@ -26,7 +28,15 @@ BEFORE_DEADLINES = "bc5b2ae89efc"
 """1.1.0, which lacks deadlines, quotas and priorities."""
 BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
-PEER_RELEASES = [LAST_RELEASE, BEFORE_HUNG_STATE, BEFORE_WINDOWS, BEFORE_APPLY, BEFORE_BACKLOGS, BEFORE_SETUP]
+PEER_RELEASES = [
+    LAST_RELEASE,
+    BEFORE_FITTED_LIMITS,
+    BEFORE_HUNG_STATE,
+    BEFORE_WINDOWS,
+    BEFORE_APPLY,
+    BEFORE_BACKLOGS,
+    BEFORE_SETUP,
+]
 """The releases whose nodes work with those of this version."""
 FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""

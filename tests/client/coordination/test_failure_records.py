@@ -15,7 +15,7 @@ from raftkv.client.coordination.cancellation import discard_jobs
 from raftkv.client.internal import run_on_store
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
 
 
 @pytest.fixture
@@ -173,9 +173,9 @@ def test_job_is_set_aside_although_its_record_is_refused(client, name, queue):
 
 
 @slow_test
-def test_last_release_counts_a_record_neither_as_a_job_nor_as_a_hold(tmp_path, name):
+def test_release_without_records_counts_a_record_neither_as_a_job_nor_as_a_hold(tmp_path, name):
     with Cluster(tmp_path / "cluster", 1) as cluster:
-        cluster.program = [str(program_of(LAST_RELEASE, tmp_path / "released"))]
+        cluster.program = [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "released"))]
         cluster.start()
         with cluster.client(60) as client:
             queue = client.queue(name, max_attempts=1)
