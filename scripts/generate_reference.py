@@ -2,7 +2,8 @@
 """Copies the signatures and docstrings of the classes that docs/programming/reference*.md name into those pages.
 
 The copies are for readers on a git host; the site replaces them (site_hooks.py, which also explains the comments that
-name the classes). With --check the script writes nothing, and exits with 1 if a page is out of date.
+name the classes). Each member gets the anchor that it has on the site, such as `raftkv.Client.get`, so one link works
+in both places. With --check the script writes nothing, and exits with 1 if a page is out of date.
 """
 
 import argparse
@@ -72,7 +73,9 @@ def section(found: re.Match[str]) -> str:
         names.insert(0, kind.__name__)
     for name in names:
         arguments, text = described.get(name, ("", ""))
-        lines.append(f"* **`{name}{arguments}`**" + (": " + textwrap.indent(text, "  ").lstrip() if text else ""))
+        target = path.removesuffix("()") + ("" if name == kind.__name__ else f".{name}")
+        item = f'* <a id="{target}"></a>**`{name}{arguments}`**'
+        lines.append(item + (": " + textwrap.indent(text, "  ").lstrip() if text else ""))
     return "\n".join(lines).rstrip() + "\n\n<!-- end -->"
 
 

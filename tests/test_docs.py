@@ -219,14 +219,21 @@ def test_messages_that_the_manual_explains_exist():
 
 
 def anchors(path: Path) -> set[str]:
-    """The anchors that GitHub gives to a page's headings."""
-    headings = re.findall(r"^#+ (.*)$", path.read_text(encoding="utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    """The anchors that GitHub gives to a page's headings, and those that the page sets itself."""
+    text = path.read_text(encoding="utf-8")
+    headings = re.findall(r"^#+ (.*)$", text, re.MULTILINE)
+    slugs = {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return slugs.union(re.findall(r'<a id="(.*?)">', text))
+
+
+def test_every_method_of_the_client_has_an_anchor():
+    methods = {f"raftkv.Client.{name}" for name, _ in inspect.getmembers(Client, inspect.isfunction) if name[0] != "_"}
+    assert methods - anchors(ROOT / "docs/programming/reference.md") == set()
 
 
 @pytest.mark.parametrize("path", sorted([*ROOT.glob("*.md"), *PAGES]), ids=lambda path: path.name)
 def test_links_lead_to_headings_that_exist(path):
-    links = re.findall(r"\]\(([\w./-]*)#([\w-]+)\)", path.read_text(encoding="utf-8"))
+    links = re.findall(r"\]\(([\w./-]*)#([\w.-]+)\)", path.read_text(encoding="utf-8"))
     missing = [
         f"{page}#{anchor}" for page, anchor in links if anchor not in anchors(path.parent / page if page else path)
     ]

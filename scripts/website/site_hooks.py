@@ -24,7 +24,7 @@ DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
 """Names a class for mkdocstrings, and perhaps the only members to show. `Name()` also shows the constructor, for the
 classes that programs create themselves. `Name --own` leaves out the inherited members, which another class shows.
 GitHub hides the comments, and shows the text between them."""
-MEMBER = re.compile(r"^\* \*\*`([a-z_]+)", re.MULTILINE)
+MEMBER = re.compile(r"^\* <a .*?</a>\*\*`([a-z_]+)", re.MULTILINE)
 """A method or attribute in that text."""
 ON_SITE = re.compile(r"<!-- on the site: (.*?) -> (\S+) -->")
 """A link whose target exists only on the site."""
