@@ -7,9 +7,10 @@ setting's name.
 from __future__ import annotations
 
 import configparser
+import contextlib
 import dataclasses
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final
@@ -136,12 +137,10 @@ def expected(field: Field[Any]) -> str:
 def parse(key: str, field: Field[Any], written: str) -> Any:
     """Convert the text of a setting to its value, and check it. Raises ConfigError, whose text begins with the key."""
     kind = field.metadata["kind"]
-    unit = field.metadata["unit"]
     value: Any
     try:
         if kind == "number":
-            plain = parse_whole if isinstance(field.default, int) else float
-            value = {"seconds": parse_seconds, "bytes": parse_bytes}.get(unit, plain)(written)
+            value = _number(field, written)
         elif kind == "switch":
             value = configparser.ConfigParser.BOOLEAN_STATES[written.lower()]
         elif kind == "file":
@@ -151,10 +150,33 @@ def parse(key: str, field: Field[Any], written: str) -> Any:
     except ConfigError:
         raise
     except (ValueError, KeyError):
-        hint = "; write it without commas" if kind == "number" and re.search(r"\d,\d", written) else ""
+        hint = _advice_on_commas(key, field, written) if kind == "number" else ""
         raise ConfigError(f"{key} must be {expected(field)}, not {written!r}{hint}") from None
     check(key, field, value)
     return value
+
+
+def _number(field: Field[Any], written: str) -> float:
+    plain: Callable[[str], float] = parse_whole if isinstance(field.default, int) else float
+    return {"seconds": parse_seconds, "bytes": parse_bytes}.get(field.metadata["unit"], plain)(written)
+
+
+def _advice_on_commas(key: str, field: Field[Any], written: str) -> str:
+    """Say how to write a number that has a decimal comma, or commas between its thousands."""
+    repairs = {"with a point instead of the comma": written.replace(",", ".")}
+    if re.match(r"[1-9][\d,]*,\d{3}(?!\d)", written):
+        repairs["without commas"] = written.replace(",", "")
+    readings: list[tuple[float, str]] = []
+    for advice, text in repairs.items():
+        with contextlib.suppress(ValueError, ConfigError):
+            value = _number(field, text)
+            check(key, field, value)
+            readings.append((value, advice))
+    if len(readings) == 2:  # 1,500 can be either, and the reading nearer to the default is the likely one
+        smaller, larger = readings[0][0], readings[1][0]
+        usual = field.default if isinstance(field.default, int | float) else larger
+        del readings[1 if usual**2 < smaller * larger else 0]
+    return f"; write it {readings[0][1]}" if readings else ""
 
 
 def _readable(key: str, written: str) -> Path:

@@ -235,6 +235,17 @@ def test_number_with_commas_is_refused_with_a_hint(config_file, line):
     assert refusal(config_file, f"{line}\n").endswith("; write it without commas")
 
 
+@pytest.mark.parametrize(
+    "line", ["LEASE_DURATION = 0,4", "LEASE_DURATION = 0,400", "LEASE_DURATION = 1,500 s", "MAX_STATE_BYTES = 1,5 GiB"]
+)
+def test_number_with_a_decimal_comma_is_told_to_use_a_point(config_file, line):
+    assert refusal(config_file, f"{line}\n").endswith("; write it with a point instead of the comma")
+
+
+def test_whole_number_with_a_decimal_comma_gets_no_advice_that_would_change_its_value(config_file):
+    assert refusal(config_file, "MAX_TXN_OPS = 12,5\n") == "MAX_TXN_OPS must be a whole number, not '12,5'"
+
+
 def test_invalid_number_is_refused(config_file):
     for key, default in EVERY_KEY.items():
         too_low = "-1000001" if key == "LEADER_PRIORITY" else "-1"
