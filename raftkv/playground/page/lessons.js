@@ -13,7 +13,7 @@
 
   const drawHome = () => [
     heading("What is Raft for?"),
-    element("p", {}, "Raft keeps the same data on several machines, so that a service goes on and loses nothing when some of them fail. The nodes on this page run the real code of raftkv, slowed down."),
+    element("p", {}, "Raft keeps the same data on several machines, so that a service goes on and loses nothing when a minority of them fail. The nodes on this page run the real code of raftkv, slowed down."),
     element("div", { class: "buttons" }, button("Begin lesson 1", begin(lessons[0]), MAIN), button("Experiment freely", { do: "restart" })),
     folded(
       `All ${lessons.length} lessons`,
