@@ -26,7 +26,7 @@ jobs:
   all:
     name: .ci/run ${{ inputs.part }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 75 # 45 minutes, the installations, and a margin for slow runners
+    timeout-minutes: 120 # the longest part, the installations, and a margin for slow runners
     # As root on Debian, .ci/run installs the programs that tests need. Some tests make network namespaces.
     container:
       image: buildpack-deps:bookworm
