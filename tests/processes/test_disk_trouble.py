@@ -11,10 +11,10 @@ import pytest
 from raftkv import Error
 from tests.processes.conftest import MakeCluster
 from tests.support import strace
+from tests.support.hung_disks import node_with_hanging_disk
 from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster, unexpected_in, wait_until
 from tests.support.rolling import Writers
-from tests.support.slow_syncs import node_with_slow_syncs
 from tests.support.small_machines import small_disk
 
 needs_strace = pytest.mark.skipif(bool(strace.why_not()), reason=strace.why_not() or "strace is there")
@@ -32,7 +32,7 @@ def test_another_member_leads_when_the_leaders_disk_is_too_slow(
     tests/raft/test_replication.py shows that two election timeouts are enough."""
     cluster: Cluster = make_cluster(size=3, is_forked=not is_network_disk)
     if is_network_disk:
-        cluster.program = node_with_slow_syncs(0.005)
+        cluster.program = node_with_hanging_disk(sync_s=0.005)
     cluster.start()
     with Writers(cluster.addresses) as noticed:
         wait_until(lambda: len(noticed.acknowledged_at) > 50, "the members have measured their disks")

@@ -8,11 +8,11 @@ from threading import Event
 import pytest
 
 from raftkv import Error
+from tests.support.hung_disks import node_with_hanging_disk
 from tests.support.long_tests import LONG, slow_test
 from tests.support.loop_disks import LoopDisk, NotOurDisk, loop_disk
 from tests.support.processes import wait_until
 from tests.support.settings import FAIRLY_STEADY
-from tests.support.slow_syncs import node_with_slow_syncs
 from tests.support.standalone import NODE, StandaloneCluster
 
 pytestmark = slow_test
@@ -70,7 +70,7 @@ def lost(cluster, written):
         return [key for key, value in written.items() if client.get(key) != value]
 
 
-@pytest.mark.parametrize("program", [NODE, node_with_slow_syncs(0.005)], ids=["local disk", "network disk"])
+@pytest.mark.parametrize("program", [NODE, node_with_hanging_disk(sync_s=0.005)], ids=["local disk", "network disk"])
 def test_power_cut_loses_no_acknowledged_write_and_needs_no_repair(disk, tmp_path, program):
     with cluster_on(disk, tmp_path, 3, SMALL_FILES, program) as cluster:
         written = {}

@@ -11,11 +11,11 @@ import pytest
 
 from raftkv import NotApplied
 from raftkv.doctor.diagnosis import diagnose
+from tests.support.hung_disks import node_with_hanging_disk
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run, wait_until
 from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
 from tests.support.small_machines import MIB, SmallMachines, enlarge_disk, in_container, memory_of
-from tests.support.standalone import NODE
 
 pytestmark = slow_test
 
@@ -24,18 +24,6 @@ PAGE = os.urandom(100_000)
 ALL = (1, 2, 3)
 SMALL_MEMORY = dict.fromkeys(ALL, 256)
 SMALL_DISK = dict.fromkeys(ALL, 1024)
-NO_SNAPSHOT_ENDS = """
-import os, threading
-
-def hanging(sync):
-    def sync_unless_snapshot(descriptor):
-        if "new-snapshot" in os.readlink(f"/proc/self/fd/{descriptor}"):
-            threading.Event().wait()
-        sync(descriptor)
-    return sync_unless_snapshot
-
-os.fsync, os.fdatasync = hanging(os.fsync), hanging(os.fdatasync)
-"""
 
 
 def pipelined(futures, window):
@@ -438,7 +426,7 @@ def test_a_node_returns_the_memory_of_deleted_keys(make_cluster, count, size):
 
 def test_a_node_returns_the_memory_of_a_deletion_that_it_has_replayed(make_cluster):
     cluster = make_cluster(size=1, settings={"MAX_HISTORY_BYTES": "1 MiB"}, is_forked=False)
-    usual, cluster.program = cluster.program, ["-c", NO_SNAPSHOT_ENDS + NODE[1]]
+    usual, cluster.program = cluster.program, node_with_hanging_disk(sync_s=3600, only="new-snapshot")
     cluster.start()
     node, client = cluster[1], cluster.client(timeout=60)
     empty = memory_of(node)

@@ -1,4 +1,4 @@
-"""Real nodes whose disks can hang: each sync blocks, while the rest of the process keeps running.
+"""Real nodes whose disks are slow or hang: each sync waits, while the rest of the process keeps running.
 
 cluster.program = node_with_hanging_disk()
 cluster.start()
@@ -22,7 +22,8 @@ def delay_s(flag):
 
 def hanging(sync, flag=os.path.abspath(f"disk-hangs-{{os.getpid()}}")):
     def wait_and_sync(descriptor):
-        time.sleep({sync_s})
+        if not {only!r} or {only!r} in os.readlink(f"/proc/self/fd/{{descriptor}}"):
+            time.sleep({sync_s})
         began = time.monotonic()
         while time.monotonic() < began + delay_s(flag):
             time.sleep(0.02)
@@ -36,11 +37,12 @@ runpy.run_path({script!r}, run_name="__main__")
 """
 
 
-def node_with_hanging_disk(script=ROOT / "raft_node.py", sync_s=0.003):
+def node_with_hanging_disk(script=ROOT / "raft_node.py", sync_s=0.003, only=""):
     """Return Python's arguments for a node that `hung_disk` can stop. `script` may be that of an earlier release.
 
-    Each sync takes at least `sync_s`. The default is the time of a network disk."""
-    return ["-c", _SOURCE.format(script=str(script), sync_s=sync_s)]
+    Each sync takes at least `sync_s`. The default is the time of a network disk, so that a leader applies and responds
+    before it syncs. With `only`, this applies just to the files with that text in their paths, which needs Linux."""
+    return ["-c", _SOURCE.format(script=str(script), sync_s=sync_s, only=only)]
 
 
 def hung_disk(node):
