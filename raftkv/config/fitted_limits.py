@@ -44,8 +44,6 @@ class FittedLimits:
     state_of_memory: int = 0
     """What the limit of the keys would be if only memory counted; 0 if no voter's disk is scarcer than its memory. The
     limit on leases is derived from this value, since a lack of disk space must not make locks fail."""
-    default_state: int = 0
-    """The limit of the keys on large machines; 0 if the user has set the limit."""
 
 
 def fit_limits(
@@ -68,9 +66,7 @@ def fit_limits(
     state = config.max_state_bytes
     history = config.max_history_bytes
     state_of_memory = 0
-    default_state = 0
     if is_derived(config.max_state_bytes):
-        default_state = config.max_state_bytes
         in_force = min(usage.state_limit or state, state)
         # Never lower the limit below the keys' present size. The reserve for locks and results lies just above the
         # limit, and the keys would otherwise fill that reserve.
@@ -89,7 +85,7 @@ def fit_limits(
         if size > _TOO_SMALL * min(budget.memory, budget.disk):
             too_small[id] = "memory" if budget.memory <= budget.disk else "disk"
     shortages = majority.shortage(of_state, state), majority.shortage(of_history, history)
-    return FittedLimits(state, history, *shortages, too_small, state_of_memory, default_state)
+    return FittedLimits(state, history, *shortages, too_small, state_of_memory)
 
 
 def _protected_history(config: NodeConfig) -> int:

@@ -29,6 +29,7 @@ from raftkv.server.host import BlockingCaller, Host, RunInBackground
 from raftkv.server.kv import KV
 from raftkv.server.leader_link import METHOD, LeaderLink
 from raftkv.server.leases.lessor import CHECK_INTERVAL_S
+from raftkv.server.leases.limit import LeaseLimit
 from raftkv.server.leases.service import LeaseService
 from raftkv.server.limits import ServiceLimits
 from raftkv.server.locks import Locks
@@ -114,9 +115,9 @@ class Server:
             self.callers,
             self.link,
             self.read_locally,
+            LeaseLimit(host, fitted, limits.default_state_bytes),
             election_timeout,
             pending_handshakes,
-            fitted,
         )
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
         self.waits = Waits(self.backend)

@@ -79,7 +79,8 @@ def test_leases_may_use_the_memory_that_the_keys_leave_free(memory, share_of_key
     fitter.update({1: Budget(memory_budget(memory))}, {1}, is_leader=True)
     machine.max_state_bytes = fitter.fitted.state
     machine.state_bytes = int(share_of_keys * machine.max_state_bytes)
-    assert least <= LeaseLimit(SimpleNamespace(state=machine), lambda: fitter.fitted).max_leases <= most
+    limit = LeaseLimit(SimpleNamespace(state=machine), lambda: fitter.fitted, NodeConfig().max_state_bytes)
+    assert least <= limit.max_leases <= most
 
 
 def test_the_limit_of_leases_advises_more_memory_if_a_higher_limit_would_not_fit():

@@ -83,9 +83,11 @@ class _Grant(NamedTuple):
 class LeaseLimit:
     """Counts the leases, and refuses grants beyond the limit and the reserves. Safe from any thread."""
 
-    def __init__(self, host: Host, fitted: Callable[[], FittedLimits] = FittedLimits) -> None:
+    def __init__(self, host: Host, fitted: Callable[[], FittedLimits] = FittedLimits, default_limit: int = 0) -> None:
+        """For `fitted` see `Server`. `default_limit` is `ServiceLimits.default_state_bytes`."""
         self._host = host
         self._fitted = fitted
+        self._by_default = default_limit // STATE_BYTES_PER_LEASE
         self._lock = threading.Lock()  # guards the rest
         self._admitted: dict[Reserve | str, dict[int, float]] = {}
         """For each reserve and each user: id of a lease -> when its grant was admitted."""
@@ -101,11 +103,9 @@ class LeaseLimit:
         state = self._host.state
         if not state.max_state_bytes:
             return 0
-        fitted = self._fitted()
-        max_bytes = max(state.max_state_bytes, fitted.state_of_memory)
+        max_bytes = max(state.max_state_bytes, self._fitted().state_of_memory)
         in_free_space = (max_bytes - state.state_bytes) // _FREE_BYTES_PER_LEASE
-        by_default = fitted.default_state // STATE_BYTES_PER_LEASE
-        return max(max_bytes // STATE_BYTES_PER_LEASE, min(in_free_space, by_default), MIN_LEASES)
+        return max(max_bytes // STATE_BYTES_PER_LEASE, min(in_free_space, self._by_default), MIN_LEASES)
 
     @property
     def fix(self) -> str:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from raftkv.config.fitted_limits import FittedLimits
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_PROCESS_BYTES, MAX_TTL_S, encode_operations
 from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_RENEWALS, NOT_RENEWED, RequestKind, request_operation
@@ -63,12 +62,12 @@ class LeaseService:
         callers: Callers,
         leader: LeaderLink,
         read_locally: Callable[[Callable[[StateMachine], Any]], Any],
+        limit: LeaseLimit,
         election_timeout: float,
         pending_handshakes: Callable[[], int] = lambda: 0,
-        fitted: Callable[[], FittedLimits] = FittedLimits,
     ) -> None:
         """`leader` forwards renewals and requests for remaining times, since only the leader knows when leases expire.
-        For `read_locally` and `fitted` see `Server`."""
+        For `read_locally` see `Server`."""
         self._backend = backend
         self._kv = kv
         self._callers = callers
@@ -77,7 +76,7 @@ class LeaseService:
         self._renewals = RenewalLog(backend)
         self._listing = LeaseListing(backend, kv.ranges.run_in_background)
         self._brief_listing = LeaseListing(backend, kv.ranges.run_in_background, _FEW_DEADLINES)
-        self.limit = LeaseLimit(backend.host, fitted)
+        self.limit = limit
         self.lessor = Lessor(
             self._read_table, self.end_expired, self._renewals.record_time, election_timeout, pending_handshakes
         )

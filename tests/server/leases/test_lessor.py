@@ -14,6 +14,7 @@ from raftkv.server.access.callers import Callers
 from raftkv.server.backend import Backend
 from raftkv.server.kv import KV
 from raftkv.server.leases import lessor
+from raftkv.server.leases.limit import LeaseLimit
 from raftkv.server.leases.service import NEEDS_LOGIN, LeaseService
 from raftkv.server.steps import run_steps
 from raftkv.state.etcd.leases import LeaseRecord
@@ -59,6 +60,7 @@ class Member:
             Callers(self.machine, str),
             self,
             self._read,
+            LeaseLimit(self),
             1.0,
             lambda: self.handshakes,
         )
