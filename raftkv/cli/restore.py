@@ -427,7 +427,7 @@ def write_member(
         storage.persist(HardState(term), [], 0)
         writer = storage.begin_snapshot()
         for piece in encode(state, meta.configuration):
-            progress("writing", writer.size, state.state_bytes + state.history.size)
+            progress("writing", writer.size, state.total_bytes)
             writer.write(piece)
         writer.finish()
         storage.install_snapshot(meta, writer)

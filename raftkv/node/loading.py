@@ -22,12 +22,10 @@ def recover(
     progress: Callable[[int, int], None],
     hooks: Hooks = NO_HOOKS,
     warn: Callable[[str], None] = log.warning,
-    note_peak: Callable[[int], None] = lambda size: None,
 ) -> StateMachine:
     """Return the state machine with all entries up to the storage's commit index applied. `progress` gets the number
     of entries replayed so far, and that of all entries to replay. `warn` gets a line before the state outgrows the
-    memory, since a node that the system kills can say nothing. `note_peak` gets the largest size that the keys and the
-    history have had meanwhile."""
+    memory, since a node that the system kills can say nothing."""
     memory = memory_limit()
     capacity = memory_capacity(memory)
     if has_warned := storage.snapshot_bytes > capacity:
@@ -35,14 +33,11 @@ def recover(
     machine = StateMachine(hooks)
     load_snapshot(storage, machine)
     total = storage.commit_index - machine.applied_index  # the snapshot contains the earlier entries
-    peak = machine.state_bytes + machine.history.size
     for done in replay(machine, storage.replay()):
         progress(done, total)
-        peak = max(peak, machine.state_bytes + machine.history.size)
-        if not has_warned and peak > capacity:
+        if not has_warned and machine.largest_bytes > capacity:
             has_warned = True
             warn(_out_of_memory(memory))
-    note_peak(peak)
     return machine
 
 

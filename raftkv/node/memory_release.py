@@ -52,15 +52,11 @@ class MemoryRelease:
         machine: StateMachine,
         storage: LogStorage,
         with_lock: Callable[[Callable[[StateMachine], None]], None],
-        recovery_peak: int = 0,
     ) -> None:
-        """`with_lock` lets another thread call a function soon, with the replica's lock held. `recovery_peak` is the
-        largest size of the keys and the history while the log was replayed."""
+        """`with_lock` lets another thread call a function soon, with the replica's lock held."""
         self._machine = machine
         self._storage = storage
         self._with_lock = with_lock
-        self._largest_size = recovery_peak
-        """The largest size of the keys and the history since they last shrank."""
         self._due_times: list[float] = []
         self._least_resident = 0
         """The lowest resident memory since the process last released memory because it was near its limit."""
@@ -76,13 +72,13 @@ class MemoryRelease:
 
     def _release_after_shrinking(self, now: float) -> None:
         machine = self._machine
-        size = machine.state_bytes + machine.history.size
-        self._largest_size = max(self._largest_size, size)
         if not machine.can_freeze:
             return  # a frozen state still has the deleted values
+        largest = machine.largest_bytes
+        size = machine.total_bytes
         # The threshold is a quarter, since trimming the history to its limit never shrinks the state by that much.
-        if self._largest_size - size > max(_LEAST_BYTES, self._largest_size // 4):
-            self._largest_size = size
+        if largest - size > max(_LEAST_BYTES, largest // 4):
+            machine.largest_bytes = size
             self._due_times = [now + delay for delay in _DELAYS_S]
         elif self._due_times and now >= self._due_times[0]:
             del self._due_times[0]

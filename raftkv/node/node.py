@@ -145,7 +145,6 @@ class NodeRuntime:
         """The time at which the current round of the replica next pauses for heartbeats."""
         self._sync_times = storage.sync_times
         self._messages = MessageLog(self.now())
-        self._recovery_peak = 0
         self._build_replica(progress, warn)
         if mode.is_new:
             self._replica.raft.expect_no_leader(self.now())
@@ -162,7 +161,7 @@ class NodeRuntime:
             self._session_observer,
             self._clock_advanced,
         )
-        machine = recover(storage, progress, hooks, warn, self._note_recovery_peak)
+        machine = recover(storage, progress, hooks, warn)
         self._nonce = os.urandom(16)
         self._repeated_limit = machine.max_state_bytes
         """The value of `max_state_bytes` from which the payload of this member's NO-OP was last made."""
@@ -202,9 +201,6 @@ class NodeRuntime:
         self.delegate = self._replica_lock.delegate
         self.enqueue = self._replica_lock.enqueue
         self.is_batching = self._replica_lock.is_batching
-
-    def _note_recovery_peak(self, size: int) -> None:
-        self._recovery_peak = size
 
     def _build_server(self, mode: StartMode) -> None:
         config = self._config
@@ -342,10 +338,7 @@ class NodeRuntime:
 
     def _run_measurements(self, is_measured: threading.Event) -> None:
         release = MemoryRelease(
-            self.state,
-            self._storage,
-            lambda work: self.delegate(LocalQuery(work, BlockingCaller())),
-            self._recovery_peak,
+            self.state, self._storage, lambda work: self.delegate(LocalQuery(work, BlockingCaller()))
         )
         while True:
             self._budget.measure(self.now())

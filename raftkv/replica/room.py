@@ -63,7 +63,7 @@ class Room:
     @property
     def state_size(self) -> int:
         """The counted bytes of the keys and the history, with the history's long keys."""
-        return self._machine.state_bytes + self._machine.history.size + self.long_key_bytes
+        return self._machine.total_bytes + self.long_key_bytes
 
     @property
     def spare_memory(self) -> float:

@@ -136,7 +136,7 @@ class Snapshots:
         self.room = Room(machine)
         self._check_space_at = 0
         """The value of `Room.logged_bytes` at which a round next checks whether a save is due for space."""
-        self._largest_size = max(self._size, storage.snapshot_bytes)
+        self._largest_size = max(machine.largest_bytes, storage.snapshot_bytes)
         """The largest size that the keys and the history would reach while a restart loads the snapshot and replays the
         log."""
         self._largest_history = max(machine.history.size, storage.snapshot_bytes - machine.state_bytes)
@@ -153,10 +153,6 @@ class Snapshots:
         return self._growth
 
     @property
-    def _size(self) -> int:
-        return self._machine.state_bytes + self._machine.history.size
-
-    @property
     def _saved_index(self) -> int:
         snapshot = self._storage.snapshot
         return snapshot.last.index if snapshot else 0
@@ -168,7 +164,7 @@ class Snapshots:
         growth = payload_bytes(applied) + _ENTRY_BYTES * len(applied)
         self._growth += growth
         self.room.logged_bytes += growth
-        self._largest_size = max(self._largest_size, self._size)
+        self._largest_size = max(self._largest_size, self._machine.total_bytes)
         self._largest_history = max(self._largest_history, self._machine.history.size)
         self._merge_or_save(growth, now)
         if self._save is not None and self._save.state.state_bytes > _LEAST_ALLOWANCE and not self.requests:
@@ -378,7 +374,7 @@ class Snapshots:
 
     def _has_shrunk(self) -> bool:
         """Whether a restart would need much more memory than the state takes now."""
-        size = self._size
+        size = self._machine.total_bytes
         _, history_limit = self._machine.history_limits
         is_history_cut = (
             self._largest_history > 2 * history_limit + LEAST_ROOM and self._largest_size > size + LEAST_ROOM
@@ -421,7 +417,7 @@ class Snapshots:
         self._note(f"has saved {saved}; its log begins with entry {self._storage.first_index()}")
         had_shrunk = self._has_shrunk()
         frozen = result.save.state
-        self._largest_size = max(frozen.state_bytes + frozen.history.size, self._size)
+        self._largest_size = max(frozen.total_bytes, self._machine.total_bytes)
         self._largest_history = max(frozen.history.size, self._machine.history.size)
         if had_shrunk and not self._has_shrunk():
             self._note("has shrunk its files, so a restart needs less memory")
@@ -451,7 +447,7 @@ class Snapshots:
             self._save = None
         self._growth = 0
         self._is_lent = False
-        self._largest_size = self._size
+        self._largest_size = self._machine.total_bytes
         self._largest_history = self._machine.history.size
         self.room.thaw()
         self._saver.clean()

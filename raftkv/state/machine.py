@@ -103,6 +103,11 @@ class FrozenState:
     ancestors: tuple[bytes, ...] = ()
     """As in `Identity`. No entry changes them: snapshots carry them to later members and into backups."""
 
+    @property
+    def total_bytes(self) -> int:
+        """The size of the keys and the history."""
+        return self.state_bytes + self.history.size
+
 
 def require_known_version(version: int, where: str) -> None:
     if version > STATE_VERSION:
@@ -129,6 +134,9 @@ class StateMachine(Store):
         self.revision_times: RevisionTimes = ()
         """When some revisions were written, from which the ages of jobs are computed. Kept only while there are
         jobs."""
+        self.largest_bytes = 0
+        """The highest `total_bytes` so far. The node lowers it when it returns the memory of a deletion to the system.
+        Not part of the replicated state."""
         self._settings = BEFORE_SETTINGS
         self._sessions: OrderedDict[int, SessionRecord] = OrderedDict()
 
@@ -157,12 +165,19 @@ class StateMachine(Store):
         if self.leases.emptied or self.leases.replaced:
             self.leases.drop_emptied()
         self._limit_history()
+        if (size := self.total_bytes) > self.largest_bytes:
+            self.largest_bytes = size
         if entry.term != self.applied_term:
             self.term_starts = with_start(self.term_starts, entry)
         # Set these last: a thread that reads this index without the lock must also see all effects of the entry.
         self.applied_term = entry.term
         self.applied_index = entry.index
         return results
+
+    @property
+    def total_bytes(self) -> int:
+        """The size of the keys and the history."""
+        return self.state_bytes + self.history.size
 
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
@@ -219,6 +234,7 @@ class StateMachine(Store):
     def restore(self, state: FrozenState) -> None:
         """Replace the whole state by one from a snapshot. The caller must not use `state` afterwards."""
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
+        self.largest_bytes = max(self.largest_bytes, self.total_bytes)
         self.jobs.finish_restore(state.time_ms)
         self.tickets.finish_restore(state.time_ms)
         self.quotas.restore(self, state.quotas)

@@ -60,6 +60,18 @@ def test_a_state_that_has_shrunk_is_saved_once():
     assert not snapshots.needs_housekeeping
 
 
+def test_a_state_that_has_shrunk_before_a_restart_is_saved_after_it():
+    lone, _ = filled(40)
+    for n in range(40):
+        lone.set(f"key-{n}", "v")
+    lone.set("last")  # its record tells the restarted member that the others are committed
+    lone.start()
+    assert lone.machine.state_bytes < MIB
+    lone.run_round(Housekeeping())
+    lone.run_round(lone.saver.write())
+    assert lone.notes[-1] == "has shrunk its files, so a restart needs less memory"
+
+
 def test_a_history_that_was_cut_is_saved_even_beside_many_keys():
     lone, snapshots = filled(40)
 
