@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import logging
 import math
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -38,7 +37,7 @@ from raftkv.api.ports import refusal_at
 from raftkv.peers.membership import CLUSTER_HEADER
 from raftkv.protocol.addresses import is_loopback
 from raftkv.raft.log import InvariantBroken
-from raftkv.rpc import headers
+from raftkv.rpc import headers, timed_waits
 from raftkv.rpc import server as rpc
 from raftkv.rpc.call import AnyCall, Call, Receiver, at_end
 from raftkv.rpc.connection import Http1Refusal, ServerConnection
@@ -193,7 +192,7 @@ class Listener:
         self._other_streams = lasting(others, too_many)
         self._unanswered: dict[AnyCall, float] = {}
         """Stream that has had no response yet -> when it was opened."""
-        self._answered = threading.Condition()
+        self._answered = timed_waits.condition()
 
     def limit_other_streams(self) -> None:
         """Count the streams of all APIs but the native one. Call this once they have registered their methods."""

@@ -54,6 +54,7 @@ from raftkv.protocol.addresses import (
 from raftkv.protocol.founding import AWAITS_INIT
 from raftkv.protocol.packages import refuse_fallbacks
 from raftkv.raft.log import InvariantBroken
+from raftkv.rpc import timed_waits
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.rpc.sockets.system import raise_descriptor_limit
 from raftkv.storage.data_directory import files_of, read_identity
@@ -376,7 +377,7 @@ class _StopSignals:
 
     def __init__(self) -> None:
         self.is_starting = True
-        self.received = threading.Event()
+        self.received = timed_waits.event()
         self._reader, writer = socket.socketpair()
         self._reader.setblocking(True)  # sitecustomize or a wrapper may have set a default timeout
         writer.setblocking(False)
@@ -401,13 +402,18 @@ def _explaining_search(start: Start, node_log: TextLog, log_level: str) -> Itera
     This happens only on a terminal or at the debug level, since programs expect a failed start to write a single line.
     """
     text = f"waits for the members at {', '.join(start.addresses)} to respond and name their leader"
-    timer = threading.Timer(_QUIET_SEARCH_S, node_log.note, [text])
+    has_ended = timed_waits.event()
+
+    def explain() -> None:
+        if not has_ended.wait(_QUIET_SEARCH_S):
+            node_log.note(text)
+
     if sys.stderr.isatty() or log_level == "debug":
-        timer.start()
+        threading.Thread(target=explain, name="search", daemon=True).start()
     try:
         yield
     finally:
-        timer.cancel()
+        has_ended.set()
 
 
 class _ReplayProgress:

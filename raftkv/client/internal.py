@@ -28,6 +28,7 @@ from raftkv.protocol.progress import counting as counting
 from raftkv.protocol.shell import can_pass as can_pass
 from raftkv.protocol.shell import quote_bytes as quote_bytes
 from raftkv.protocol.spared_keys import is_spared as is_spared
+from raftkv.rpc import timed_waits as timed_waits
 from raftkv.wire.raft_pb2 import HoldReport as HoldReport
 
 if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client

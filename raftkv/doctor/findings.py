@@ -14,7 +14,7 @@ from raftkv.client.runtime.threads import start
 from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember, examine
 from raftkv.protocol.member_call import Done
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusRequest
 
@@ -60,7 +60,7 @@ class Findings:
         return ExaminedMember(id, address, failure=OTHER_CLUSTER) if is_foreign else member
 
     def _status(self, id: int, request: StatusRequest) -> bytes:
-        ends: SimpleQueue[tuple[bytes, RpcError]] = SimpleQueue()
+        ends: SimpleQueue[tuple[bytes, RpcError]] = timed_waits.simple_queue()
         cancel = self._call(id, request, lambda message, status: ends.put((message, status)))
         try:
             message, status = ends.get(timeout=_TIMEOUT_S)

@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 
 from raftkv.client.access.access import PLAIN, Access
 from raftkv.local.process import NodeProcess
+from raftkv.rpc import timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
@@ -23,7 +24,7 @@ def call(
     address: str, method: str, request: Message, reply: type[Reply], seconds: float, access: Access = PLAIN
 ) -> Reply:
     """Call a method and return its first reply. Raises NoResponse if the call fails, or takes longer than `seconds`."""
-    events: SimpleQueue[bytes | str] = SimpleQueue()
+    events: SimpleQueue[bytes | str] = timed_waits.simple_queue()
 
     def ended(_: bytes, status: RpcError) -> None:
         events.put(f"{status.code.name}: {status.details}")

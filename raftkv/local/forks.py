@@ -35,6 +35,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from raftkv.cli import startup
+from raftkv.rpc import timed_waits
 
 _NUMBER: Final = struct.Struct("q")
 """A pid, an exit status, or the length of a request."""
@@ -133,7 +134,7 @@ class Program:
 
         While another thread is waiting for the program to end, the program counts as running.
         """
-        if not self._lock.acquire(timeout=-1 if seconds is None else seconds):
+        if not timed_waits.acquire(self._lock, -1 if seconds is None else seconds):
             return self.returncode
         try:
             if self.returncode is None and _can_read(self._status, seconds):

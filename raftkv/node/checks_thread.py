@@ -20,6 +20,7 @@ from raftkv.protocol import clock
 from raftkv.replica.comparison import TICK, Comparison, HashJob, HashReply, HashRequest
 from raftkv.replica.inputs import LocalQuery, ReplicaCaller
 from raftkv.replica.replica import Replica
+from raftkv.rpc import timed_waits
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import Server
 from raftkv.server.states import State
@@ -62,7 +63,7 @@ class ChecksThread:
         delay."""
         self._wants_alarm = False
         self._is_closed = False
-        self._wake = threading.Event()
+        self._wake = timed_waits.event()
         self._thread = threading.Thread(target=self._run, name="checks", daemon=True)
 
     def start(self) -> None:

@@ -26,6 +26,7 @@ from raftkv.node.tls import check_members_can_connect, server_tls
 from raftkv.peers.belonging.types import CannotJoin, Misplaced
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.replica.inputs import LocalQuery, Served
+from raftkv.rpc import timed_waits
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.server.host import BlockingCaller
 from raftkv.state.machine import StateMachine
@@ -107,7 +108,7 @@ class RaftNode:
         self._clients: list[Client] = []
         self._is_running = False
         self._lock = threading.Lock()  # held while the node starts or stops
-        self._stopped = threading.Event()
+        self._stopped = timed_waits.event()
         self._process = os.getpid()
         self._reporter: threading.Thread | None = None
         self._restarting = threading.Lock()

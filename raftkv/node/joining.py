@@ -19,6 +19,7 @@ from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import NotApplied
 from raftkv.peers.belonging.types import NoLeader, NoMajority, Search
 from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER, entry_of
+from raftkv.rpc import timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN
@@ -87,7 +88,7 @@ def _attached_status(access: Access, address: str) -> wire.StatusReply | None:
 
     With TLS, a peer refuses a host that has no member, such as one that a recovery has left out.
     """
-    ends: SimpleQueue[RpcError] = SimpleQueue()
+    ends: SimpleQueue[RpcError] = timed_waits.simple_queue()
     call = access.call(address, "Status", b"", lambda _, status: ends.put(status))
     try:
         data = ends.get(timeout=FIRST_TIME_S).attachment

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from raftkv.rpc import timed_waits
+
 Line = TypeVar("Line")
 
 CAPACITY: Final = 10_000
@@ -36,7 +38,7 @@ class LogQueue(Generic[Line]):
         """`write` may block. If it raises, the line counts as dropped."""
         self._write = write
         self._from_record = from_record
-        self._changed = threading.Condition()
+        self._changed = timed_waits.condition()
         self._lines: deque[Line | _Gap] = deque()
         self._is_writing = False
         self._progress_at = 0.0

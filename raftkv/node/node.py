@@ -83,6 +83,7 @@ from raftkv.replica.inputs import (
 )
 from raftkv.replica.replica import Replica
 from raftkv.replica.throttle import Throttle
+from raftkv.rpc import timed_waits
 from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import TICK_S, Server
@@ -139,7 +140,7 @@ class NodeRuntime:
         self._listener = listener
         self._fail = fail
         self._has_started = False
-        self._stopping = threading.Event()
+        self._stopping = timed_waits.event()
         self._round_began_at = self._grace_period_end = self._ping_at = 0.0
         self._pause_at = math.inf
         """The time at which the current round of the replica next pauses for heartbeats."""
@@ -276,7 +277,7 @@ class NodeRuntime:
         self._has_started = True
         if line := lowered_buffers(self._config, self.server.limits, memory_limit()):
             log.info(line)
-        is_measured = threading.Event()
+        is_measured = timed_waits.event()
         threading.Thread(target=self._run_measurements, args=[is_measured], name="budget", daemon=True).start()
         is_measured.wait(_FIRST_MEASUREMENT_S)
         self._snapshot_thread.start()

@@ -23,6 +23,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
+from raftkv.rpc import timed_waits
+
 Input = TypeVar("Input")
 
 _ROUND_WAIT: Final = 0.002
@@ -78,7 +80,7 @@ class ReplicaLock(Generic[Input]):
         """Another round is due at once. Written by the holder."""
         self._failed = False
         """A round has raised an exception. No round runs after it."""
-        self._wake = threading.Event()
+        self._wake = timed_waits.event()
         self._sleeps_until = 0.0
         """When the timer will wake up; 0 while it is awake."""
         self._stopping = False
@@ -118,7 +120,9 @@ class ReplicaLock(Generic[Input]):
             # This thread stops counting as an event loop meanwhile, since no further call would process what the
             # callbacks of these rounds enqueue.
             del self._loops[me]
-            if self.is_timer_only or not self._lock.acquire(timeout=_ROUND_WAIT) or self._run_and_release():
+            lock = self._lock
+            has_lock = not self.is_timer_only and (lock.acquire(False) or timed_waits.acquire(lock, _ROUND_WAIT))
+            if not has_lock or self._run_and_release():
                 self._try_run()
         self._loops[me] = False
 

@@ -16,6 +16,7 @@ from queue import SimpleQueue
 from typing import Final, TypeVar
 
 from raftkv.replica.saving import Save, SnapshotFailed, SnapshotSaved, write_snapshot
+from raftkv.rpc import timed_waits
 from raftkv.storage.interface import LogStorage
 
 _T = TypeVar("_T")
@@ -49,7 +50,7 @@ class SnapshotThread:
         self._storage = storage
         self._submit = submit
         self._fail = fail
-        self._stopped = threading.Event()
+        self._stopped = timed_waits.event()
         self._sleep = sleep or self._stopped.wait
         self._unfinished: Save | None = None
         """The most recently requested save; None once it has ended. While it `is_urgent`, the jobs that are queued

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.peers.membership import Membership
 from raftkv.replica.comparison import NO_REPLY, HashReply, HashRequest
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import stream_type
 from raftkv.state.state_hash import HASH_VERSION
@@ -50,7 +50,7 @@ class HashSender:
         if not membership.address_of(peer):
             self._replied(peer, NO_REPLY)
             return
-        has_ended = self._ended[peer] = threading.Event()
+        has_ended = self._ended[peer] = timed_waits.event()
         messages: list[bytes] = []
 
         def end(status: RpcError) -> None:

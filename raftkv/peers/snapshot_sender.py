@@ -27,7 +27,7 @@ from raftkv.peers.sender import REFUSALS
 from raftkv.peers.snapshot_protocol import OutgoingSnapshot
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.raft.types import SnapshotMeta
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream, stream_type
 from raftkv.storage.interface import SnapshotReader, StorageError
@@ -196,7 +196,7 @@ class _Transfer:
         self._open = stream_type(membership.transport)
         self._reader = reader
         self._stream: OpenedStream | None = None
-        self._events: SimpleQueue[bytes | RpcError] = SimpleQueue()
+        self._events: SimpleQueue[bytes | RpcError] = timed_waits.simple_queue()
         """The follower's messages, and last the status with which the stream ended."""
 
     def request_again(self, term: int) -> None:

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
+from raftkv.rpc import timed_waits
 from raftkv.rpc.sockets import system
 
 _LONGEST_READING_S: Final = 0.005
@@ -109,7 +110,7 @@ class Loop:
         if not self._thread.is_alive():
             work()
             return
-        done = threading.Event()
+        done = timed_waits.event()
 
         def run() -> None:
             work()

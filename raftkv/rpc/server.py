@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import socket
-import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -19,7 +18,7 @@ from itertools import islice
 from typing import Final
 from weakref import WeakValueDictionary
 
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, RpcMethod, ServerConnection
 from raftkv.rpc.counting.address_limit import AddressLimit
@@ -109,7 +108,7 @@ class RpcServer:
         """The connections on which the response to a ping is delayed (`Http2._acknowledge_ping`)."""
         self._past_traffic: Counter[tuple[Loop, str]] = Counter()
         """(loop, direction) -> bytes on connections that have ended."""
-        self._ended = threading.Condition()
+        self._ended = timed_waits.condition()
         self._fail = fail
         self._acceptor_loop = Loop("acceptor", lambda: None, fail, self._tick)
         self._loops = [self._acceptor_loop]
@@ -163,10 +162,10 @@ class RpcServer:
     def responds(self, seconds: float) -> bool:
         """Whether each thread that reads connections does some work within this time."""
         deadline = time.monotonic() + seconds
-        responses = threading.Semaphore(0)
-        for loop in self._loops:
-            loop.submit(responses.release)
-        return all(responses.acquire(timeout=max(deadline - time.monotonic(), 0.0)) for _ in self._loops)
+        responses = [timed_waits.wakeup() for _ in self._loops]
+        for loop, response in zip(self._loops, responses, strict=True):
+            loop.submit(response.set)
+        return all(response.wait(deadline - time.monotonic()) for response in responses)
 
     def go_away(self) -> None:
         """Accept no more connections, and ask clients to begin no more calls. Calls in progress continue."""

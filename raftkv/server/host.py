@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -12,6 +11,7 @@ from raftkv.protocol.operations import Operation
 from raftkv.replica.comparison import HashRequest
 from raftkv.replica.inputs import Input, Outcome, ReplicaCaller
 from raftkv.replica.replica import ReplicaStatus
+from raftkv.rpc import timed_waits
 from raftkv.rpc.call import AnyCall
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
@@ -146,23 +146,22 @@ class Host(Protocol):
 
 
 class Slot(Generic[Response]):
-    """Passes one response to one waiting thread. A plain lock is the fastest way to do this."""
+    """Passes one response to one waiting thread."""
 
     __slots__ = ("_responded", "_response")
 
     def __init__(self) -> None:
-        self._responded = threading.Lock()
-        self._responded.acquire()
+        self._responded = timed_waits.wakeup()
         self._response: Response | None = None
 
     def respond(self, response: Response) -> None:
         """Set the response. Called once, from any thread. Never blocks."""
         self._response = response
-        self._responded.release()
+        self._responded.set()
 
     def wait(self, timeout: float) -> Response | None:
         """Wait for the response. Returns None if there is none within `timeout` seconds."""
-        return self._response if self._responded.acquire(timeout=max(timeout, 0.0)) else None
+        return self._response if self._responded.wait(timeout) else None
 
 
 class BlockingCaller(Slot[Outcome]):

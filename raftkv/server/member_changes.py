@@ -21,7 +21,7 @@ from raftkv.protocol.versions import LEARNERS_VERSION
 from raftkv.raft.configuration import Add, Promote, Remove
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Applied, ConfigurationChange, NotLeader, Outcome, Refused, Unknown, Write
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.server import failures
 from raftkv.server.backend import Backend
@@ -109,7 +109,7 @@ class MemberChanges:
         asking, so the others are called. If `check` would refuse the change with the responses so far, the silent
         members get twice the time: they may only be far away."""
         membership = self._host.membership
-        responses = SimpleQueue[int]()
+        responses: SimpleQueue[int] = timed_waits.simple_queue()
 
         def done(member: int, reply: bytes, status: RpcError) -> None:
             response = wire.StatusReply()

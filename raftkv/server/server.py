@@ -15,6 +15,7 @@ from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.protocol.revisions import to_etcd
 from raftkv.replica.inputs import FollowerWaits, LocalQuery, Served
+from raftkv.rpc import timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
 from raftkv.server.access.callers import Callers
@@ -145,7 +146,7 @@ class Server:
         """The last revision for which the watches were notified."""
         self._announced_auth = machine.auth
         self._pending: set[Operation] = set()
-        self._stopping = threading.Event()
+        self._stopping = timed_waits.event()
 
     def start(self) -> None:
         self.watches.start()

@@ -17,7 +17,7 @@ from typing import Any
 
 from raftkv.cli import node
 from raftkv.local.launcher import input_socket
-from raftkv.rpc import stream
+from raftkv.rpc import stream, timed_waits
 from raftkv.rpc.sockets import connecting
 from raftkv.rpc.sockets.system import shut_down
 
@@ -26,7 +26,7 @@ class Links:
     """The connections from this node to other members."""
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._changed = timed_waits.condition()
         self._cut: frozenset[int] = frozenset()
         """The ports that can't be reached."""
         self._connections: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()

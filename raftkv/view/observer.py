@@ -18,7 +18,7 @@ from urllib.parse import parse_qsl
 from raftkv.protocol.clock import now as read_clock
 from raftkv.protocol.member_call import Done
 from raftkv.protocol.versions import TOO_OLD
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.view.moment import ATTENTION_S, Moment, ObservedEvent, ObservedLog, ObservedMember, Traffic
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest, ViewRequest
@@ -77,7 +77,7 @@ class Observer:
         self._members = members
         self._ask = ask
         self._run = os.urandom(8).hex()
-        self._changed = threading.Condition()  # guards the attributes below
+        self._changed = timed_waits.condition()  # guards the attributes below
         self._known: dict[int, _MemberRecord] = {}
         self._events: deque[ObservedEvent] = deque(maxlen=_MAX_EVENTS)
         self._new_events: list[ObservedEvent] = []
@@ -87,7 +87,7 @@ class Observer:
         """The observed messages, each group with the time at which the observer learned of it."""
         self._wanted_until = 0.0
         self._is_running = False
-        self._closed = threading.Event()
+        self._closed = timed_waits.event()
 
     def close(self) -> None:
         self._closed.set()

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.api.http.exposition import Metric
+from raftkv.rpc import timed_waits
 
 _WAIT_S: Final = 0.5
 
@@ -19,7 +20,7 @@ class DiskReading:
     def __init__(self, read: Callable[[], Iterable[Metric]]) -> None:
         self._read = read
         self._latest: list[Metric] = []
-        self._is_done = threading.Event()
+        self._is_done = timed_waits.event()
         self._is_done.set()
         self._wait_until = 0.0
         self._lock = threading.Lock()
@@ -28,7 +29,7 @@ class DiskReading:
         """Read anew, in another thread. While that takes long, return the previous values."""
         with self._lock:
             if self._is_done.is_set():
-                is_done = threading.Event()
+                is_done = timed_waits.event()
                 with suppress(RuntimeError):  # the system can't start another thread
                     threading.Thread(target=self._update, args=(is_done,), name="metrics", daemon=True).start()
                     self._is_done = is_done

@@ -14,13 +14,13 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Generator, Iterator
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from typing import Final
 
 from raftkv.protocol.checksum import crc32c
 from raftkv.replica.inputs import NotLeader, Query, Served, SnapshotRequest
 from raftkv.replica.saving import Save, short_reason
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.server.host import BlockingCaller, Host
 from raftkv.storage.interface import SnapshotReader, StorageError
@@ -68,7 +68,7 @@ class Backups:
         saves: list[Save] = []
         self._host.submit(SnapshotRequest(index, snapshot.set_result, saves.append))
         try:
-            while not wait([snapshot], _KEEPALIVE).done:
+            while not timed_waits.is_done(snapshot, _KEEPALIVE):
                 yield _progress(saves[-1]) if saves else wire.BackupReply()
             reader = snapshot.result()
             is_new = bool(saves)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from raftkv.api.native.large_takes import LargeTakes
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.server.budgets import RequestBudget
 from raftkv.server.host import RunInBackground
 from raftkv.server.server import Server
@@ -45,7 +45,7 @@ class ClientContext:
         """The calls to which the client gave no deadline, each as (end of its timeout, call). Sorted, since all of them
         have the same timeout."""
         self._waiting_for_budget: deque[Callable[[], None]] = deque()
-        self._stopping = threading.Event()
+        self._stopping = timed_waits.event()
         # This needs a thread of its own, since the one that holds the replica's lock may be blocked by a hanging disk.
         self._thread = threading.Thread(target=self._end_expired_calls, name="deadline-reaper", daemon=True)
 

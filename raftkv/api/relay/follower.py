@@ -22,7 +22,7 @@ from raftkv.api.ports import ONLY_FOR_MEMBERS, claims_membership
 from raftkv.api.relay.leader import ACKNOWLEDGE_BYTES, PATH, IncomingRelay
 from raftkv.protocol.member_call import CONNECT_S, OpenedStream
 from raftkv.protocol.relay import HEADER, PATHS
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.call import DISCARD, Call, Receiver, at_end, fail_call
 from raftkv.rpc.errors import RpcError, no_effect, reason_and_advice
 from raftkv.rpc.headers import RequestHeaders
@@ -123,7 +123,7 @@ class _OutgoingRelay:
         self._registry = registry
         self._submit = listener.client_loop.submit
         self._limit = listener.streams if call.path == _STREAM else listener.long_calls
-        self._sent = threading.Event()
+        self._sent = timed_waits.event()
         self._unsent = 0, 0.0
         self._keepalive_at = 0.0
         self._lock = threading.RLock()  # guards the rest; the call may be read by another loop than that for clients

@@ -10,7 +10,6 @@ import os
 import shutil
 import socket
 import sys
-from concurrent.futures import wait
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -21,6 +20,7 @@ from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.errors import NotApplied
 from raftkv.client.runtime.threads import start
 from raftkv.protocol.shortages import LOG_RESERVE_BYTES
+from raftkv.rpc import timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
@@ -82,7 +82,9 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[
 
 def _node_beside(cluster: Cluster, directory: str) -> str | None:
     calls = {member.address: start(_shares_space, cluster, member, directory) for member in cluster.search.members}
-    wait(calls.values(), 2 * _ASK_S)  # a name server may take longer
+    until = monotonic() + 2 * _ASK_S  # a name server may take longer
+    for call in calls.values():
+        timed_waits.is_done(call, max(until - monotonic(), 0.0))
     return next((address for address, call in calls.items() if call.done() and call.result()), None)
 
 

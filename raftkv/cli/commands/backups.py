@@ -8,7 +8,6 @@ import stat
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import wait
 from contextlib import closing, suppress
 from functools import partial
 from io import UnsupportedOperation
@@ -27,6 +26,7 @@ from raftkv.client.runtime.threads import start
 from raftkv.protocol.metric_table import METRICS
 from raftkv.protocol.progress import TransientLine
 from raftkv.protocol.shell import path_problem
+from raftkv.rpc import timed_waits
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
@@ -75,7 +75,7 @@ class _Backlog:
     def add(self, piece: bytes) -> None:
         """Raises OSError if an earlier piece could not be written."""
         while self._pieces.qsize() >= _BACKLOG_PIECES and not self.written.done():
-            wait([self.written], 0.01)
+            timed_waits.is_done(self.written, 0.01)
         if self.written.done():
             self.written.result()
         self._pieces.put(piece)

@@ -29,6 +29,7 @@ from raftkv.client.internal import cluster_of, parts_of, reopened, settings_of
 from raftkv.client.runtime.threads import start
 from raftkv.doctor.report import Report
 from raftkv.protocol.progress import TransientLine
+from raftkv.rpc import timed_waits
 
 T = TypeVar("T")
 
@@ -189,12 +190,12 @@ class Shell:
         with caught(signals) as received:
             outcome = start(function, self._client, *arguments)
             while not (outcome.done() or received):
-                wait([outcome], 0.1)
+                timed_waits.is_done(outcome, 0.1)
                 meanwhile()
             # This stays inside `caught`, so that a second Ctrl-C cannot interrupt the cleanup.
             if received:
                 self._replace_client()
-                wait([outcome], _INTERRUPTED_S)
+                timed_waits.is_done(outcome, _INTERRUPTED_S)
                 error = outcome.exception() if outcome.done() else None
                 raise interrupted_by(received, 128 + received[0]) from error
         return outcome.result()

@@ -18,7 +18,7 @@ from raftkv.client.failures import FailureKind, is_token_refused, kind_of
 from raftkv.client.runtime.interrupts import call_locked
 from raftkv.protocol import status_login
 from raftkv.protocol.member_call import MemberCall, OpenedStream
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.stream import Ended, Stream
@@ -65,7 +65,7 @@ class Login:
         self._proxy_silence_s = _PROXY_SILENCE_S
         self._fails_since: float | None = None
         """Since when the password is wrong, or its file can't be read."""
-        self._responded = threading.Event()
+        self._responded = timed_waits.event()
         self._lock = threading.Lock()  # taken only in `_token_refused`, whose threads are allowed to wait
 
     @property

@@ -17,10 +17,10 @@ from raftkv.client.discovery.routes import cut_off_from_leader, next_relay
 from raftkv.client.discovery.search import SHORTEST_ATTEMPT_S, Backoff, Search
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied
 from raftkv.client.runtime.threads import why_own_thread
-from raftkv.client.runtime.waiting import NEVER, Mailbox, Wakeup
+from raftkv.client.runtime.waiting import NEVER, Mailbox
 from raftkv.client.runtime.worker import Worker
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply
@@ -103,7 +103,7 @@ class Cluster:
         """Call a server-streaming gRPC method of a member, and yield its messages. Raises RpcError; its code is
         DEADLINE_EXCEEDED if nothing arrives for `silence_s` plus three times the wait for the last message."""
         events = Mailbox[bytes | RpcError | None]()
-        taken = Wakeup()
+        taken = timed_waits.wakeup()
         is_over = False
 
         def received(message: bytes) -> None:

@@ -69,7 +69,7 @@ from raftkv.client.runtime.interrupts import IoState
 from raftkv.client.runtime.waiting import NEVER
 from raftkv.client.runtime.worker import CLOSED
 from raftkv.protocol.operations import Code
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.portable import release_if_held
@@ -344,7 +344,7 @@ class Driver(ABC):
             return PENDING
         try:
             owners.add(thread)
-            if lock.acquire(False) or lock.acquire(True, seconds):
+            if lock.acquire(False) or timed_waits.acquire(lock, seconds):
                 self.io.holder = thread
                 self.io.is_suspended = False
                 result = step(first, second)

@@ -21,6 +21,7 @@ from weakref import WeakSet
 from raftkv.client.errors import Error
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
 from raftkv.client.runtime.worker import Worker
+from raftkv.rpc import timed_waits
 from raftkv.rpc.sockets.portable import has_green_threads
 
 _LOG: Final = logging.getLogger("concurrent.futures")
@@ -39,7 +40,7 @@ class _LazyCondition(_thread.RLock):  # type: ignore[misc]
     _real: threading.Condition | None = None
 
     def wait(self, timeout: float | None = None) -> bool:
-        real = vars(self).setdefault("_real", threading.Condition(self))
+        real = vars(self).setdefault("_real", timed_waits.condition(self))
         return bool(real.wait(timeout))
 
     def notify_all(self) -> None:
@@ -54,7 +55,7 @@ class CallFuture(Future[Any]):
     def __init__(self, call: PendingCall, futures: Futures) -> None:
         # The same as `Future.__init__`, except for the condition. `_LazyCondition` is a native lock, which does not
         # tell greenlets apart.
-        self._condition: Any = threading.Condition() if has_green_threads() else _LazyCondition()
+        self._condition: Any = timed_waits.condition() if has_green_threads() else _LazyCondition()
         self._state = "PENDING"
         self._result = None
         self._exception = None

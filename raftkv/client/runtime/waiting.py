@@ -1,4 +1,4 @@
-"""How a thread waits for another one: for a `Wakeup` or a `Mailbox` of its own.
+"""How a thread waits for another one: for a `Wakeup` (rpc/timed_waits.py) or a `Mailbox` of its own.
 
 Nothing here guards state with a lock (interrupts.py), and only the waiter ever blocks. Under gevent and eventlet, a
 wait lets the other greenlets run.
@@ -7,7 +7,6 @@ wait lets the other greenlets run.
 from __future__ import annotations
 
 import sys
-import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import green_library, thread_has_hub
+from raftkv.rpc.timed_waits import LockWakeup, Wakeup, wakeup
 
 if TYPE_CHECKING:
     import asyncio  # only for types: a node that only looks for its cluster does not need asyncio
@@ -31,28 +31,7 @@ not wake it, so without this limit Ctrl-C would have no effect."""
 _POLL_S: Final = 0.005
 
 
-class Wakeup:
-    """Like a `threading.Event` for a single waiter, which clears it by waking up."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        """Unlocked while the wakeup is set."""
-        self._lock.acquire()
-
-    def is_set(self) -> bool:
-        return not self._lock.locked()
-
-    def set(self) -> None:
-        if self._lock.locked():
-            with suppress(RuntimeError):  # another thread was quicker
-                self._lock.release()
-
-    def wait(self, seconds: float) -> bool:
-        """Wait until the wakeup is set, and clear it. Returns False if the time is over first."""
-        return self._lock.acquire(timeout=seconds)
-
-
-class _GeventWakeup(Wakeup):
+class _GeventWakeup(LockWakeup):
     _notify: Callable[[], object] | None = None
 
     def set(self) -> None:
@@ -69,7 +48,7 @@ class _GeventWakeup(Wakeup):
         return super().wait(0)
 
 
-class _EventletWakeup(Wakeup):
+class _EventletWakeup(LockWakeup):
     """A wakeup whose waiter polls, because another thread can't wake eventlet's hub."""
 
     def wait(self, seconds: float) -> bool:
@@ -82,10 +61,10 @@ class _EventletWakeup(Wakeup):
 def callers_wakeup() -> Wakeup:
     """Return a wakeup on which the calling thread can wait, even if it runs greenlets.
 
-    If a program patches sockets but not threads, a plain `Wakeup` would block all greenlets of the thread.
+    If a program patches sockets but not threads, a plain `wakeup()` would block all greenlets of the thread.
     """
     if not (library := green_library()) or not thread_has_hub(library):
-        return Wakeup()
+        return wakeup()
     return _GeventWakeup() if library == "gevent" else _EventletWakeup()
 
 

@@ -18,7 +18,8 @@ from typing import Final, TypeVar
 
 from raftkv.client.inheritance import forks
 from raftkv.client.runtime.atomics import Flag, Role
-from raftkv.client.runtime.waiting import NEVER, Mailbox, Wakeup
+from raftkv.client.runtime.waiting import NEVER, Mailbox
+from raftkv.rpc import timed_waits
 from raftkv.rpc.clock import monotonic
 
 T = TypeVar("T")
@@ -67,7 +68,7 @@ class Worker:
         self.is_used = False
         """Whether `wake` has been called, so that there may be a thread and connections to close."""
         self._jobs: deque[Callable[[], object]] = deque()
-        self._wakeup = Wakeup()
+        self._wakeup = timed_waits.wakeup()
         self._runner = Role()
         """Callers may start several threads at once: the one that gets this role runs, and the others end."""
         self._is_starting = Flag()

@@ -12,8 +12,8 @@ from typing import Final
 from raftkv.client.discovery.debug_log import loggable
 from raftkv.client.discovery.race import MAX_CANDIDATES, ConnectionRace
 from raftkv.client.runtime.tasks import Signal, current_scheduler
-from raftkv.client.runtime.waiting import Wakeup
 from raftkv.protocol.member_call import CONNECT_S, OpenStream
+from raftkv.rpc import timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
@@ -40,7 +40,7 @@ class MemberStream:
         self._taken_bytes = 0
         """The size of the messages that the loop has taken. Only the loop changes this number."""
         self._news = news or Signal()
-        self._taken = Wakeup()
+        self._taken = timed_waits.wakeup()
         """Set when the loop has taken messages."""
         self._why_ended = ""
         self._stream = open_stream(address, "/etcdserverpb.Watch/Watch", self._received, self._ended, CONNECT_S)

@@ -21,7 +21,7 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from raftkv import Absent, Delete, Entry, Error, Put, Unchanged
-from raftkv.client.internal import end_lease, has_lease, run_on_store, touch_lease
+from raftkv.client.internal import end_lease, has_lease, run_on_store, timed_waits, touch_lease
 from raftkv.contrib.celery.attempts import FAILED, JOBS
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
@@ -94,7 +94,7 @@ class Bindings:
     def keep(self, queue: str) -> Callable[[], None]:
         """Start a thread that keeps this queue from expiring, and deletes other queues that have expired. Returns a
         function that stops the thread. Every worker consumes a queue that expires, for its commands."""
-        stop = threading.Event()
+        stop = timed_waits.event()
         interval = _renewal_interval(self._expires(queue))
 
         def repeat() -> None:

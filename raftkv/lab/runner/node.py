@@ -28,6 +28,7 @@ from raftkv.lab.program import Program
 from raftkv.lab.runner import messages
 from raftkv.lab.runner.console import Console
 from raftkv.protocol.lab import LAB_STATUS
+from raftkv.rpc import timed_waits
 from raftkv.storage.disk import OS_DISK, replace_file
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
@@ -75,8 +76,8 @@ class RaftNode:
         self.console = console
         self.raft = program.new_node(id, tuple(peer for peer in members if peer != id), storage.saved)
         """The solution's object, with the role, the term, the log and the commit index."""
-        self.lock = threading.Condition()
-        self.timer_reset = threading.Event()
+        self.lock = timed_waits.condition()
+        self.timer_reset = timed_waits.event()
         self.outboxes = {peer: Queue[Request](maxsize=64) for peer in self.raft.peers}
         self.leaders: dict[int, int] = {}
         """The leader of each term, as far as this node has heard from it."""

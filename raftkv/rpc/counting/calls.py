@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from raftkv.rpc import StatusCode
+from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.call import AnyCall, at_end, fail_call
 from raftkv.rpc.counting.address_limit import AddressLimit
 from raftkv.rpc.counting.reserve import UserReserve
@@ -62,7 +62,7 @@ class Calls:
         self.queue_timeout_s = queue_timeout_s
         """A request without a deadline is refused if it has waited longer than this when its turn comes."""
         self._lock = threading.Lock()  # guards the rest
-        self._changed = threading.Condition(self._lock)
+        self._changed = timed_waits.condition(self._lock)
         self._is_watched = False
         """A thread waits until all calls have ended."""
         self.count = self.refused = 0

@@ -10,11 +10,12 @@ import asyncio
 import socket
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from typing import Any, Final, TypeVar, cast
 
 import grpc
 
+from raftkv.rpc import timed_waits
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.grpcio.call import GrpcioCall
@@ -103,7 +104,7 @@ class GrpcioServer(RpcServer):
 
     def responds(self, seconds: float) -> bool:
         response = _submit(asyncio.sleep(0))
-        return super().responds(seconds / 2) and not wait([response], seconds / 2).not_done
+        return super().responds(seconds / 2) and timed_waits.is_done(response, seconds / 2)
 
     def go_away(self) -> None:
         super().go_away()

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import grpc
 
-from raftkv.rpc import StatusCode, stream
+from raftkv.rpc import StatusCode, stream, timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
@@ -86,7 +86,7 @@ class GrpcioStream:
         }
         if isinstance(tls, MemberTls):
             metadata = *metadata, (CLAIM_HEADER, "1")
-        self._unsent: SimpleQueue[tuple[bytes, bool] | None] = SimpleQueue()
+        self._unsent: SimpleQueue[tuple[bytes, bool] | None] = timed_waits.simple_queue()
         self._call: Any = None
         self._status: RpcError | None = None
         """Set if this side has ended the call."""

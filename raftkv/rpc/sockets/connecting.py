@@ -18,11 +18,11 @@ import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as NotDone
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 from weakref import WeakSet
 
+from raftkv.rpc import timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import for_this_thread, start_thread, wait_for
 from raftkv.rpc.sockets.system import prepare_to_connect, socket_error
@@ -184,8 +184,8 @@ class _Name:
         if self._known:
             seconds = min(seconds / 2, _WHILE_SLOW_S if self.is_slow else _SLOW_LOOKUP_S)
         try:
-            return self._begin().result(seconds)
-        except NotDone:
+            if timed_waits.is_done(lookup := self._begin(), seconds):
+                return lookup.result()
             self.is_slow = True
         except socket.gaierror as error:
             if error.errno != socket.EAI_AGAIN:

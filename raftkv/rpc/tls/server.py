@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from raftkv.rpc import timed_waits
 from raftkv.rpc.errors import Refusal
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.contexts import (
@@ -159,7 +160,7 @@ class ServerTls:
         self.needs_clients = clients is not None and not accepts_plain
         """Whether all clients need TLS."""
         self._accepts_plain = accepts_plain
-        self._stopping = threading.Event()
+        self._stopping = timed_waits.event()
 
     def with_members(self, known_members: Callable[[], Members]) -> ServerTls:
         """Return a `ServerTls` with the same files that can also accept members by their hosts."""

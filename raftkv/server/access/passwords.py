@@ -23,6 +23,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raftkv.protocol.packages import falls_back
+from raftkv.rpc import timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.server.failures import INTERNAL, INVALID_HASH, NO_BCRYPT, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
 
@@ -99,7 +100,7 @@ class Passwords:
     def _check_once(self, user: str, digest: bytes, given: bytes, hashed: bytes | None) -> bool:
         """Check a login, and cache it if it is correct. Identical logins that arrive meanwhile wait for the first one,
         and compute a hash of their own only if it was wrong."""
-        own = threading.Event()
+        own = timed_waits.event()
         if (first := self._running.setdefault(digest, own)) is not own:
             first.wait()
         try:

@@ -21,6 +21,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from raftkv.rpc import timed_waits
 from raftkv.server.watches.limit import WatchLimit
 from raftkv.server.watches.responses import Encoder
 from raftkv.server.watches.watchers import KeyWatcher, Sink, WatcherIndex
@@ -128,7 +129,7 @@ class EventHub:
         """The copies that `follow` has made: (revision before the changes, changes)."""
         self._has_to_read = False
         """Whether there may be changes that `follow` has not copied."""
-        self._wake = threading.Event()
+        self._wake = timed_waits.event()
         self._stopping = False
         self._next_progress = 0.0
         self._served = 0

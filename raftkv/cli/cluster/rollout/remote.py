@@ -18,6 +18,7 @@ from raftkv.cli.cluster.ssh.connections import SSH_FAILED, Connection, Connectio
 from raftkv.cli.cluster.ssh.root_shell import RootShell, SudoPasswords
 from raftkv.cli.program import Failed
 from raftkv.protocol.addresses import is_loopback
+from raftkv.rpc import timed_waits
 
 # Unpacks the files from standard input into /run, so that the keys stay in memory, and runs the agent. The agent's
 # output goes to a file first, so a lost connection cannot interrupt a step that has begun.
@@ -46,7 +47,7 @@ class Remote:
         self._trace = connections.trace
         self._shell = RootShell(None if is_loopback(machine.peer_address) else machine.host, connections, passwords)
         self._holder: subprocess.Popen[bytes] | None = None
-        self._is_closed = threading.Event()
+        self._is_closed = timed_waits.event()
 
     @property
     def connection(self) -> Connection | None:

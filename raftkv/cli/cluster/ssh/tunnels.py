@@ -13,7 +13,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final
 
@@ -24,7 +24,7 @@ from raftkv.client.runtime.threads import start
 from raftkv.doctor.remedies import commands_with_route
 from raftkv.protocol.addresses import is_loopback, is_numeric
 from raftkv.protocol.platforms import Unsupported, require_posix
-from raftkv.rpc import stream
+from raftkv.rpc import stream, timed_waits
 from raftkv.rpc.sockets import connecting
 
 Place = tuple[str, int]
@@ -174,7 +174,7 @@ def _open_tunnel(connection: Connection, place: Place, seconds: float) -> socket
             raise OSError(errno.EAGAIN, str(error)) from None
         on_failure.callback(process.terminate)
         start(_watch, process, is_open)
-        if not wait([is_open], seconds + _START_S).done:
+        if not timed_waits.is_done(is_open, seconds + _START_S):
             raise TimeoutError
         if not is_open.result():
             reason = connection.forwarding_failure(earlier) or "Connection refused"
