@@ -25,6 +25,7 @@ from raftkv.protocol.celery_jobs import POINTER as POINTER
 from raftkv.protocol.celery_jobs import TAKES_PER_MOVE as TAKES_PER_MOVE
 from raftkv.protocol.celery_jobs import piece_keys as piece_keys
 from raftkv.protocol.progress import counting as counting
+from raftkv.protocol.schedule_records import BEAT, ScheduleRecord
 from raftkv.protocol.shell import can_pass as can_pass
 from raftkv.protocol.shell import quote_bytes as quote_bytes
 from raftkv.protocol.spared_keys import is_spared as is_spared
@@ -37,6 +38,7 @@ if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
     from raftkv.client.base import BaseClient
     from raftkv.client.client import Client
     from raftkv.client.coordination.queues import AsyncJob
+    from raftkv.client.coordination.schedule_recorder import ScheduleRecorder
     from raftkv.client.discovery.cluster import Cluster
     from raftkv.client.portal import Blocking
     from raftkv.client.store import RemoteStore
@@ -133,6 +135,17 @@ def report_activity(job: AsyncJob[Any], reporter: Reporter) -> None:
 async def was_released(job: AsyncJob[Any]) -> bool:
     """Whether a job that was just lost was taken away with RELEASE. Its lease then still exists for a while."""
     return await job._ticket._store.time_to_live(job._ticket.lease.id) is not None
+
+
+# ---- the record of Celery beat ---------------------------------------------------------------------------------------
+
+
+def beat_recorder(client: Client, name: bytes, timezone: str) -> ScheduleRecorder:
+    """Return the writer of the record that SCHEDULES shows for a beat whose election is `<name>/leader`. Run its
+    coroutines with `run_on_store`."""
+    from raftkv.client.coordination.schedule_recorder import ScheduleRecorder  # here, because a node does not need it
+
+    return ScheduleRecorder(client._store, name, ScheduleRecord(BEAT, timezone=timezone))
 
 
 # ---- jobs whose worker lacks a login or a right ----------------------------------------------------------------------

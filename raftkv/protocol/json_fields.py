@@ -22,3 +22,8 @@ def text(value: object) -> str:
     if not isinstance(value, str):
         raise ValueError
     return value
+
+
+def bounded(text: str, max_bytes: int) -> str:
+    """Return the beginning of the text as valid UTF-8."""
+    return text[:max_bytes].encode(errors="backslashreplace")[:max_bytes].decode(errors="ignore")

@@ -28,8 +28,8 @@ from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import sleep
-from raftkv.protocol.lock_keys import SCHEDULE_MARK
 from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.protocol.schedule_records import CRON, PROGRESS, ScheduleRecord, claim_suffix
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -41,7 +41,6 @@ _KEPT_CLAIMS: Final = 100
 """How long a claim outlives the grace period, in intervals; but at least an hour and at most a day. This time is the
 clock error that the schedule tolerates. It is not always a day, because a frequent schedule's claims would then use up
 the space that a full store reserves for locks."""
-_PROGRESS: Final = b".start" + SCHEDULE_MARK
 _PROGRESS_TTL_S: Final = 366 * _DAY_S
 """How long the cluster remembers a schedule that no process runs any more."""
 _WITHDRAWAL_S: Final = 0.5
@@ -81,8 +80,8 @@ class CronSchedule(Schedule):
         function: Callable[[], object],
         stop: Stop | None,
     ) -> None:
-        super().__init__(renewer, lock, name, function, stop)
         self._times = DueTimes(expression, timezone, time.time())
+        super().__init__(renewer, lock, name, ScheduleRecord(CRON, expression, str(timezone)), function, stop)
         is_zero = not isinstance(grace, bool) and as_seconds("grace", grace) == 0
         self._grace = _MIN_GRACE_S if is_zero else max(checked_duration("grace", grace), _MIN_GRACE_S)
         self._called_at = now()
@@ -90,6 +89,8 @@ class CronSchedule(Schedule):
         """While the wall clock shows one of these seconds, the holder of the lock has nothing to do."""
         self._interval = 0
         """The seconds from the latest claimed time to the next due time."""
+        self._next_due = 0
+        """The due time after the latest claimed one."""
         self._pending: _Claim | None = None
         """A claim that may be written, and whose run has not begun."""
 
@@ -110,6 +111,7 @@ class CronSchedule(Schedule):
                 continue
             self._note_success()
             if is_claimed:
+                await self._recorder.begin(self._next_due)
                 self._watch_run(self._interval)
                 return True
         return False
@@ -153,7 +155,7 @@ class CronSchedule(Schedule):
             # Skip this due time. It may have run already: if the process that claimed it had a shorter grace period,
             # the claim may have expired by now.
             due = None
-        if due is not None and await self._read(_suffix_of(due)) is not None:
+        if due is not None and await self._read(claim_suffix(due)) is not None:
             due = None
 
         progress = _Progress(start, int(wall_time) if due is None else due - 1)
@@ -164,11 +166,13 @@ class CronSchedule(Schedule):
         upcoming = self._times.next_after(wall_time)
         if due is None:
             self._idle = range(int(wall_time), upcoming)
+            self._recorder.expect(upcoming)
             return False
         self._interval = upcoming - due
+        self._next_due = upcoming
         clock_error = min(max(_KEPT_CLAIMS * self._interval, _HOUR_S), _DAY_S)
         ttl = min(int(self._grace) + clock_error, MAX_TTL_S)
-        claim = _Claim(_suffix_of(due), uuid4().hex.encode(), ttl, self._lock.holder().lease.id)
+        claim = _Claim(claim_suffix(due), uuid4().hex.encode(), ttl, self._lock.holder().lease.id)
         self._pending = claim
         try:
             await self._lock._mark(claim.suffix, claim.value, claim.ttl)
@@ -180,10 +184,10 @@ class CronSchedule(Schedule):
     async def _record(self, progress: _Progress, unhandled: int) -> None:
         """Store the progress, and log the runs that were skipped from the due time `unhandled` up to
         `progress.handled`."""
-        while unhandled <= progress.handled and await self._read(_suffix_of(unhandled)) is not None:
+        while unhandled <= progress.handled and await self._read(claim_suffix(unhandled)) is not None:
             unhandled = self._times.next_after(unhandled)
         ttl = self._times.next_after(progress.handled) - progress.handled + _PROGRESS_TTL_S
-        await self._lock._mark(_PROGRESS, progress.encode(), ttl)
+        await self._lock._mark(PROGRESS, progress.encode(), ttl)
         if (last := self._times.latest_between(unhandled - 1, progress.handled)) is not None:
             first = self._times.show(unhandled)
             runs = f"run of {first}" if last == unhandled else f"runs from {first} to {self._times.show(last)}"
@@ -218,7 +222,7 @@ class CronSchedule(Schedule):
             LOG.warning("raftkv: the schedule %r may lose the run that it was about to begin: %s", self._name, error)
 
     async def _read_progress(self) -> _Progress | None:
-        value = await self._read(_PROGRESS) or b""
+        value = await self._read(PROGRESS) or b""
         with suppress(ValueError):
             return _Progress(int(value[:16], 16), int(value[16:32], 16))
         return None
@@ -226,7 +230,3 @@ class CronSchedule(Schedule):
     async def _read(self, suffix: bytes) -> bytes | None:
         found = await self._store.range(rpc.RangeRequest(key=self._name + b"/" + suffix))
         return found.kvs[0].value if found.kvs else None
-
-
-def _suffix_of(due: int) -> bytes:
-    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(due)).encode() + SCHEDULE_MARK

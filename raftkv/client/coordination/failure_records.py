@@ -20,6 +20,7 @@ from raftkv.client.errors import Error
 from raftkv.client.keys.transactions import Absent, Delete
 from raftkv.client.store import RemoteStore, this_process
 from raftkv.protocol import signatures as ops
+from raftkv.protocol.json_fields import bounded
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.protocol.operations import encode_arguments
 from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, TakenJob, is_failed_job
@@ -55,12 +56,13 @@ async def write_record(
     store: RemoteStore, name: bytes, job: TakenJob, taken_at: int, failure: BaseException | None
 ) -> None:
     """Record the failure of a job that this process has taken at the revision `taken_at`, and has just set aside."""
+    exception, message = describe_failure(failure)
     fields = {
         "time": time.time(),
-        "process": _bounded(this_process().decode(errors="replace"), _MAX_NAME_BYTES),
+        "process": bounded(this_process().decode(errors="replace"), _MAX_NAME_BYTES),
         "attempts": job.attempts,
-        "exception": "" if failure is None else _bounded(_name_of(type(failure)), _MAX_NAME_BYTES),
-        "message": "" if failure is None else _bounded(_message_of(failure), _MAX_MESSAGE_BYTES),
+        "exception": exception,
+        "message": message,
     }
     deadline = monotonic() + store.timeout
     with suppress(Error):
@@ -98,10 +100,10 @@ def decode_record(value: bytes | None, create_revision: int) -> JobFailure | Non
         if fields["revision"] == create_revision:
             return JobFailure(
                 time=datetime.fromtimestamp(fields["time"], timezone.utc),
-                process=_bounded(str(fields["process"]), _MAX_NAME_BYTES),
+                process=bounded(str(fields["process"]), _MAX_NAME_BYTES),
                 attempts=int(fields["attempts"]),
-                exception=_bounded(str(fields["exception"]), _MAX_NAME_BYTES),
-                message=_bounded(str(fields["message"]), _MAX_MESSAGE_BYTES),
+                exception=bounded(str(fields["exception"]), _MAX_NAME_BYTES),
+                message=bounded(str(fields["message"]), _MAX_MESSAGE_BYTES),
             )
     return None
 
@@ -117,6 +119,13 @@ async def delete_records(store: RemoteStore, name: bytes, ids: Sequence[bytes]) 
         await store.transact(request)
 
 
+def describe_failure(failure: BaseException | None) -> tuple[str, str]:
+    """Return the beginnings of an exception's type and of its message, as records keep them."""
+    if failure is None:
+        return "", ""
+    return bounded(_name_of(type(failure)), _MAX_NAME_BYTES), bounded(_message_of(failure), _MAX_MESSAGE_BYTES)
+
+
 def _name_of(kind: type[BaseException]) -> str:
     """Return the name of an exception's type as a traceback shows it."""
     return (
@@ -129,8 +138,3 @@ def _message_of(failure: BaseException) -> str:
         return str(failure)
     except Exception:
         return "<exception str() failed>"
-
-
-def _bounded(text: str, max_bytes: int) -> str:
-    """Return the beginning of the text as valid UTF-8."""
-    return text[:max_bytes].encode(errors="backslashreplace")[:max_bytes].decode(errors="ignore")

@@ -9,11 +9,13 @@ after the last one of its predecessor.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 import math
 import sys
 import threading
+import time
 from collections.abc import Callable
 from typing import Final
 from uuid import uuid4
@@ -22,6 +24,7 @@ from raftkv.client.arguments import check_function
 from raftkv.client.coordination.activity import Activity
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.coordination.locks import AsyncLock
+from raftkv.client.coordination.schedule_recorder import ScheduleRecorder
 from raftkv.client.coordination.tickets import POLL_S, Stop, checked_stop
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotHeld, WrongType
@@ -30,6 +33,7 @@ from raftkv.client.runtime.ending import hidden_interrupt
 from raftkv.client.runtime.tasks import Signal, Task, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import SCHEDULE_MARK
+from raftkv.protocol.schedule_records import EVERY, ScheduleRecord
 from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import HoldReport
@@ -57,7 +61,13 @@ class Schedule:
     subclass decides when to run."""
 
     def __init__(
-        self, renewer: LeaseRenewer, lock: AsyncLock, name: bytes, function: Callable[[], object], stop: Stop | None
+        self,
+        renewer: LeaseRenewer,
+        lock: AsyncLock,
+        name: bytes,
+        definition: ScheduleRecord,
+        function: Callable[[], object],
+        stop: Stop | None,
     ) -> None:
         check_function("function", function)
         if renewer.for_threads and inspect.iscoroutinefunction(function):
@@ -67,6 +77,7 @@ class Schedule:
         self._name = name
         self._function = function
         self._stop = checked_stop(stop)
+        self._recorder = ScheduleRecorder(self._store, name, definition)
         self._run_ended = Signal()
         self._running_since: float | None = None
         self._established_at = now() + self._store.timeout
@@ -76,7 +87,6 @@ class Schedule:
 
     async def claim(self) -> bool:
         """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
-        self._running_since = None
         self._run_ended.set()
         while True:
             try:
@@ -96,7 +106,9 @@ class Schedule:
         return self._function()
 
     def report(self, failure: BaseException | None) -> None:
-        """Log what a run has raised, or raise it again. Call this in the program's thread."""
+        """Record how a run has ended, and log what it has raised, or raise it again. Call this in the program's
+        thread."""
+        self._note_outcome(failure)
         if failure is not None:
             if _ends_schedule(failure):
                 raise failure
@@ -111,13 +123,28 @@ class Schedule:
 
     async def end(self) -> None:
         self._run_ended.set()
-        await self._lock.release()
+        try:
+            self._note_outcome(asyncio.CancelledError())  # only a cancelled run is not reported yet
+            await self._recorder.flush()
+        finally:
+            try:
+                await self._lock.release()
+            finally:
+                self._recorder.close()
+
+    def _note_outcome(self, failure: BaseException | None) -> None:
+        if self._running_since is None:
+            self._recorder.withdraw()
+        else:
+            self._running_since = None
+            self._recorder.finish(failure)
 
     async def _take_lock(self, value: bytes = b"") -> None:
         """Wait until this process holds the lock, or is stopped."""
         if await self._lock.take(self, True, -1, value, self._stop):
             ticket = self._lock.holder()
             ticket.lease._report_with(ticket.revision, self._activity)
+            await self._recorder.take_over(self._lock)
 
     def _note_success(self) -> None:
         self._store.outage.end()
@@ -151,7 +178,7 @@ class IntervalSchedule(Schedule):
         function: Callable[[], object],
         stop: Stop | None,
     ) -> None:
-        super().__init__(renewer, lock, name, function, stop)
+        super().__init__(renewer, lock, name, ScheduleRecord(EVERY, interval=interval), function, stop)
         self._interval = interval
         self._key = name + SCHEDULE_MARK
         self._due = -math.inf
@@ -183,17 +210,19 @@ class IntervalSchedule(Schedule):
             self._begin_by = sent + ttl - self._interval
             # Grow in steps: after a stall of an hour, the next claim must not keep a successor waiting for two hours.
             self._claim_s = max(_CLAIM_S, min(2 * (now() - sent), 4 * self._claim_s))
+            # Leave half of the claim's time for the run to begin.
+            await self._recorder.begin(time.time() + self._interval, (self._begin_by - now()) / 2)
             self._watch_run(self._interval)
             return True
         return False
 
     def run(self) -> object:
         """Call the function, unless it is too late for the claimed run."""
-        time = now()
-        if time > self._begin_by or not self._lock.is_held():
+        begin = now()
+        if begin > self._begin_by or not self._lock.is_held():
             return None
-        is_on_time = time - self._due < self._interval * _JITTER
-        self._due = (self._due if is_on_time else time) + self._interval
+        is_on_time = begin - self._due < self._interval * _JITTER
+        self._due = (self._due if is_on_time else begin) + self._interval
         self._claim_id = uuid4().hex.encode()
         return super().run()
 

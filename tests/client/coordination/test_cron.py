@@ -76,7 +76,8 @@ def test_function_runs_once_at_each_due_time(process, caplog):
 
 def test_time_zone_decides_the_due_time_and_the_claim_names_it_in_utc(process, client, name):
     assert process(DUE - 2 * HOUR, DUE - HOUR, DUE, timezone="Europe/Berlin") == [DUE - HOUR]
-    assert client.keys(name) == [f"{name}/.start/tick".encode(), f"{name}/20270105T020000Z/tick".encode()]
+    suffixes = ".schedule", ".start/tick", "20270105T020000Z/tick"
+    assert client.keys(name) == [f"{name}/{suffix}".encode() for suffix in suffixes]
     assert HOUR + DAY - 60 < client.ttl(f"{name}/20270105T020000Z/tick") <= HOUR + DAY
 
 
@@ -226,7 +227,7 @@ def test_keys_neither_block_the_lock_nor_count_as_its_waiters(process, client, n
 def test_eviction_spares_the_keys(process, client, name):
     client.set_quota(f"{name}/", 8192, evict=True)
     assert process(DUE - 1, DUE) == [DUE]
-    keys = client.keys(name)
+    keys = [key for key in client.keys(name) if not key.endswith(b"/.schedule")]  # the record may be evicted
     for number in range(20):
         client.set(f"{name}/cached/{number}", bytes(1000))
     assert not client.exists(f"{name}/cached/0")

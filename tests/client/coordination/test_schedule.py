@@ -42,7 +42,7 @@ def run_until(client, name, interval, count, runs, work=lambda: None):
 
 
 @slow_test
-def test_successor_waits_for_the_interval_and_nothing_stays(addresses, client, name, monkeypatch):
+def test_successor_waits_for_the_interval_and_only_the_record_stays(addresses, client, name, monkeypatch):
     monkeypatch.setattr(time, "time", lambda: 0.0)  # the wall clock plays no part
     runs = []
 
@@ -55,7 +55,7 @@ def test_successor_waits_for_the_interval_and_nothing_stays(addresses, client, n
             done.result(100)
     assert len(runs) == 4
     assert min(gaps(runs)) > 0.8
-    wait_until(lambda: not client.keys(name), "the last key has expired", 30)
+    wait_until(lambda: client.keys(name) == [f"{name}/.schedule".encode()], "the marker has expired", 30)
 
 
 def test_stall_during_a_claim_does_not_keep_a_successor_waiting(client, name, monkeypatch):
@@ -176,13 +176,14 @@ def test_stop_and_close_end_the_call_that_leads_and_those_that_wait(addresses, c
         leading = threads.submit(closed.every, name, 3600, lambda: runs.append(1))
         wait_until(lambda: runs, "the first run", 30)
         waiting = threads.submit(client.every, name, 3600, lambda: runs.append(2), stop=stop)
-        wait_until(lambda: len(client.keys(name)) == 3, "the second one waits", 30)
+        wait_until(lambda: len(client.keys(name)) == 4, "the second one waits", 30)
         closed.close()
         assert leading.result(30) is None
         stop.set()
         assert waiting.result(30) is None
     assert runs == [1]
-    wait_until(lambda: client.keys(name) == [f"{name}/tick".encode()], "no lock is left", 30)
+    kept = [f"{name}/.schedule".encode(), f"{name}/tick".encode()]
+    wait_until(lambda: client.keys(name) == kept, "no lock is left", 30)
 
 
 async def test_asyncio_schedule_awaits_its_function_and_can_be_cancelled(addresses, name):

@@ -1,0 +1,163 @@
+"""Names and encodes the record in which a schedule reports its last run and its next due time.
+
+A record is only a help for the operator: claims alone decide what runs. A process of 1.8.0 writes no record, and a
+write may be refused, so a reader compares the record with the claims. docs/maintaining/formats.md describes the format.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from raftkv.protocol.json_fields import MALFORMED, bounded, number, text
+from raftkv.protocol.lock_keys import SCHEDULE_MARK
+
+RECORD: Final = b"/.schedule"
+"""The suffix of a record's key, after the schedule's name. It contains `IN_QUEUES`, so the store updates its indexes
+for such a key without a further test on each write."""
+PROGRESS: Final = b".start" + SCHEDULE_MARK
+"""The key, after `<name>/`, with the start and the progress of a schedule of `cron`."""
+CRON, EVERY, BEAT = "cron", "every", "beat"
+SUCCEEDED, FAILED, LOST = "succeeded", "failed", "lost"
+HOLD_BACK_S: Final = 5
+"""A schedule that runs more often writes its record only at this interval, unless the outcome changes."""
+MAX_NAME_BYTES: Final = 200
+MAX_MESSAGE_BYTES: Final = 1000
+_PADDED_BYTES: Final = 640
+"""A shorter record is padded with spaces. A full store refuses only writes that grow, so it then still accepts the
+outcome of a run whose beginning is recorded."""
+_MAX_BYTES: Final = 32 << 10
+_MAX_SECONDS: Final = 250e9
+"""A time in the year 9892. `datetime` supports no year after 9999."""
+
+
+class Run(NamedTuple):
+    """A run that has ended, or is lost."""
+
+    began: float
+    outcome: str
+    process: str
+    duration: float = 0.0
+    exception: str = ""
+    message: str = ""
+    task: str = ""
+    """The entry that Celery beat has sent."""
+
+
+class ScheduleRecord(NamedTuple):
+    """Times are in seconds since the epoch, by the writer's clock."""
+
+    kind: str
+    expression: str = ""
+    timezone: str = ""
+    interval: float = 0.0
+    process: str = ""
+    lease: int = 0
+    """The lease with which the writer holds the schedule's lock."""
+    written: float = 0.0
+    next_due: float = 0.0
+    """0 if nothing is scheduled."""
+    running_since: float | None = None
+    last_run: Run | None = None
+
+    def encode(self) -> bytes:
+        fields = {
+            **self._asdict(),
+            "expression": bounded(self.expression, MAX_NAME_BYTES),
+            "interval": min(self.interval, _MAX_SECONDS),
+            "lease": f"{self.lease:x}",
+            "written": _clamped(self.written),
+            "next_due": _clamped(self.next_due),
+            "last_run": self.last_run and self.last_run._asdict(),
+        }
+        return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode().ljust(_PADDED_BYTES)
+
+    def last_run_without_writer(self) -> Run | None:
+        """Return the last run, given that the writer no longer holds the lock. A run that has begun is then lost."""
+        return self.last_run if self.running_since is None else Run(self.running_since, LOST, self.process)
+
+
+class StoredClaim(NamedTuple):
+    value: bytes
+    is_newer: bool
+    """Whether it was written after the record."""
+
+
+def decode_record(value: bytes) -> ScheduleRecord | None:
+    """Return None unless the value is a record. A program may use the key for other data."""
+    with suppress(*MALFORMED):
+        fields = json.loads(value if len(value) <= _MAX_BYTES else b"")
+        return ScheduleRecord(
+            kind=_name(fields["kind"]),
+            expression=_name(fields["expression"]),
+            timezone=_name(fields["timezone"]),
+            interval=_seconds(fields["interval"]),
+            process=_name(fields["process"]),
+            lease=number(int(fields["lease"], 16)),
+            written=_seconds(fields["written"]),
+            next_due=_seconds(fields["next_due"]),
+            running_since=None if fields["running_since"] is None else _seconds(fields["running_since"]),
+            last_run=None if fields["last_run"] is None else _decode_run(fields["last_run"]),
+        )
+    return None
+
+
+def lock_of(name: bytes, kind: str) -> bytes:
+    """Return the name of the lock or the election whose holder runs the schedule."""
+    return name + b"/leader" if kind == BEAT else name
+
+
+def claim_suffix(due: float) -> bytes:
+    """Return the key, after `<name>/`, by which `cron` claims the run of this due time."""
+    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(due)).encode() + SCHEDULE_MARK
+
+
+def claim_keys(name: bytes, record: ScheduleRecord) -> list[bytes]:
+    """Return the keys that `has_later_run` needs."""
+    if record.kind == CRON:
+        return [name + b"/" + claim_suffix(record.next_due), name + b"/" + PROGRESS]
+    return [name + SCHEDULE_MARK] if record.kind == EVERY else []
+
+
+def has_later_run(name: bytes, record: ScheduleRecord, claims: Mapping[bytes, StoredClaim]) -> bool:
+    """Whether a due time that the record does not show has been handled. `claims` has those of `claim_keys` that exist.
+
+    For `cron`, the runs that the writer may have held back do not count. Otherwise a frequent schedule whose process
+    was killed would never be overdue. The marker of `every` has no time, but expires soon after the interval.
+    """
+    if record.kind != CRON:
+        return any(claim.is_newer for claim in claims.values())
+    handled = record.next_due if name + b"/" + claim_suffix(record.next_due) in claims else 0.0
+    if progress := claims.get(name + b"/" + PROGRESS):
+        with suppress(ValueError):
+            handled = max(handled, int(progress.value[16:32], 16))
+    return handled >= record.next_due and handled > record.written + 2 * HOLD_BACK_S
+
+
+def _decode_run(fields: dict[str, Any]) -> Run:
+    return Run(
+        began=_seconds(fields["began"]),
+        outcome=_name(fields["outcome"]),
+        process=_name(fields["process"]),
+        duration=_seconds(fields["duration"]),
+        exception=_name(fields["exception"]),
+        message=bounded(text(fields["message"]), MAX_MESSAGE_BYTES),
+        task=_name(fields["task"]),
+    )
+
+
+def _name(value: object) -> str:
+    return bounded(text(value), MAX_NAME_BYTES)
+
+
+def _seconds(value: object) -> float:
+    if not isinstance(value, (int, float)) or not 0 <= value <= _MAX_SECONDS:
+        raise ValueError
+    return float(value)
+
+
+def _clamped(seconds: float) -> float:
+    return round(min(max(seconds, 0), _MAX_SECONDS), 3)
