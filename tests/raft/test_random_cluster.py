@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 
@@ -40,6 +40,7 @@ class RandomRun:
 
     size: int
     seed: int
+    make_cluster: Callable[..., Cluster] = Cluster
     responses: list[tuple[int, Response]] = field(default_factory=list)
     """(how many entries were committed when it was asked, the response)"""
     reads_without_lock: int = 0
@@ -60,7 +61,7 @@ class RandomRun:
             max_appends_in_flight=rng.choice([1, 2, 5]),
         )
         rates = {i: rng.uniform(1 - DRIFT, 1 + DRIFT) for i in range(1, self.size + 1)}
-        self.cluster = Cluster(self.size, config=config, rates=rates, network=self.deliver, seed=self.seed)
+        self.cluster = self.make_cluster(self.size, config=config, rates=rates, network=self.deliver, seed=self.seed)
         self.cluster.report_lost = rng.random() < 0.7
 
     def deliver(self, message: Message) -> Sequence[float]:
