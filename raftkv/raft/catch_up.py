@@ -41,8 +41,8 @@ def to_store(member: Member, stored: int) -> int:
 
 
 def _log_looks_complete(member: Member) -> bool:
-    """Whether the committed entries reach the one that added the member, and name no other incarnation for it. This is
-    the only evidence in directories of earlier versions, which store no index."""
+    """Whether the committed entries reach the one that added the member, and name no other incarnation for it. This
+    decides whether the member has caught up if its directory stores no index (`to_store`)."""
     index = member.committed_index
     if index < max(member.joined, 1):
         return False

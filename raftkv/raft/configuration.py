@@ -41,9 +41,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
         kind = "voter" if member in configuration.voters else "learner"
         incarnation = f"/{configuration.incarnations[member].hex()}" if member in configuration.incarnations else ""
         if member in configuration.held:
-            # A held learner is marked by an empty incarnation. Earlier versions read that as an ordinary learner,
-            # whereas they would ignore a configuration with a new kind of member.
-            incarnation = "/"
+            incarnation = "/"  # an empty incarnation marks a held learner
         address = configuration.addresses.get(member, "")
         lines.append(f"{member} {kind} {configuration.joined.get(member, 0)}{incarnation} {address}")
     return "\n".join(lines).encode()

@@ -13,8 +13,9 @@ has forgotten a newer leader.
 Any number of votes may change in one entry: the voters stay the same, and no vote passes directly from one incarnation
 to another. So quorums of consecutive configurations share a server (dissertation, 4.1).
 
-Logs of earlier versions name no incarnations for the founding members. Such a vote is *unbound* until the leader has
-heard from the member.
+A vote is *unbound* if the configuration names no incarnation for it, as in a cluster that was founded by one member.
+The leader binds such a vote once there are several members, and it has heard from the voter. In a log from before
+0.1.0, the votes of all founding members begin unbound.
 """
 
 from __future__ import annotations

@@ -26,8 +26,7 @@ class Envelope:
     call: int = 0
     """Identifies the call in which a request arrived; the reply returns it."""
     incarnation: bytes = b""
-    """The random id of the sender's data directory (its *incarnation*, in the storage and on the wire); empty: not
-    given."""
+    """The random id of the sender's data directory; empty: not given."""
     joined: int = 0
     """The index of the entry that added the sender, as its data directory records it; 0: a founding member, or not
     known."""
@@ -100,18 +99,17 @@ class AppendEntriesReply(Envelope):
     wants_commits: bool = False
     """Whether the follower wants each new commit index at once, because its clients wait for it."""
     own_delay_ms: int = 0
-    """On success: how long the follower's last syncs and pauses took (tracker/own_delays.py). Release 1.0.0 does not
-    report this, and so counts as fast."""
+    """On success: how long the follower's last syncs and pauses took (tracker/own_delays.py)."""
     priority: int = 0
-    """On success: the follower's `Config.priority`. Releases up to 1.2.0 do not report it, and so have 0."""
+    """On success: the follower's `Config.priority`. A follower of 1.2.0 reports none, and so has 0."""
     has_resigned: bool = False
     """On success: whether the follower has recently handed over because it was slow."""
     backlog_ms: int = 0
-    """On success: how long the follower expects to need to apply its log (tracker/backlog.py). Releases up to 1.3.0 do
-    not report this, and so count as up to date."""
+    """On success: how long the follower expects to need to apply its log (tracker/backlog.py). Followers up to 1.3.0
+    report none, and so count as up to date."""
     sync_us: int = 0
-    """On success: how long a sync of the follower's log takes (tracker/disk_speed.py). Releases up to 1.5.0 do not
-    report this, and are judged by `own_delay_ms`, which includes the time to apply."""
+    """On success: how long a sync of the follower's log takes (tracker/disk_speed.py). If it is 0, the leader uses
+    `own_delay_ms`, which includes the time to apply. Followers up to 1.5.0 always report 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +137,7 @@ class RequestVoteReply(Envelope):
     remaining_lease_ms: int = 0
     """How long the voter's promises to earlier leaders still hold; milliseconds, rounded up."""
     refusal: str = field(default="", compare=False)
-    """Why the vote is not granted. Only for logs; releases up to 1.5.0 give no reason."""
+    """Why the vote is not granted; only for logs. Voters up to 1.5.0 give no reason."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -326,9 +326,9 @@ def _comes_from_known_incarnation(
     log = member.log
     if configuration.is_vacant(peer):
         member.first_heard_at.setdefault(peer, member.now)
-        # In a log of an earlier version, the first entries name no incarnation, so a new incarnation that received them
-        # could vote. That must not happen while a member that does not know of the vacancy can still be elected. So
-        # ignore the new incarnation until the vacancy is committed.
+        # If the vote was once unbound (incarnations.py), the log's first entries name no incarnation for it, so a new
+        # incarnation that received them could vote. That must not happen while a member that does not know of the
+        # vacancy can still be elected. So ignore the new incarnation until the vacancy is committed.
         has_had_vote = configuration.incarnation_of(peer) != NO_INCARNATION
         if has_had_vote and not log.configurations.at(log.committed_index).is_vacant(peer):
             return False

@@ -125,8 +125,8 @@ NOT_CAUGHT_UP: Final = 1 << 60
 NO_INCARNATION: Final = bytes(16)
 """Stands for the incarnation of a founding member that no leader has heard from yet."""
 LOST_INCARNATION: Final = b"\xff" * 16
-"""Stands for the incarnation of a member that is being repaired. Earlier versions take both values for an incarnation
-that no member has, which has the right effect."""
+"""Stands for the incarnation of a member that is being repaired. No data directory has this id or NO_INCARNATION, so
+both make a vote vacant."""
 
 
 def is_another_incarnation(named: bytes, incarnation: bytes) -> bool:

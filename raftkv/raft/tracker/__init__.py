@@ -1,1 +1,2 @@
-"""A member's knowledge about the others: followers' progress, acknowledged rounds, leases and quorums."""
+"""What a member keeps track of: its followers' progress, acknowledged rounds, leases and quorums, and its own timeout,
+delays, disk speed and backlog."""
