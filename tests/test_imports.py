@@ -31,6 +31,7 @@ LAYERS = {
     "cli/cluster": ("rollout", "ssh", "members", "editing", "planning", "rendering"),
     "client": ("coordination", "watches", "keys", "pipeline", "discovery", "access", "runtime"),
     "contrib": ("celery", "django"),
+    "lab": ("runner", "part2"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("observation", "watches", "leases", "access"),
     "state": ("quotas", "coordination", "etcd", "deadlines", "auth"),

@@ -184,7 +184,8 @@ def test_the_wheel_holds_one_importable_name_and_its_types(wheel: Path) -> None:
 
 def test_the_wheel_holds_every_module_and_the_pages_for_browsers(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
-    pages = [*ROOT.glob("raftkv/view/page/*"), *ROOT.glob("raftkv/playground/page/*"), *ROOT.glob("raftkv/lab/*.txt")]
+    pages = [*ROOT.glob("raftkv/view/page/*"), *ROOT.glob("raftkv/playground/page/*")]
+    pages += ROOT.glob("raftkv/lab/**/*.txt")
     assert {str(path.relative_to(ROOT)) for path in [*ROOT.glob("raftkv/**/*.py"), *pages]} <= names
 
 

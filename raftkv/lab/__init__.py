@@ -1,7 +1,8 @@
 """The lab: a learner writes a Raft node, and a deterministic judge looks for a short story that breaks it.
 
-A solution begins with `from raftkv.lab import *`, and sees only interface.py. The site runs the judge in a browser, so
-all modules but main.py, files.py and runner/ import only the standard library and `raftkv.view.rules`.
+A solution begins with `from raftkv.lab import *`, and sees only interface.py. part2/ has the stages 5 to 7. The site
+runs the judge in a browser, so all modules but main.py, files.py and runner/ import only the standard library and
+`raftkv.view.rules`.
 """
 
 from raftkv.lab.interface import (

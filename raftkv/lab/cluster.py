@@ -4,18 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from raftkv.lab.interface import (
-    FOLLOWER,
-    LEADER,
-    AppendEntries,
-    Effects,
-    Entry,
-    Reply,
-    Request,
-    RequestVote,
-    Saved,
-    Server,
-)
+from raftkv.lab.interface import FOLLOWER, LEADER, AppendEntries, Effects, Entry, RequestVote, Saved, Server
+from raftkv.lab.part2.interface import Reply, Request
 from raftkv.lab.program import Program, SolutionError
 from raftkv.lab.promises import Promises
 from raftkv.lab.properties import Properties, State, Violation
@@ -26,6 +16,11 @@ MESSAGES: Final = ("request_vote", "vote_reply", "append_entries", "append_reply
 EVENTS: Final = ("election_timeout", "heartbeat_timeout", "write", "read", "crash", "stop", "heal")
 """The kinds of steps that deliver no message. After "stop", a node takes no further step. "heal" is a run's last step:
 it ends the faults, and demands progress."""
+_REPLY_KINDS: Final = {
+    "request_vote": "vote_reply",
+    "append_entries": "append_reply",
+    "install_snapshot": "snapshot_reply",
+}
 
 
 class Step(NamedTuple):
@@ -37,6 +32,10 @@ class Step(NamedTuple):
     """Which message of this kind from `peer` to `node` arrives: 0 is the latest, 1 the one before it, and so on."""
     limit: int | None = None
     """How many entries of an AppendEntries arrive; None for all."""
+
+    @property
+    def calls_handler(self) -> bool:
+        return self.kind not in ("heal", "stop", "wait", "slow_clock", "fast_clock")
 
 
 class Message(NamedTuple):
@@ -120,15 +119,26 @@ class Cluster:
 
     def _start(self, id: int, saved: Saved) -> None:
         self.properties.applied[id] = 0
-        before = State(id, FOLLOWER, saved[0], saved[1], 0, list(saved[2]))
+        before = self._saved_state(id, saved)
         try:
-            self.nodes[id] = self.program.new_node(id, tuple(peer for peer in self.ids if peer != id), saved)
+            self.nodes[id] = self._new_node(id, tuple(peer for peer in self.ids if peer != id), saved)
         except SolutionError as error:
             raise Violation("Python", str(error)) from None
-        self.states[id] = _observe(self.nodes[id], before)
+        self.states[id] = self._observe(before)
         self.work += 1
         self.promises.check_restart(self.states[id])
         self._finish(before, "Restart")
+
+    def _new_node(self, id: int, peers: tuple[int, ...], saved: Saved) -> Server:
+        return self.program.new_node(id, peers, saved)
+
+    def _saved_state(self, id: int, saved: Saved) -> State:
+        return State(id, FOLLOWER, saved[0], saved[1], 0, list(saved[2]))
+
+    def _observe(self, before: State) -> State:
+        node = self.nodes[before.id]
+        log = before.log if node.log == before.log else list(node.log)
+        return State(before.id, node.role, node.current_term, node.voted_for, node.commit_index, log)
 
     def _trigger(self, kind: str, id: int) -> None:
         before = self.states[id]
@@ -151,7 +161,7 @@ class Cluster:
             self._handle(kind, id, peer, request, reply)
             self.promises.check_reply(self.states[id], reply)
         elif result := self._handle(kind, id, peer, request):
-            self._post("vote_reply" if kind == "request_vote" else "append_reply", peer, id, request, result)
+            self._post(_REPLY_KINDS[kind], peer, id, request, result)
             self.promises.check_request(before, self.states[id], peer, request, result, self.effects(id))
         elif request.term < before.term:
             self.dropped_stale_request.add(id)
@@ -168,7 +178,7 @@ class Cluster:
             raise Violation("Python", str(error)) from None
         finally:
             self.work += 1 + self.program.iterations // 200
-        self.states[id] = _observe(self.nodes[id], self.states[id])
+        self.states[id] = self._observe(self.states[id])
         return result
 
     def _finish(self, before: State, commit_rule: str | None = None) -> None:
@@ -176,7 +186,7 @@ class Cluster:
         node = self.states[id]
         effects = self.effects(id)
         for peer, sent in effects.sent:
-            self._post("request_vote" if isinstance(sent, RequestVote) else "append_entries", peer, id, sent, None)
+            self._post(_kind_of(sent), peer, id, sent, None)
         for read, _ in effects.answered:
             if type(read) is not int or not 0 <= read < len(self.properties.reads):
                 raise Violation("Python", f"self.answer takes what on_read has got, not {read!r}.")
@@ -192,6 +202,7 @@ class Cluster:
         self.sent.append(message)
 
 
-def _observe(node: Server, before: State) -> State:
-    log = before.log if node.log == before.log else list(node.log)
-    return State(before.id, node.role, node.current_term, node.voted_for, node.commit_index, log)
+def _kind_of(request: Request) -> str:
+    if isinstance(request, AppendEntries):
+        return "append_entries"
+    return "request_vote" if isinstance(request, RequestVote) else "install_snapshot"

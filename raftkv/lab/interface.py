@@ -6,8 +6,9 @@ AppendEntries, or none. A reply comes with the request as it arrived. Each messa
 carries its sender's `current_term`, and only a leader sends AppendEntries, so there
 is no pre-vote.
 
-Handlers run one at a time, and their messages leave when they return. There is no
-clock: a timer may run out at any moment, so a lease is never safe.
+Handlers run one at a time, and their messages leave when they return. In the stages
+1 to 4 a node has no clock, and a timer may run out at any moment. A lease needs clocks
+whose drift is bounded, and the second part adds them (part2/interface.py).
 
 Once the faults end, a majority has to elect a leader and keep it. That leader has to
 commit its writes, tell the followers so, and answer its reads, all without waiting

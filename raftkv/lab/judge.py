@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 from typing import Final, NamedTuple
 
-from raftkv.lab.cluster import CRASHES, ELECTIONS, LOG, READS, Cluster, Step
+from raftkv.lab.cluster import Cluster, Step
+from raftkv.lab.part2.cluster import LEASES
+from raftkv.lab.parts import part_of
 from raftkv.lab.program import Program
 from raftkv.lab.progress import demand_progress
 from raftkv.lab.properties import Violation
-from raftkv.lab.scenarios import Scenarios, schedule
 
-_SEARCH_WORK: Final = {ELECTIONS: 12_000, LOG: 62_000, CRASHES: 17_000, READS: 42_000}
 _SHRINK_WORK: Final = 50_000
 _FINDINGS: Final = 4
 """The most failing runs that the judge shrinks. It reports the shortest."""
@@ -43,31 +43,40 @@ def play(cluster: Cluster, steps: Iterable[Step]) -> Finding | None:
                 taken.append(step)
                 cluster.take(step)
                 if step.kind == "heal":
-                    demand_progress(cluster)
+                    demand_progress(cluster, part_of(cluster.program).healed)
     except Violation as violation:
         return Finding(Run(cluster.stage, len(cluster.ids), taken), violation)
     return None
 
 
-def judge(program: Program, last_stage: int = READS, seed: int = 0) -> tuple[Finding | None, dict[str, str]]:
+def judge(program: Program, stages: Sequence[int], seed: int = 0) -> tuple[Finding | None, dict[str, str]]:
     """Run the stages in order. Returns the shortest finding of the first stage that fails, or None, and the hints."""
     hints: dict[str, str] = {}
-    for stage in range(1, last_stage + 1):
-        findings = []
-        work = 0
-        source = random.Random(seed * 10 + stage)
-        for scenario, size in schedule(stage):
-            cluster = Cluster(program, stage, size)
-            if finding := play(cluster, Scenarios(cluster, source).steps(scenario)):
-                findings.append(_shrink(program, finding))
-                if len(findings) == _FINDINGS or _length(findings[-1]) <= _SHORT_ENOUGH:
-                    break
-            hints |= cluster.promises.hints
-            if (work := work + cluster.work) > _SEARCH_WORK[stage]:
-                break
-        if findings:
-            return min(findings, key=lambda each: (_length(each), each.run.size)), hints
+    for stage in stages:
+        if finding := _search(program, stage, seed, hints):
+            # A wrong lease may already fail stage 4, but the stories of its own stage show the clocks.
+            if finding.violation.rule == "Leader leases" and stage < LEASES and LEASES in stages:
+                finding = _search(program, LEASES, seed, hints) or finding
+            return finding, hints
     return None, hints
+
+
+def _search(program: Program, stage: int, seed: int, hints: dict[str, str]) -> Finding | None:
+    """Return the shortest finding of one stage, if there is any, and add the hints of its runs to `hints`."""
+    part = part_of(program)
+    findings = []
+    work = 0
+    source = random.Random(seed * 10 + stage)
+    for scenario, size in part.schedule(stage):
+        cluster = part.cluster(program, stage, size)
+        if finding := play(cluster, part.scenarios(cluster, source).steps(scenario)):
+            findings.append(_shrink(program, finding))
+            if len(findings) == _FINDINGS or _length(findings[-1]) <= _SHORT_ENOUGH:
+                break
+        hints |= cluster.promises.hints
+        if (work := work + cluster.work) > part.search_work[stage - 1]:
+            break
+    return min(findings, key=lambda each: (_length(each), each.run.size), default=None)
 
 
 def _length(finding: Finding) -> int:
@@ -83,7 +92,7 @@ def _shrink(program: Program, best: Finding) -> Finding:
         nonlocal best, work
         if work > _SHRINK_WORK:
             return False
-        cluster = Cluster(program, run.stage, run.size)
+        cluster = part_of(program).cluster(program, run.stage, run.size)
         finding = play(cluster, run.steps)
         best = finding or best
         work = work + cluster.work
@@ -100,8 +109,11 @@ def _shrink(program: Program, best: Finding) -> Finding:
 
 
 def _simpler(run: Run) -> Iterator[Run]:
-    """Yield simpler variants of a run: with three nodes, with one message not late or not cut, or without two steps."""
+    """Yield simpler variants of a run: with fewer waits, with three nodes, with one message not late or not cut, or
+    without two steps."""
     steps = run.steps
+    if len(joined := _with_joined_waits(steps)) < len(steps):
+        yield run._replace(steps=joined)
     for kept in combinations(range(1, run.size + 1), 3) if run.size > 3 else ():
         ids = {old: new for new, old in enumerate((0, *kept))}
         among = [step for step in steps if step.node in ids and step.peer in ids]
@@ -112,3 +124,12 @@ def _simpler(run: Run) -> Iterator[Run]:
                 yield run._replace(steps=[*steps[:at], plain, *steps[at + 1 :]])
     for pair in combinations(range(len(steps)), 2) if len(steps) < 30 else ():
         yield run._replace(steps=[step for at, step in enumerate(steps) if at not in pair])
+
+
+def _with_joined_waits(steps: list[Step]) -> list[Step]:
+    joined: list[Step] = []
+    for step in steps:
+        if joined and joined[-1].kind == step.kind == "wait":
+            step = step._replace(age=step.age + joined.pop().age)
+        joined.append(step)
+    return joined

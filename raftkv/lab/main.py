@@ -18,7 +18,9 @@ from raftkv.cli.program import exit_status, print_result
 from raftkv.lab.cluster import READS, STAGES
 from raftkv.lab.files import read_text, write_text
 from raftkv.lab.judge import Run
-from raftkv.lab.verdict import Verdict, check, parse_story
+from raftkv.lab.part2.skeleton import extended, is_part2
+from raftkv.lab.parts import FIRST, SECOND, Part
+from raftkv.lab.verdict import Verdict, check, needs_part2, parse_story
 from raftkv.protocol import shell
 from raftkv.view.document import document
 
@@ -36,7 +38,9 @@ def main(argv: Sequence[str]) -> int:
 
             run_node(f"{program} run", argv[1:])
         options = _parse_arguments(program, argv)
-        return _new(program, options.file) if options.action == "new" else _check(program, options)
+        if options.action == "check":
+            return _check(program, options)
+        return _extend(program, options.file, options.solution) if options.solution else _new(program, options.file)
 
     return exit_status(program, run)
 
@@ -50,12 +54,25 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         epilog="Exit status: 0 if no mistake is found, 1 if one is found, 2 for wrong usage.",
     )
     stages = ", ".join(f"{number} {name}" for number, name in STAGES.items())
+    later_stages = ", ".join(f"{number} {name}" for number, name in SECOND.stages.items() if number > READS)
     parser.add_argument(
         "action", choices=("new", "check", "run"), help="create the skeleton, check your solution, or run it"
     )
     parser.add_argument("file", type=path, metavar="FILE")
+    parser.add_argument(
+        "--from",
+        dest="solution",
+        type=path,
+        metavar="SOLUTION",
+        help="with `new`: begin the second part. FILE gets a copy of your SOLUTION, and the new empty handlers",
+    )
     steps = parser.add_mutually_exclusive_group()
-    steps.add_argument("--stage", type=whole_number(1, READS), metavar="N", help=f"stop after stage N: {stages}")
+    steps.add_argument(
+        "--stage",
+        type=whole_number(1, len(SECOND.stages)),
+        metavar="N",
+        help=f"stop after stage N: {stages}. In the second part, judge these four and stage N: {later_stages}",
+    )
     steps.add_argument(
         "--replay",
         type=path,
@@ -76,7 +93,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         help="print one JSON object. It has `passed`; the `seed`; the `mistake` and the `rule` that it breaks (null if "
         "the solution passed); a list of `hints`; the whole verdict with its story as `text`; and four `stages` such "
         'as {"stage": 1, "name": "elections", "result": "passed"}. The other results are failed and not_run: the '
-        "judge stops at the first stage that fails",
+        "judge stops at the first stage that fails. The second part has seven stages",
     )
     options = parser.parse_args(argv)
     has_seed = options.seed is not None
@@ -85,7 +102,9 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     if options.action == "new" and any(
         (options.stage, options.replay, options.save, options.page, options.json, has_seed)
     ):
-        parser.error("`new` takes no options")
+        parser.error("`new` takes no options except --from")
+    if options.action == "check" and options.solution:
+        parser.error("--from belongs to `new`")
     if options.replay and has_seed:
         parser.error("--replay plays fixed steps, so it takes no --seed")
     return options
@@ -102,6 +121,19 @@ def _new(program: str, file: Path) -> int:
     return print_result(f"Wrote {file}. Read {interface}, fill in the handlers, and run:\n  {command}", program)
 
 
+def _extend(program: str, file: Path, solution: Path) -> int:
+    try:
+        text = extended(read_text(solution))
+    except ValueError as error:
+        raise WrongUsage(f"{solution} {error}") from None
+    write_text(file, text, "x")
+    command = f"{_command(program, 'check', file)} --stage 5"
+    interface = Path(__file__).with_name("part2") / "interface.py"
+    return print_result(
+        f"Wrote {file}: your code, and the new handlers. Read {interface}, and run:\n  {command}", program
+    )
+
+
 def _check(program: str, options: argparse.Namespace) -> int:
     source = read_text(options.file)
     if _STORY_START.match(source):
@@ -115,12 +147,16 @@ def _check(program: str, options: argparse.Namespace) -> int:
             if (old := read_text(output)) and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
                 raise WrongUsage(f"{output} exists, and is no story of the lab; choose another name")
     replay = options.replay and _read_story(options.replay)
+    part = SECOND if is_part2(source) else FIRST
+    if part is FIRST and needs_part2(options.stage, replay):
+        command = f"{_command(program, 'new', Path('more.py'))} --from {shell.quote(str(options.file))}"
+        raise WrongUsage(f"{options.file} has only the stages from 1 to 4; to begin the second part, run: {command}")
     seed = options.seed or 0
     # Keep the solution's output, such as that of pprint, out of the JSON.
     with redirect_stdout(sys.stderr if options.json else sys.stdout):
-        verdict = check(source, options.stage or READS, replay, seed=seed)
-    text = _as_json(verdict, seed) if options.json else verdict.text
-    if not options.json and verdict.passed_stages == READS:
+        verdict = check(source, options.stage, replay, seed=seed)
+    text = _as_json(verdict, part, options.stage, seed) if options.json else verdict.text
+    if not options.json and verdict.has_passed and verdict.passed_stages >= READS:
         text += f"\nTo run it as a real cluster: {_command(program, 'run', options.file)} ID ADDRESS..."
     status = print_result(text, "the verdict could not be printed")
     if options.save and verdict.story:
@@ -132,9 +168,12 @@ def _check(program: str, options: argparse.Namespace) -> int:
     return status or int(not verdict.has_passed)
 
 
-def _as_json(verdict: Verdict, seed: int) -> str:
-    results = dict.fromkeys(range(1, verdict.passed_stages + 1), "passed") | {verdict.failed_stage: "failed"}
-    stages = [{"stage": stage, "name": name, "result": results.get(stage, "not_run")} for stage, name in STAGES.items()]
+def _as_json(verdict: Verdict, part: Part, stage: int | None, seed: int) -> str:
+    results = {each: "passed" for each in part.stages_for(stage) if each <= verdict.passed_stages}
+    results[verdict.failed_stage] = "failed"
+    stages = [
+        {"stage": each, "name": name, "result": results.get(each, "not_run")} for each, name in part.stages.items()
+    ]
     details = {"mistake": verdict.mistake, "rule": verdict.rule, "hints": verdict.hints, "text": verdict.text}
     return json.dumps({"passed": verdict.has_passed, "seed": seed, "stages": stages, **details})
 

@@ -8,20 +8,26 @@ from dataclasses import fields, is_dataclass
 from enum import Enum
 from typing import Any, Final
 
-from raftkv.lab.interface import Entry, Reply, Request, RequestVote, Server
+from raftkv.lab.interface import Entry, RequestVote, Server
+from raftkv.lab.part2.interface import InstallSnapshot, Reply, Request
 from raftkv.lab.properties import State
 
-_INHERITED: Final = frozenset(vars(Server(0, (), (0, None, ()))))
+_INHERITED: Final = frozenset([*vars(Server(0, (), (0, None, ()))), "_lab_host"])
 
 
 def show_state(state: State) -> str:
     vote = "no vote" if state.vote is None else f"voted for S{state.vote}"
-    return f"{state.role}, term {state.term}, {vote}, log {_entries(state.log[1:])}, commit {state.commit}"
+    discarded = f"{state.offset}:{state.log[state.offset].term} | " if state.offset else ""
+    log = discarded + _entries(state.log[state.offset + 1 :])
+    return f"{state.role}, term {state.term}, {vote}, log {log}, commit {state.commit}"
 
 
 def show_request(request: Request) -> str:
     if isinstance(request, RequestVote):
         return f"RequestVote(term {request.term}, last {request.last_log_index}:{request.last_log_term})"
+    if isinstance(request, InstallSnapshot):
+        index, term, _ = request.snapshot
+        return f"InstallSnapshot(term {request.term}, last {index}:{term}{_note(request)})"
     term, prev, prev_term, entries, commit, _ = request
     return f"AppendEntries(term {term}, prev {prev}:{prev_term}, {_entries(entries)}, commit {commit}{_note(request)})"
 

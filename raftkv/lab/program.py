@@ -24,12 +24,13 @@ from raftkv.lab.interface import (
     AppendReply,
     Effects,
     Entry,
-    Reply,
     Saved,
     Server,
     VoteReply,
     is_entry,
 )
+from raftkv.lab.part2 import interface as part2
+from raftkv.lab.part2.skeleton import is_part2
 
 _FILE: Final = "<your node>"
 _MODULE: Final = "raftkv_lab_solution"
@@ -44,11 +45,15 @@ _HANDLERS: Final = {
     *("on_election_timeout", "on_heartbeat_timeout", "on_write", "on_read"),
     *("on_request_vote", "on_vote_reply", "on_append_entries", "on_append_reply"),
 }
-_REPLIES: Final[dict[str, type[Reply]]] = {"on_request_vote": VoteReply, "on_append_entries": AppendReply}
+_FOLLOW_UPS: Final = ("on_apply", "on_log_full")
+"""The handlers whose effects add to those of the handler before them."""
+_REPLIES: Final[dict[str, type[part2.Reply]]] = {"on_request_vote": VoteReply, "on_append_entries": AppendReply}
+_PART2_REPLIES: Final = _REPLIES | {"on_request_vote": part2.VoteReply, "on_install_snapshot": part2.SnapshotReply}
 _WRONG_INIT: Final = (
     "Node.__init__ has to take (self, id, peers, saved), and first call super().__init__(id, peers, saved). "
     "It is simpler to remove it, and to make your attributes in start(self)"
 )
+_WRONG_IMPORT: Final = "the second part needs `from raftkv.lab.part2 import *`, and no other import of raftkv.lab"
 ONE_FILE: Final = (
     "A solution is one file: copy your helpers into it, and import only raftkv.lab and the standard library."
 )
@@ -124,6 +129,8 @@ class Program:
         except (ValueError, RecursionError) as error:
             raise SolutionError(f"Python can't compile this text: {error}") from None
         self.foreign_imports = sorted({*_imported_packages(tree)} - sys.stdlib_module_names - {"raftkv"})
+        self.is_part2 = is_part2(source)
+        self._replies = _PART2_REPLIES if self.is_part2 else _REPLIES
         self._modules: dict[int, tuple[ModuleType, _Watch | None]] = {}
         self._loads = 0
         self._lines = source.split("\n")
@@ -132,15 +139,20 @@ class Program:
         self.printed: list[str] | None = None
         """Collects the learner's `print` while a story is told."""
 
-    def new_node(self, id: int, peers: tuple[int, ...], saved: Saved) -> Server:
-        """Create a node from its saved state, and call its `start`. Raises SolutionError."""
+    def new_node(self, id: int, peers: tuple[int, ...], saved: Saved, host: part2.Host | None = None) -> Server:
+        """Create a node from its saved state, and call its `start`. The second part needs a `host`.
+
+        Raises SolutionError.
+        """
         self.iterations = 0
         try:
-            check_log(list(saved[2]))
+            check_log(list(saved[2]), self.is_part2)
             kind = getattr(self._fresh_module(id), "Node", None)
             if not (isinstance(kind, type) and issubclass(kind, Server)):
                 raise NameError("the file has no `class Node(Server)`")
-            node = _construct(kind, id, peers, saved)
+            if issubclass(kind, part2.Server) != self.is_part2:
+                raise ImportError(_WRONG_IMPORT, name=part2.__name__)
+            node = _construct(kind, id, peers, saved, host)
             node.start()
             _check_types(node)
         except BaseException as error:
@@ -151,7 +163,8 @@ class Program:
         """Call a handler, and return its result and its effects. Raises SolutionError."""
         effects = node._lab_effects
         handler = None
-        effects.clear()
+        if name not in _FOLLOW_UPS:
+            effects.clear()
         self.iterations = 0
         try:
             handler = getattr(node, name, None)
@@ -161,7 +174,7 @@ class Program:
                 raise AttributeError(f"your class has no {name}{found}")
             result = handler(*arguments)
             _check_types(node)
-            wanted = _REPLIES.get(name)
+            wanted = self._replies.get(name)
             if wanted and result is not None and not (isinstance(result, wanted) and type(result[0]) is int):
                 raise TypeError(f"{name} has to return {wanted.__name__}(term, {wanted._fields[1]}), not {result!r}")
         except BaseException as error:
@@ -215,8 +228,10 @@ def _imported_packages(tree: ast.AST) -> Iterator[str]:
             yield node.module.partition(".")[0]
 
 
-def _construct(kind: type[Server], id: int, peers: tuple[int, ...], saved: Saved) -> Server:
+def _construct(kind: type[Server], id: int, peers: tuple[int, ...], saved: Saved, host: part2.Host | None) -> Server:
     node = kind.__new__(kind)
+    if host:
+        vars(node)["_lab_host"] = host
     try:
         kind.__init__(node, id, peers, saved)
     except (TypeError, AttributeError):
@@ -240,14 +255,22 @@ def _check_types(node: Server) -> None:
         raise TypeError(f"the role has to be FOLLOWER, CANDIDATE or LEADER, not {node.role!r}")
     if not hasattr(node, "voted_for"):
         raise AttributeError("voted_for has to be an id or None, but it was deleted")
+    if isinstance(node, part2.Server):
+        if type(node.log_offset) is not int or type(node.last_applied) is not int:
+            raise TypeError("log_offset and last_applied have to be whole numbers")
+        if not isinstance(node.snapshot, part2.Snapshot):
+            raise TypeError(f"self.snapshot has to be a Snapshot(index, term, state), not {node.snapshot!r}")
     if not node.log or node.log != node._lab_effects.checked_log:
-        check_log(node.log)
+        check_log(node.log, isinstance(node, part2.Server))
         node._lab_effects.checked_log = list(node.log)
 
 
-def check_log(log: object) -> None:
+def check_log(log: object, may_be_compacted: bool = False) -> None:
     """Raise TypeError unless this is a list of entries that begins with the placeholder."""
-    if not (isinstance(log, list) and log[:1] == [Entry(0)] and all(map(is_entry, log))):
+    if may_be_compacted:
+        if not (isinstance(log, list) and log and all(map(is_entry, log))):
+            raise TypeError(f"the log has to be a list of Entry(term, command) with at least log[0], not {log!r}")
+    elif not (isinstance(log, list) and log[:1] == [Entry(0)] and all(map(is_entry, log))):
         raise TypeError(f"the log has to be a list of Entry(term, command) that begins with Entry(0), not {log!r}")
 
 

@@ -22,17 +22,17 @@ class _SteppedDown(Exception):
     pass
 
 
-def demand_progress(cluster: Cluster) -> None:
+def demand_progress(cluster: Cluster, healed: type[HealedCluster]) -> None:
     """Run the cluster without faults, and raise Violation unless it elects a stable leader that serves requests."""
     for _ in range(_MAX_LEADERS):
         try:
-            return _HealedCluster(cluster).serve()
+            return healed(cluster).serve()
         except _SteppedDown:
             continue
     raise Violation("Progress", "Nothing fails any more, but each leader steps down again.")
 
 
-class _HealedCluster:
+class HealedCluster:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._ids = [id for id in cluster.ids if id not in cluster.stopped]
@@ -53,11 +53,11 @@ class _HealedCluster:
         for _ in range(2):  # twice, since the first heartbeats may still carry updates
             self._idle()
 
-    def _settle(self, kind: str, id: int) -> bool:
+    def _settle(self, step: Step) -> bool:
         """Take a step, and deliver all that follows from it. Returns False if the messages do not end."""
         cluster = self._cluster
         first = len(cluster.sent)
-        cluster.take(Step(kind, id))
+        cluster.take(step)
         for position in range(first, first + 200 + 30 * self._longest_log):
             if position == len(cluster.sent):
                 return True
@@ -76,18 +76,18 @@ class _HealedCluster:
         for id in [best, best, *(id for id in self._ids if id != best)] * _MAX_ELECTIONS:
             if leaders := self._cluster.leaders():
                 return max(leaders, key=lambda id: states[id].term)
-            self._settle("election_timeout", id)
+            self._settle(Step("election_timeout", id))
         raise Violation("Progress", "Nothing fails any more, and each node times out many times, but none is elected.")
 
-    def _lead(self, kind: str) -> bool:
+    def _lead(self, kind: str, age: int = 0) -> bool:
         cluster = self._cluster
         cluster.dropped_stale_request.clear()
-        has_ended = self._settle(kind, self._leader)
+        has_ended = self._settle(Step(kind, self._leader, age=age))
         # A node of a later term need not reply to this leader. Make each such node send a request, from which the
         # leader learns of the later term.
         for id in sorted(cluster.dropped_stale_request):
             if cluster.states[self._leader].leads(self._term):
-                self._settle("heartbeat_timeout" if id in cluster.leaders() else "election_timeout", id)
+                self._settle(Step("heartbeat_timeout" if id in cluster.leaders() else "election_timeout", id))
         if not cluster.states[self._leader].leads(self._term):
             raise _SteppedDown
         return has_ended

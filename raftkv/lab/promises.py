@@ -6,18 +6,8 @@ departure does harm, properties.py or progress.py finds the harm.
 
 from __future__ import annotations
 
-from raftkv.lab.interface import (
-    FOLLOWER,
-    LEADER,
-    AppendEntries,
-    AppendReply,
-    Effects,
-    Entry,
-    Reply,
-    Request,
-    RequestVote,
-    VoteReply,
-)
+from raftkv.lab.interface import FOLLOWER, LEADER, AppendEntries, AppendReply, Effects, Entry, RequestVote
+from raftkv.lab.part2.interface import Reply, Request
 from raftkv.lab.properties import Properties, State, Violation, names
 
 
@@ -80,9 +70,9 @@ class Promises:
         elif node.term < request.term:
             self.hint("All servers 2", "A node refuses a request of a later term without adopting that term.")
         if isinstance(request, RequestVote):
-            assert isinstance(reply, VoteReply)
-            self._check_vote(before, node, peer, request, reply, effects)
+            self._check_vote(before, node, peer, request, reply[1], effects)
         else:
+            assert isinstance(request, AppendEntries)
             assert isinstance(reply, AppendReply)
             self._check_append(before, node, request, reply, effects)
 
@@ -182,7 +172,7 @@ class Promises:
                     raise Violation("Up-to-date logs", f"S{id} sends {request}, which does not name its last entry.")
         elif self._properties.leaders.get(term) != id:
             raise Violation("Election Safety", f"S{id} sends AppendEntries in term {term}, which it does not lead.")
-        else:
+        elif isinstance(request, AppendEntries):
             for state in (node, before):
                 if state.holds(*request[1:3]) and _entries_held(state, request) == len(request.entries):
                     return
@@ -191,14 +181,14 @@ class Promises:
             raise Violation("Leaders 3", f"S{id} sends AppendEntries with prev {prev}:{prev_term}, but has {what}.")
 
     def _check_vote(
-        self, before: State, node: State, peer: int, request: RequestVote, reply: VoteReply, effects: Effects
+        self, before: State, node: State, peer: int, request: RequestVote, is_granted: bool, effects: Effects
     ) -> None:
         id = node.id
         term = request.term
         vote = self._votes.get((id, term))
         winner = self._properties.leaders.get(term)
         is_behind = (request.last_log_term, request.last_log_index) < before.last
-        if not reply.granted:
+        if not is_granted:
             if term > before.term and not is_behind:
                 self.hint("RequestVote 2", "A node refuses its vote in a new term to a candidate that is up-to-date.")
             if effects.has_reset_timer and before.role == FOLLOWER:

@@ -30,6 +30,8 @@ class State(NamedTuple):
     commit: int
     log: list[Entry]
     """A copy of the node's log. Successive states share it as long as the log does not change."""
+    offset: int = 0
+    """The node has discarded the entries up to this index. `log` still has them."""
 
     @property
     def last(self) -> tuple[int, int]:
@@ -119,14 +121,17 @@ class Properties:
         for index, entry in enumerate(node.log[first : applied + 1], first):
             if index > len(self._committed):
                 self._committed.append((entry, node.term))
-                if isinstance(entry.command, str) and entry.command in self.writes:
-                    if self.writes[entry.command]:
-                        raise Violation("Leaders 2", f"S{id} commits the write {entry.command} a second time.")
-                    self.writes[entry.command] = index
+                self._record_commit(id, index, entry)
             elif self._committed[index - 1][0] != entry:
                 raise Violation(
                     "State Machine Safety", f"S{id} commits another entry {index} than was committed before."
                 )
+
+    def _record_commit(self, id: int, index: int, entry: Entry) -> None:
+        if isinstance(entry.command, str) and entry.command in self.writes:
+            if self.writes[entry.command]:
+                raise Violation("Leaders 2", f"S{id} commits the write {entry.command} a second time.")
+            self.writes[entry.command] = index
 
     def check_commit_is_final(self, rule: str) -> None:
         """Raise Violation if a node that lacks the last committed entry could be elected.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftkv.lab.cluster import STAGES, Message
+from raftkv.lab.cluster import Message
 from raftkv.lab.interface import LEADER
 from raftkv.lab.properties import State, Violation
 from raftkv.lab.story import Story, conclusion
@@ -14,11 +14,13 @@ _TRAFFIC: Final = {
     "vote_reply": "vote reply",
     "append_entries": "entries",
     "append_reply": "reply",
+    "install_snapshot": "snapshot",
+    "snapshot_reply": "reply",
 }
 
 
 def recording(story: Story, violation: Violation | None) -> dict[str, Any] | None:
-    """Return the recording, or None if the story has no step. The lab has no clock, so each step takes a second."""
+    """Return the recording, or None if the story has no step. Each step takes a second."""
     if not (scenes := story.scenes(violation).values()):
         return None
     frames: list[Any] = []
@@ -42,11 +44,12 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
         shown = states
     if violation:
         frames[-1][3].append([0, "violation", 0, 0, {"text": conclusion(violation)}])
-    title = f"A story of the lab, stage {story.stage}: {STAGES[story.stage]}"
+    title = f"A story of the lab, stage {story.stage}: {story.stage_name()}"
+    timing = "Each step" if story.program.is_part2 else "The lab has no clock, so each step"
     return {
         "title": title,
         "is_untimed": True,
-        "plan": "Node 1 is S1, and so on. The lab has no clock, so each step is shown for a second.",
+        "plan": f"Node 1 is S1, and so on. {timing} is shown for a second.",
         "trace": "\n".join(each.text for each in scenes),
         "entries": entries,
         "steps": frames,
@@ -63,15 +66,16 @@ def _record(node: State, state: str = "up") -> dict[str, Any]:
     log = node.log
     last = len(node.log) - 1
     commit = node.commit
-    terms = [(log[index].term, index) for index in range(1, last + 1) if log[index].term != log[index - 1].term]
+    first = node.offset + 1
+    terms = [(log[at].term, at) for at in range(first, last + 1) if at == first or log[at].term != log[at - 1].term]
     vote = node.vote if isinstance(node.vote, int) else 0
     member = {
         "id": node.id, "address": f"S{node.id}", "state": state, "error": "", "role": node.role, "membership": "voter",
         "leader": 0, "votes": [], "term": node.term, "voted_for": vote, "serving": True, "lease_duration": 0,
         "lease_wait": 0, "election_timeout": 2, "peers": {}, "wiped": [], "cut_from": [],
         "log": {
-            "first": 1, "last": last, "durable": last, "committed": commit, "applied": commit, "snapshot": 0,
-            "terms": terms,
+            "first": first, "last": last, "durable": last, "committed": commit, "applied": commit,
+            "snapshot": node.offset, "terms": terms,
         },
     }  # fmt: skip
     memory = {"role": node.role, "current_term": node.term, "voted_for": vote or "None", "commit_index": commit}

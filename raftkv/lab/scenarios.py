@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from itertools import cycle
 from random import Random
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from raftkv.lab.cluster import CRASHES, LOG, READS, Cluster, Step
 
@@ -22,7 +22,7 @@ class Scenarios:
         self._cluster = cluster
         self._draw = random.random  # the only method whose results are the same in each version of Python
 
-    def steps(self, scenario: Callable[[Scenarios], Steps]) -> Steps:
+    def steps(self, scenario: Callable[[Any], Steps]) -> Steps:
         """Yield the scenario's steps, with crashes added, and often with "heal" at the end.
 
         Crashes are most likely on a node that has unsaved state.
@@ -256,7 +256,7 @@ class Scenarios:
     def _exchange(self, step: Step, reached: Sequence[int], topic: str, limit: int | None = None) -> Steps:
         """Yield the step, and then deliver the resulting messages between its node and the nodes in `reached`.
 
-        `topic` selects the messages: "vote" or "append".
+        `topic` selects the messages: "vote", or "append" for all others.
         """
         sent = self._cluster.sent
         first = position = len(sent)
@@ -264,7 +264,8 @@ class Scenarios:
         while position < min(len(sent), first + (60 if limit != 0 else 20)):
             message = sent[position]
             position += 1
-            if topic in message.kind and (message.sender if message.reply else message.recipient) in reached:
+            is_on_topic = ("vote" in message.kind) == (topic == "vote")
+            if is_on_topic and (message.sender if message.reply else message.recipient) in reached:
                 yield self._cluster.delivery(message, None if message.reply else limit)
 
     def _elect(self, id: int, voters: Sequence[int]) -> Steps:
@@ -370,7 +371,11 @@ SIZES: Final = (3, 3, 5, 3, 4, 3, 5)
 
 def schedule(stage: int) -> Iterator[tuple[Callable[[Scenarios], Steps], int]]:
     """The scenario and the cluster's size of each run, without end."""
-    sizes = {scenario: cycle(SIZES) for scenario in _WEIGHTS}
-    for scenario, weights in cycle(_WEIGHTS.items()):
-        for _ in range(weights[stage - 1]):
+    return weighted({scenario: weights[stage - 1] for scenario, weights in _WEIGHTS.items()})
+
+
+def weighted(weights: dict[_T, int]) -> Iterator[tuple[_T, int]]:
+    sizes = {scenario: cycle(SIZES) for scenario in weights}
+    for scenario, weight in cycle(weights.items()):
+        for _ in range(weight):
             yield scenario, next(sizes[scenario])

@@ -32,6 +32,36 @@ RULES: Final = rules.RULES | {
         "A read sees each write that was committed before it. So a leader first commits an entry of its own term, "
         "and checks that a majority still follows it.",
     ),
+    # The second part
+    "Leader leases": Rule(
+        "diss. 6.4.1",
+        "A leader that has committed an entry of its term may serve reads while no other leader can commit. Its lease "
+        "begins when it sends a request that a majority acknowledges, and ends before their promises do, even if the "
+        "clocks drift apart. A promise outlasts terms and restarts, and the readings of two clocks can't be compared.",
+    ),
+    "Progress of leases": Rule("diss. 6.4.1", "While its lease lasts, a leader answers reads without any message."),
+    "State machine": Rule(
+        "5.3", "Each node applies each committed write, in the order of the log. Nothing else changes its data."
+    ),
+    "Responses": Rule(
+        "diss. 6.3",
+        "A client gets the result that its own write had when it was first applied. After a change of leader, the "
+        "index at which the write was appended may hold another entry.",
+    ),
+    "Progress of sessions": Rule(
+        "diss. 6.3", "A leader responds to each write, and again to each retry, since a response may be lost."
+    ),
+    "Snapshots": Rule(
+        "7",
+        "Each node discards the entries that its snapshot covers. The snapshot has the state machine as it was after "
+        "the last of them, and that entry's index and term. A node loads it when it starts.",
+    ),
+    "Log offset": Rule(
+        "7", "After a compaction, log[i] is the entry log_offset + i, and log[0] has the term of the entry log_offset."
+    ),
+    "Old snapshots": Rule("7", "A snapshot may arrive late or twice. A node never loads one that is behind its state."),
+    "Saved snapshots": Rule("7", "A node saves its snapshot together with the log that continues it."),
+    "Whole log": Rule("5.3", "A leader keeps a next index for each follower, and sends the entries from there on."),
 }
 _NOTATION: Final = (
     'A message that no step receives is lost. After "->" stands the state that the step leaves.\n'
@@ -45,9 +75,12 @@ _EVENTS: Final = {
     "stop": "stops for good",
 }
 _OF_TIMERS: Final = ("Followers 2", "Leaders 1")
-"""The rules about timers. The lab has no clock, so a departure from them can't explain a violation of another rule."""
+"""The rules about timers. A timer may run out at any moment, so a departure from them can't explain a violation of
+another rule."""
+_OF_SPEED: Final = ("Skipping a term", "Whole log")
+"""The rules that only save messages. Their hints appear in the verdict of a solution that passes."""
 _LAST_STEPS: Final = 5
-_MAX_PRINTED: Final = 10
+MAX_PRINTED: Final = 10
 
 
 class Scene(NamedTuple):
@@ -62,6 +95,8 @@ class Scene(NamedTuple):
     """The text of each hint -> the rule, and the node's id."""
     attributes: dict[str, str]
     """The solution's own attributes on the step's node, after the step."""
+    details: dict[int, str]
+    """What the stage shows of each node besides its state."""
 
 
 class Paragraph(NamedTuple):
@@ -103,10 +138,8 @@ class Story(Cluster):
             self.program.printed = None
             attributes = self._attributes(step.node)
             text += "".join(f", says {show_reply(each.reply)}" for each in self.sent[known:] if each.reply)
-            if step.kind not in ("heal", "stop"):
-                effects = self.effects(step.node)
-                text += ", resets its timer" * (effects.has_reset_timer and self.stage == ELECTIONS)
-                text += "".join(f", answers read {read}" for read, _ in effects.answered[:_MAX_PRINTED])
+            if step.calls_handler:
+                text += self._outcome(step.node)
                 self._hint_at_leftovers(step)
                 state = self.states[step.node]
                 if message and message.reply and message.request.term < state.term and state.role != FOLLOWER:
@@ -114,7 +147,22 @@ class Story(Cluster):
             hints = {hint: (rule, step.node) for hint, rule in self.promises.hints.items()}
             sent = self.sent[known:]
             states = dict(self.states)
-            self._scenes.append(Scene(step, text, printed[:_MAX_PRINTED], states, message, sent, hints, attributes))
+            printed = printed[:MAX_PRINTED]
+            self._scenes.append(Scene(step, text, printed, states, message, sent, hints, attributes, self._details()))
+
+    def stage_name(self) -> str:
+        return STAGES[self.stage]
+
+    def heading(self) -> str:
+        return f"Stage {self.stage} ({self.stage_name()}), with the nodes S1 to S{len(self.ids)}.\n{_NOTATION}"
+
+    def _outcome(self, id: int) -> str:
+        effects = self.effects(id)
+        text = ", resets its timer" * (effects.has_reset_timer and self.stage == ELECTIONS)
+        return text + "".join(f", answers read {read}" for read, _ in effects.answered[:MAX_PRINTED])
+
+    def _details(self) -> dict[int, str]:
+        return {}
 
     def _attributes(self, id: int) -> dict[str, str]:
         return {name: show_value(value) for name, value in own_attributes(self.nodes[id])} if id else {}
@@ -156,7 +204,7 @@ class Story(Cluster):
         healed = next((at + 1 for at, each in enumerate(scenes) if each.step.kind == "heal"), len(scenes))
         later = range(healed, len(scenes))
         elected = [at for at in later if _leaders(scenes[at]) - _leaders(scenes[at - 1])]
-        clients = [at for at in later if scenes[at].step.kind in ("write", "read")]
+        clients = [at for at in later if scenes[at].step.kind in ("write", "read", "retry")]
         end = later[-_LAST_STEPS:]
         if violation and violation.rule.startswith("Progress"):  # one round of a stall is enough
             end = range(max(at for at in later if not scenes[at].step.peer), len(scenes))[:_LAST_STEPS]
@@ -189,26 +237,26 @@ class Story(Cluster):
             hint: f"Hint for S{id} in step {number}: {hint} ({cite(rule)})"
             for number, scene in enumerate(self.scenes(violation).values(), 1)
             for hint, (rule, id) in scene.hints.items()
-            if rule not in unrelated
+            if rule not in (*unrelated, *_OF_SPEED)
         }
         return [*hints.values()]
 
     def lines(self, violation: Violation | None) -> Iterator[str]:
         if not self._scenes:
             return
-        yield f"Stage {self.stage} ({STAGES[self.stage]}), with the nodes S1 to S{len(self.ids)}.\n{_NOTATION}\n"
+        yield f"{self.heading()}\n"
         for number, (scene, follows_gap, remarks, changes) in enumerate(self.paragraphs(violation), 1):
             if follows_gap:
                 yield "     ..."
             yield f"{number:3}. {scene.text}"
             yield from (f"       {remark}" for remark in remarks)
-            if scene.step.kind not in ("heal", "stop"):
-                yield f"       -> {show_state(scene.states[scene.step.node])}"
+            if scene.step.calls_handler:
+                yield f"       -> {_show_node(scene.states[scene.step.node], scene.details)}"
             if changes:
                 yield f"          {'; '.join(changes)}"
         yield "\nAt the end:"
         for id, state in self.states.items():
-            yield f"  S{id}: {'stopped as ' * (id in self.stopped)}{show_state(state)}"
+            yield f"  S{id}: {'stopped as ' * (id in self.stopped)}{_show_node(state, self._details())}"
         yield ""
 
     def _losses(self, scene: Scene) -> list[str]:
@@ -218,13 +266,19 @@ class Story(Cluster):
         """
         lost: dict[str, set[int]] = {}
         for each in scene.sent:
-            if "append" in each.kind and each[:4] not in self._delivered:
+            if "vote" not in each.kind and each[:4] not in self._delivered:
                 lost.setdefault("the reply" if each.reply else show_request(each.request), set()).add(each.recipient)
-        return [f"       lost: {text} to {names(sorted(ids))}" for text, ids in lost.items()][:_MAX_PRINTED]
+        return [f"       lost: {text} to {names(sorted(ids))}" for text, ids in lost.items()][:MAX_PRINTED]
+
+
+def _show_node(state: State, details: dict[int, str]) -> str:
+    return f"{show_state(state)}, {details[state.id]}" if state.id in details else show_state(state)
 
 
 def cite(rule: str) -> str:
     section = RULES[rule].section
+    if section.startswith("diss. "):
+        return f"{rule}, section {section.removeprefix('diss. ')} of the dissertation"
     return f"{rule}, section{'s' * (',' in section)} {section} of the paper"
 
 

@@ -14,7 +14,7 @@ from raftkv.view.document import document
 from scripts.website.playground_site import ROOT, VERSION, npm_package
 
 LAB = ROOT / "raftkv/lab"
-MODULES = ("__init__.py", "version.py", "view/__init__.py", "view/rules.py", "lab/*.py")
+MODULES = ("__init__.py", "version.py", "view/__init__.py", "view/rules.py", "lab/*.py", "lab/part2/*.*")
 ACE_VERSION = "1.45.2"
 ACE_SHA512 = "a0IADaETGBnBW5CIkniUJn7F+NyTuHWKqlv1A8FXaMmFflJsMGnU3TzkiyslInqIZ3odfcVKOdXBGIKBefzFDA=="
 """Of the editor's package: `npm view ace-builds@ACE_VERSION dist.integrity`. Ace needs no bundler."""

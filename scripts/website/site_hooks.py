@@ -44,6 +44,7 @@ SEARCH_WEIGHTS = {
     "programming/reference": 0.7,
     "maintaining/": 0.6,
     "learning/lab.md": 0.7,
+    "learning/lab-part-2": 0.5,
     "learning/paper.md": 0.7,
     "learning/playground.md": 0.7,
 }

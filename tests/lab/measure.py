@@ -6,6 +6,7 @@ import time
 from statistics import median
 
 from raftkv.lab.verdict import check
+from tests.lab.part2 import samples as part2
 from tests.lab.samples import CORRECT, WRONG
 
 
@@ -28,3 +29,5 @@ def measure(title, samples):
 if __name__ == "__main__":
     measure("correct", CORRECT)
     measure("wrong", WRONG)
+    measure("correct2", part2.CORRECT)
+    measure("wrong2", part2.WRONG)

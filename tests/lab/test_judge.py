@@ -121,7 +121,7 @@ def test_plain_election_is_one_step_after_the_first_stage(stage, replies, steps)
 
 
 def test_each_rule_that_a_check_names_has_a_text():
-    source = "".join(path.read_text("utf-8") for path in (ROOT / "raftkv/lab").glob("*.py"))
+    source = "".join(path.read_text("utf-8") for path in (ROOT / "raftkv/lab").rglob("*.py"))
     named = re.findall(r'(?:Violation|hint)\(\s*"(.*?)"', source) + re.findall(r'"([A-Z][\w ]+ \d)"', source)
     assert set(named) - set(RULES) == {"Python"}
 

@@ -1,0 +1,101 @@
+"""The judge of the stages 5 to 7. `python -m tests.lab.measure NAME` repeats a sample."""
+
+import re
+
+import pytest
+
+from raftkv.lab.part2.skeleton import extended
+from raftkv.lab.verdict import check, parse_story
+from raftkv.view.paper import code_of
+from tests.lab.part2.samples import CORRECT, EXPECTED, SOLUTION, WRONG
+from tests.lab.samples import LEARNING, ONE_PAGE, STYLES, before, edited
+from tests.support.long_tests import long_test, merge_test, slow_test
+
+MANUAL = (LEARNING / "lab-part-2.md").read_text("utf-8")
+SOLUTION_PAGE = (LEARNING / "lab-part-2-solution.md").read_text("utf-8")
+SLOW = (
+    *("voters_refuse", "lease_starts_at_the_reply", "new_leader_does_not_wait", "restart_forgets_the_promise"),
+    *("no_margin", "vote_carries_a_clock_reading", "retry_is_applied_twice", "only_the_leader_filters"),
+    *("filters_only_on_arrival", "retry_gets_another_result", "responds_by_index", "suffix_begins_too_late"),
+    *(
+        "old_snapshot_is_loaded",
+        "conflicting_suffix_is_kept",
+        "acknowledged_suffix_is_dropped",
+        "snapshot_is_not_saved",
+    ),
+)
+TIERS = {"solution": merge_test} | dict.fromkeys(SLOW, slow_test)
+
+
+def by_tier(samples):
+    return [pytest.param(name, marks=TIERS.get(name, long_test)) for name in samples]
+
+
+@pytest.mark.parametrize("name", by_tier(CORRECT))
+def test_correct_solution_passes(name):
+    verdict = check(CORRECT[name])
+    assert verdict.text.endswith("5 (leader leases), 6 (sessions), 7 (snapshots)."), verdict.text
+    assert name not in ("solution", "voters_refuse") or verdict.hints == []
+
+
+@pytest.mark.parametrize("name", by_tier(WRONG))
+def test_mistake_gets_a_short_story_that_a_correct_solution_survives(name):
+    stage, rule = EXPECTED[name]
+    verdict = check(WRONG[name], stage)
+    assert not verdict.has_passed
+    assert re.search(rf"\(({rule}), sections? ", verdict.rule), verdict.text
+    assert len(verdict.steps) <= 25
+    story = parse_story(verdict.story)
+    assert check(WRONG[name], replay=story) == verdict._replace(passed_stages=0)
+    assert check(SOLUTION, replay=story).has_passed
+
+
+@slow_test
+@pytest.mark.parametrize(
+    ("stage", "mistake"),
+    [
+        (5, "never answers a read within on_read"),
+        (6, "never responds"),
+        (7, "applied entries in its log"),
+    ],
+)
+def test_stage_fails_a_solution_that_avoids_its_subject(stage, mistake):
+    source = edited(*before("self.log.append(Entry(", "if self.role != LEADER: return"))
+    verdict = check(extended(source), stage)
+    assert (verdict.passed_stages, verdict.failed_stage) == (4, stage)
+    assert mistake in verdict.mistake
+
+
+@long_test
+@pytest.mark.parametrize("name", STYLES)
+def test_solution_of_the_first_part_still_passes_with_the_empty_handlers(name):
+    verdict = check(extended(STYLES[name]), 4)
+    assert verdict.has_passed, verdict.text
+
+
+@slow_test
+@pytest.mark.parametrize(
+    ("source", "hint"),
+    [
+        (extended(ONE_PAGE), "steps back by one entry at a time"),
+        (edited("prev = self.next_index[peer] - 1", "prev = 0", source=SOLUTION), "always sends its whole log"),
+    ],
+    ids=["one_entry_at_a_time", "whole_log"],
+)
+def test_slow_replication_passes_with_a_hint(source, hint):
+    verdict = check(source, 2)
+    assert verdict.has_passed
+    [text] = verdict.hints
+    assert hint in text
+
+
+def test_page_of_the_solution_shows_the_file():
+    assert f"```python\n{SOLUTION}```" in SOLUTION_PAGE
+    assert re.findall(r"(?m)^\| (\d\. .*?) \|", SOLUTION_PAGE) == re.findall(r"# (\d\. .*?):", SOLUTION)
+
+
+@pytest.mark.parametrize("text", [*MANUAL.split("\n## Stage ")[1:], SOLUTION_PAGE], ids=["5", "6", "7", "solution"])
+def test_each_stage_links_to_code_of_the_real_node(text):
+    links = re.findall(r"\[`(\w+\.[\w.]+)`\]\(\.\./\.\./(.*?)\)", text)
+    assert links
+    assert [(name, code_of(name)["file"]) for name, _ in links] == links
