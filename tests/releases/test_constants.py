@@ -1,0 +1,87 @@
+"""The state machine has the constants of the last release. A test that imports a constant cannot notice its change."""
+
+import ast
+import re
+
+import pytest
+
+from tests.support.releases import LAST_RELEASE, ROOT, program_of
+
+HARMLESS = {}
+"""The constants that differ from the last release's, each with the reason why no result and no replicated state depends
+on that, such as `"state/sorting.py: PIECE": "only divides the work"`. Empty it when `LAST_RELEASE` changes."""
+
+
+def assignments_in(source):
+    """Yield the target and the value of each assignment at the module's top level."""
+    for statement in ast.parse(source).body:
+        match statement:
+            case ast.Assign([ast.Tuple(targets)], ast.Tuple(values)):
+                yield from zip(targets, values, strict=True)
+            case ast.Assign([target], value) | ast.AnnAssign(target, _, value) if value:
+                yield target, value
+
+
+def constants_in(source):
+    """Return the expression of each constant that has numbers or bytes in it. Tables are left out, since they grow."""
+    constants = {}
+    for target, value in assignments_in(source):
+        name = ast.unparse(target)
+        literals = {type(node.value) for node in ast.walk(value) if isinstance(node, ast.Constant)}
+        if name.isupper() and literals & {int, float, bytes} and not isinstance(value, ast.Dict):
+            constants[name] = ast.unparse(value)
+    return constants
+
+
+def constants_of(project):
+    """Return the constants of `state/`, and of the modules of `protocol/` from which it imports names."""
+    package = project / "raftkv"
+    sources = {path: path.read_text("utf-8") for path in (package / "state").rglob("*.py")}
+    for module in re.findall(r"from raftkv\.protocol\.(\w+) import", "".join(sources.values())):
+        path = package / "protocol" / f"{module}.py"
+        sources[path] = path.read_text("utf-8")
+    return {
+        f"{path.relative_to(package).as_posix()}: {name}": value
+        for path, source in sources.items()
+        for name, value in constants_in(source).items()
+    }
+
+
+def changes(then, now):
+    """Describe each constant that has changed or is gone. It may have moved to another file, with its name."""
+    moved = {(place.split()[-1], value) for place, value in now.items() if place not in then}
+    return {
+        place: f"{value} in the release, {now.get(place, 'missing')} here"
+        for place, value in then.items()
+        if now.get(place) != value and (place in now or (place.split()[-1], value) not in moved)
+    }
+
+
+def test_state_machine_has_the_constants_of_the_last_release(tmp_path):
+    then = constants_of(program_of(LAST_RELEASE, tmp_path).parent)
+    assert then["state/deadlines/wall_settings.py: STEP_MS"] == "60000"
+    assert "protocol/queue_keys.py: MAX_PRIORITY" in then
+    changed = changes(then, constants_of(ROOT))
+    unexplained = [f"{place}: {change}" for place, change in changed.items() if place not in HARMLESS]
+    advice = (
+        'If an effect depends on the constant, keep it, and see "Changing an effect" in docs/maintaining/extending.md. '
+        "Otherwise add it to HARMLESS in this file."
+    )
+    assert not unexplained, "\n".join(["A member of the last release may diverge:", *unexplained, advice])
+    assert HARMLESS.keys() <= changed.keys(), "remove the constants that no longer differ from HARMLESS"
+
+
+@pytest.mark.parametrize(
+    ("file", "source", "is_reported"),
+    [
+        ("old.py", "STEP: Final = 60000\nNEW = 1", False),
+        ("new.py", "STEP = 60_000", False),
+        ("old.py", "STEP, NEW = 60_000, 1", False),
+        ("old.py", "STEP = 50_000", True),
+        ("new.py", "STEP = 50_000", True),
+        ("old.py", "RENAMED = 50_000", True),
+    ],
+)
+def test_changed_constant_is_reported_even_if_it_is_moved_or_renamed(file, source, is_reported):
+    now = {f"{file}: {name}": value for name, value in constants_in(source).items()}
+    assert bool(changes({"old.py: STEP": "60000"}, now)) == is_reported
