@@ -72,9 +72,12 @@ def _whole_state(state):
     """The hash that members compare, and the replicated state that it leaves out."""
     return {
         "hash": _finish(hash_state(state)).hex(),
-        "sessions": [(id, each.lowest_pending, sorted(each.all_results())) for id, each in state.sessions],
+        "sessions": [
+            (id, each.last_active_ms, each.lowest_pending, sorted(each.all_results())) for id, each in state.sessions
+        ],
         "leases": sorted((id, each.renewed_ms, each.ends_with_keys) for id, each in state.leases.items()),
         "clock": clock_to_json(state.clock),
+        "times of revisions": state.revision_times,
     }
 
 

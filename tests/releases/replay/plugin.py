@@ -13,6 +13,12 @@ def pytest_addoption(parser):
     parser.addoption("--no-replay", action="store_true", help="do not replay the tests' entries on the last release")
 
 
+def fail_for(difference):
+    if difference:
+        advice = 'A released effect must not change: see "Changing an effect" in docs/maintaining/extending.md.'
+        pytest.fail(f"A member of the last release would diverge {difference}\n{advice}", pytrace=False)
+
+
 @pytest.fixture(scope="session", autouse=True)
 def replay_logs(request, tmp_path_factory):
     """A function that replays the logs with new entries, or with `origin` those of them that this test has begun.
@@ -27,9 +33,7 @@ def replay_logs(request, tmp_path_factory):
         return program_of(LAST_RELEASE, tmp_path_factory.mktemp("release")).parent
 
     def replay(origin=None):
-        if difference := comparison.first_difference(recorder.take_logs(origin)):
-            advice = 'A released effect must not change: see "Changing an effect" in docs/maintaining/extending.md.'
-            pytest.fail(f"A member of the last release would diverge {difference}\n{advice}", pytrace=False)
+        fail_for(comparison.first_difference(recorder.take_logs(origin)))
 
     with closing(Comparison(unpack_release)) as comparison:
         with closing(Recorder()) as recorder:
