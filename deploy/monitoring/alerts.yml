@@ -40,6 +40,17 @@ groups:
             Requests to this member fail. If the alert fires for all members, the cluster has lost its quorum. If it
             fires only for this member, check the member's network and log.
 
+      # A leader reports this after ten seconds without progress, unless it steps down. The window bridges the gaps
+      # while one leader after the other tries.
+      - alert: RaftkvReplicationStalled
+        expr: max by (job) (max_over_time(raftkv_replication_stalled{job=~"raftkv.*"}[1m])) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the leader's entries do not arrive at a majority, although its heartbeats do"
+          description: >-
+            No write can be committed. A likely cause is a wrong MTU, which drops large packets. Run `raftkv doctor`,
+            and test the members' links with `ping -M do -s 1472`.
+
       # Five minutes leave room for a planned restart.
       - alert: RaftkvMemberDown
         expr: up{job=~"raftkv.*"} == 0
@@ -80,6 +91,27 @@ groups:
           description: >-
             The member receives no writes, so it cannot help to commit them. Check the network between the leader and
             the member, and the logs of both.
+
+      # In a quiet cluster, such a member stays below the limit of RaftkvMemberBehind for a long time.
+      - alert: RaftkvPeerReplicationStalled
+        expr: raftkv_peer_replication_stalled{job=~"raftkv.*"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the entries of the leader {{ $labels.instance }} do not arrive at member {{ $labels.peer }}"
+          description: >-
+            The member receives heartbeats, but it cannot help to commit writes. A likely cause is a wrong MTU, which
+            drops large packets. Test the link with `ping -M do -s 1472`.
+
+      # Another member leads now, so nothing else shows the fault. The member reports this for an hour.
+      - alert: RaftkvLeaderResignedAfterStall
+        expr: raftkv_resigned_after_stall{job=~"raftkv.*"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has stepped down as the leader, because its entries did not arrive"
+          description: >-
+            Writes will stall again when this member next leads. A likely cause is a wrong MTU, which drops large
+            packets. Test the member's links with `ping -M do -s 1472`.
 
       # In normal operation a member lacks the entries of some milliseconds. One that has just started, or gets a
       # snapshot, catches up within minutes.

@@ -186,6 +186,51 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvPeerUnreachable"}', value: 1 }
 
+  # Entries do not arrive at a majority. The report has gaps while the leader changes.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_replication_stalled{job="raftkv",instance="1"}'
+        values: '0x7 1 0 0 1 0x20'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m30s
+        exp_samples:
+          - { labels: '{alertname="RaftkvReplicationStalled"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+
+  # Entries do not arrive at one member.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_peer_replication_stalled{job="raftkv",instance="1",peer="2"}'
+        values: '1x20'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RaftkvPeerReplicationStalled"}', value: 1 }
+
+  # A leader has stepped down because its entries did not arrive.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_resigned_after_stall{job="raftkv",instance="1"}'
+        values: '0x7 1x20'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="RaftkvLeaderResignedAfterStall"}', value: 1 }
+
   # A member does not keep up.
   - interval: 15s
     input_series:

@@ -253,6 +253,8 @@ def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if member.is_stalled or view.newest.is_stalled:  # the disk is the cause
             continue
+        if view.newest.metric("raftkv_peer_replication_stalled", peer=member.id):  # `check_replication` reports that
+            continue
         if view.leader is not None and view.leader.metric("raftkv_peer_reachable", 1, peer=member.id) == 0:
             advice = "Check the firewall between the two members, their certificates, and both logs."
             if (member in (old := _refused_as_old(view))) != (view.leader in old):

@@ -58,6 +58,13 @@ GENERAL: Final[Mapping[str, Row]] = {
         "enabled authentication yet",
     ),
     "no_leader": Row(CRITICAL, Exit.FAILS, "A majority responds, but no member leads"),
+    "replication_stalled": Row(
+        CRITICAL,
+        Exit.FAILS,
+        "The leader's [entries do not arrive](troubleshooting.md#entries-do-not-arrive), although its heartbeats do",
+        other_level="a warning while a majority receives them, and for an hour after a leader has stepped down for "
+        "this reason",
+    ),
     "lease_wait": Row(CRITICAL, Exit.FAILS, "A new leader is waiting for the previous leader's lease to expire"),
     "state_differs": Row(
         CRITICAL,

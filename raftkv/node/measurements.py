@@ -17,8 +17,10 @@ from raftkv.node.checks_thread import ChecksThread
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.sender import PeerSender
 from raftkv.peers.snapshot_sender import SnapshotSenders
+from raftkv.raft import stalls
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
+from raftkv.raft.messages import Stall
 from raftkv.replica.commit_times import CommitTimes
 from raftkv.replica.snapshots import Snapshots
 from raftkv.rpc import StatusCode
@@ -120,6 +122,17 @@ def of_followers(raft: Raft, senders: Mapping[int, PeerSender], is_hung: bool) -
     yield metric(
         "raftkv_peer_behind_entries", {labels(peer=peer): max(last_index - index, 0) for peer, index in matched.items()}
     )
+
+
+def of_replication_stalls(raft: Raft, now: float) -> Iterator[Metric]:
+    role = raft.role
+    known = sorted([*role.progress.items()]) if isinstance(role, Leader) else []
+    yield metric("raftkv_replication_stalled", int(stalls.known_stall(raft) is Stall.QUORUM))
+    yield metric(
+        "raftkv_peer_replication_stalled",
+        {labels(peer=peer): int(progress.delivery.is_stalled) for peer, progress in known},
+    )
+    yield metric("raftkv_resigned_after_stall", int(now < raft.stall_resignation.until))
 
 
 def of_links(

@@ -79,6 +79,7 @@ class Monitor:
             measurements.of_transfers(raft),
             measurements.of_failover(raft, self.now()),
             *measurements.of_followers(raft, senders, self.disk.is_hung),
+            *measurements.of_replication_stalls(raft, self.now()),
             *measurements.of_links(senders, self.snapshots, self.peer_calls, raft.id, id_format),
             *measurements.of_clients(self.listener, self.apis.native.context.refused),
         ]

@@ -56,6 +56,7 @@ from raftkv.node.snapshot_thread import SnapshotThread
 from raftkv.peers.belonging import types as belonging
 from raftkv.peers.control_stream import PING_INTERVAL_S
 from raftkv.peers.conversion import WireRequest, encode_budget
+from raftkv.peers.delivery import report_deliveries
 from raftkv.peers.membership import Membership
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.sender import PeerSender
@@ -495,6 +496,8 @@ class NodeRuntime:
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S
             peers.keep_connected()
+            if isinstance(raft.role, Leader):
+                report_deliveries(raft, peers.senders_in_use, self._snapshots)
             self._messages.tick(now)
         return more or self._pause_at != first_pause  # a heartbeat during a pause may have committed entries
 

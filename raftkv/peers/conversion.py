@@ -195,6 +195,8 @@ def reply_to_wire(
             has_resigned=reply.has_resigned,
             backlog_ms=reply.backlog_ms,
             sync_us=reply.sync_us,
+            earlier_stalls=reply.earlier_stalls,
+            is_applying=reply.is_applying,
             budget=budget,
         )
     if isinstance(reply, TimeoutNowReply):
@@ -233,6 +235,8 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             has_resigned=reply.has_resigned,
             backlog_ms=reply.backlog_ms,
             sync_us=reply.sync_us,
+            earlier_stalls=reply.earlier_stalls,
+            is_applying=reply.is_applying,
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

@@ -39,6 +39,7 @@ from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD
 from raftkv.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.frames import DEFAULT_FRAME
 from raftkv.rpc.sockets.connecting import avoid
 from raftkv.rpc.stream import Ended
 from raftkv.rpc.tls.members import SAME_TRANSPORT
@@ -112,6 +113,8 @@ class _AppendStream(_Call):
     pending: deque[_PendingAppend] = field(default_factory=deque)
     """The requests that have no reply yet, oldest first. The peer responds in order. Guarded by the sender's lock."""
     replied_at: float = 0.0
+    delivered_frames: int = 0
+    """The stream's counter at the last call of `measure_delivery`."""
     ended: RpcError | None = None
     """The status with which the stream ended. Guarded by the sender's lock."""
 
@@ -199,6 +202,9 @@ class PeerSender:
         self._asked_for_vote = 0, 0.0
         """The latest term in which the peer was asked for its vote, and when it was first asked."""
         self.link = LinkEstimate()
+        self._has_delivered = False
+        """Whether the peer has replied to a large request since the last call of `measure_delivery`. Guarded by the
+        lock."""
         self._control = ControlStream(
             self._connect,
             limits.timeout,
@@ -269,6 +275,21 @@ class PeerSender:
         for path in self._paths:
             if path.appends is None and self._control.is_connected:
                 self._open_stream(path)
+
+    def measure_delivery(self) -> tuple[bool, float]:
+        """Return the arguments of `Raft.measured_delivery` for the requests with entries."""
+        if 0 < self.state_version < max(OLDEST_PEER_VERSION, self._needed_version()):
+            return True, 0.0  # this member withholds the entries, and has logged why
+        with self._lock:
+            has_progress = self._has_delivered
+            self._has_delivered = False
+            appends = self._entries.appends
+            if appends is None or appends.stream is None:
+                return has_progress, 0.0
+            before = appends.delivered_frames
+            appends.delivered_frames = appends.stream.delivered_frames
+            allowance = appends.stream.unseen_s(appends.pending[0].size) if appends.pending else 0.0
+            return has_progress or appends.delivered_frames > before, allowance
 
     def close(self) -> None:
         """Cancel all requests. Call this after the last `send`."""
@@ -435,6 +456,8 @@ class PeerSender:
                 return
             self.received_bytes += len(data)
             sent_at, size = appends.pending.popleft()
+            if size >= DEFAULT_FRAME:  # even a rejection shows that large packets arrive
+                self._has_delivered = True
             previous, appends.replied_at = appends.replied_at, now
             appends.path.timeout.replied(now - max(sent_at, previous), now)
         if appends.path is self._entries:

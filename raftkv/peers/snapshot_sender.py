@@ -24,12 +24,12 @@ from raftkv.peers.conversion import MalformedMessage
 from raftkv.peers.link import SilenceTimeout
 from raftkv.peers.membership import Membership
 from raftkv.peers.sender import REFUSALS
-from raftkv.peers.snapshot_protocol import OutgoingSnapshot
+from raftkv.peers.snapshot_protocol import CHUNK_BYTES, OutgoingSnapshot
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.raft.types import SnapshotMeta
 from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.errors import RpcError
-from raftkv.rpc.transports import OpenedStream, stream_type
+from raftkv.rpc.transports import TimedStream, stream_type
 from raftkv.storage.interface import SnapshotReader, StorageError
 from raftkv.storage.snapshot_file import checksum_of
 from raftkv.wire import raft_pb2 as wire
@@ -92,6 +92,8 @@ class SnapshotSenders:
         self._refused_until: dict[tuple[int, str], float] = {}
         """(id, address) of a follower -> when it may get a snapshot again, if it refused the last one; otherwise 0."""
         self._timeouts: dict[int, SilenceTimeout] = {}
+        self._excused: set[int] = set()
+        """The peers whose transfers have failed since the last call of `measure_delivery`, but not by silence."""
         self._closed = False
         self.sent_bytes: Counter[int] = Counter()
         """Peer id -> the bytes of its transfers that have ended, for metrics."""
@@ -121,8 +123,19 @@ class SnapshotSenders:
                     self._note(f"the snapshot for {transfer.name} has not arrived: {error}")
                     transfer.close()
                     reader = None
+            if reader is None:
+                self._excused.add(peer)
         if reader is None:
             self._host.unreachable(peer)
+
+    def measure_delivery(self, peer: int) -> tuple[bool, float]:
+        """Return the arguments of `Raft.measured_delivery` for the snapshot that this peer needs, if it needs one."""
+        with self._lock:
+            is_excused = peer in self._excused
+            self._excused.discard(peer)
+            transfer = self._in_progress.get(peer)
+        has_progress, allowance = (False, 0.0) if transfer is None else transfer.measure_delivery()
+        return has_progress or is_excused, allowance
 
     def close(self) -> None:
         """Cancel all transfers, and begin no new ones."""
@@ -156,6 +169,8 @@ class SnapshotSenders:
                 with self._lock:
                     self.sent_bytes[peer] += transfer.sent_bytes
                     del self._in_progress[peer]
+                    if not transfer.is_lost:
+                        self._excused.add(peer)
                     self._refused_until[peer, transfer.address] = again_at
             if response is not None:
                 self._host.submit(response)
@@ -185,6 +200,8 @@ class _Transfer:
         self.sent_bytes = 0
         self.is_refused = False
         """The follower has refused the snapshot, most likely for a reason that will not pass soon."""
+        self.is_lost = False
+        """The connection has failed, or has carried nothing for too long."""
         self.is_outdated = False
         """During this transfer, another one has been requested in a later term. The reply to this transfer does not
         complete that request."""
@@ -195,9 +212,25 @@ class _Transfer:
         self._tls = membership.tls
         self._open = stream_type(membership.transport)
         self._reader = reader
-        self._stream: OpenedStream | None = None
+        self._stream: TimedStream | None = None
         self._events: SimpleQueue[bytes | RpcError] = timed_waits.simple_queue()
         """The follower's messages, and last the status with which the stream ended."""
+        self._began_at = host.now()
+        self._checksum_s = 0.0
+        self._is_installing = False
+        self._chunks = 0
+        """How many chunks the follower has acknowledged."""
+        self._measured = 0
+
+    def measure_delivery(self) -> tuple[bool, float]:
+        """Like `SnapshotSenders.measure_delivery`. One thread at a time may call this."""
+        stream = self._stream
+        if stream is None:  # this member is still computing the checksum
+            self._checksum_s = self._host.now() - self._began_at
+            return False, self._checksum_s
+        before = self._measured
+        self._measured = self._chunks + stream.delivered_frames
+        return self._is_installing or self._measured > before, self._checksum_s + stream.unseen_s(CHUNK_BYTES)
 
     def request_again(self, term: int) -> None:
         self.is_outdated = self.is_outdated or term > self._message.term
@@ -219,7 +252,10 @@ class _Transfer:
         )
         stream.send(outgoing.first().SerializeToString())
         while outgoing.final_reply is None:
-            response = self._next_response(is_installing=outgoing.acknowledged == self.size)
+            self._is_installing = outgoing.acknowledged == self.size
+            response = self._next_response(self._is_installing)
+            if self.sent_bytes:  # the response to the first request is like a handshake
+                self._chunks += 1
             for chunk in outgoing.on_reply(wire.InstallSnapshotReply.FromString(response)):
                 stream.send(data := chunk.SerializeToString())
                 self.sent_bytes += len(data)
@@ -240,6 +276,7 @@ class _Transfer:
         if isinstance(event, RpcError):
             self._timeout.failed(waited, now)
             self.is_refused = event.code in REFUSALS
+            self.is_lost = event.code is StatusCode.UNAVAILABLE
             raise _TransferFailed(event.details or event.code.name)
         self._timeout.replied(waited, now)
         if not self._host.leads(self._message.term):

@@ -223,6 +223,18 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             "its disk.",
             labels="peer",
         ),
+        "raftkv_replication_stalled": Row(
+            GAUGE, "1 if the leader's entries do not arrive at a majority, although its heartbeats do; else 0."
+        ),
+        "raftkv_peer_replication_stalled": Row(
+            GAUGE,
+            "On the leader: 1 if its entries or its snapshot do not arrive at the other member, although its "
+            "heartbeats do; else 0.",
+            labels="peer",
+        ),
+        "raftkv_resigned_after_stall": Row(
+            GAUGE, "1 for an hour after this member has stepped down because its entries did not arrive; else 0."
+        ),
         "etcd_network_active_peers": Row(
             GAUGE, "1 if this member is connected to the other one, else 0.", labels="Local Remote"
         ),

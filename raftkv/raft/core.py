@@ -8,8 +8,8 @@ returns, until that is None, and reports with `carried_out` how long that took. 
 driver may read a member's state, but changes it only through the methods of `Raft`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
-priority.py, configuration_change.py, incarnations.py and founders.py. Numbers in comments are sections of the Raft
-paper, unless they say "dissertation".
+priority.py, stalls.py, configuration_change.py, incarnations.py and founders.py. Numbers in comments are sections of
+the Raft paper, unless they say "dissertation".
 """
 
 from __future__ import annotations
@@ -18,7 +18,17 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from raftkv.raft import catch_up, configuration_change, elections, incarnations, priority, reads, replication, transfer
+from raftkv.raft import (
+    catch_up,
+    configuration_change,
+    elections,
+    incarnations,
+    priority,
+    reads,
+    replication,
+    stalls,
+    transfer,
+)
 from raftkv.raft.configuration import Change
 from raftkv.raft.invariants import check_state, check_transition
 from raftkv.raft.log import InvariantBroken
@@ -225,6 +235,18 @@ class Raft(Member):
     def measured_round_trip(self, peer: int, seconds: float) -> None:
         """Call this with the round-trip time to the peer. The timeouts that depend on this peer allow for it."""
         self.round_trips[peer] = seconds
+
+    def measured_delivery(self, peer: int, has_progress: bool, allowance: float) -> None:
+        """Call this about once a second, so that a leader does not take a slow link for a stall (stalls.py).
+
+        `has_progress`: whether bytes of entries or of a snapshot have arrived at the peer since the last call, or
+        something other than the link holds them up. `allowance`: for how many seconds the pending bytes may travel
+        before the driver can see any of them arrive."""
+        if isinstance(self.role, Leader) and peer in self.role.progress:
+            delivery = self.role.progress[peer].delivery
+            if has_progress:
+                delivery.restart()
+            delivery.allowance = max(delivery.allowance, allowance)
 
     def set_term_settings(self, settings: bytes) -> None:
         """Replace the payload of the NO-OP that this member appends when it next becomes the leader."""
@@ -512,6 +534,8 @@ class Raft(Member):
         kept: list[Message] = []
         for message in self.outbox:
             is_urgent = isinstance(message, AppendEntries) and message.term <= durable_term  # as in `ready`
+            if isinstance(message, AppendEntriesReply):
+                message = replace(message, is_applying=True)
             (sent if is_durable or is_urgent else kept).append(message)
         self.outbox = kept
         return sent
@@ -583,6 +607,8 @@ class Raft(Member):
             replication.commit_by_quorum(self, leader)
         if leader.has_unsettled_votes:
             incarnations.review_incarnations(self, leader)
+        if self.now >= leader.stalls_reviewed_at + self.config.election_timeout and self.role is leader:
+            stalls.review_stalls(self, leader)
 
 
 def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:

@@ -24,24 +24,40 @@ from raftkv.raft.types import Entry, EntryKind, Leadership
 _BACKLOG_TIMEOUTS: Final = 4
 """For how many election timeouts a member with a backlog lets the others go first. Each of them can try twice in this
 time."""
+_STALLED_LOG_TIMEOUTS: Final = 3 * _BACKLOG_TIMEOUTS
+"""The same for a former leader that still has the entries which did not arrive. If it won, it could not even commit its
+NO-OP. So it stands after all others, even if they let each other go first."""
 
 # ---- the candidate ---------------------------------------------------------------------------------------------------
 
 
 def time_out(member: Member) -> None:
-    """Handle an election timeout: stand for election, but if this member has a backlog, let the others go first.
+    """Handle an election timeout: stand for election, but let the others go first if this member has a backlog, or has
+    stepped down because of a stall (stalls.py).
 
     The member stops waiting once it has applied its backlog. So little time is lost if no other member can win: this
     member could not have served clients before then anyway.
     """
     role = member.role
-    if isinstance(role, Follower) and member.backlog.ms / 1000 > member.config.election_timeout:
-        role.postponed_until = min(role.postponed_until, member.now + _BACKLOG_TIMEOUTS * member.election_timeout)
+    timeouts, reason = _postponement(member)
+    if isinstance(role, Follower) and timeouts:
+        role.postponed_until = min(role.postponed_until, member.now + timeouts * member.election_timeout)
         if member.now < role.postponed_until:
-            member.note_once("hears no leader, but still applies its log, so it lets the others stand first")
+            member.note_once(f"hears no leader, but {reason}, so it lets the others stand first")
             role.election_deadline = member.now + member.config.heartbeat_interval
             return
     start_pre_vote(member)
+
+
+def _postponement(member: Member) -> tuple[int, str]:
+    """For how many election timeouts this member lets the others go first, and why."""
+    resignation = member.stall_resignation
+    if member.now < resignation.until:
+        has_stalled_log = member.log.last.term == resignation.term
+        return _STALLED_LOG_TIMEOUTS if has_stalled_log else _BACKLOG_TIMEOUTS, "its entries did not arrive when it led"
+    if member.backlog.ms / 1000 > member.config.election_timeout:
+        return _BACKLOG_TIMEOUTS, "still applies its log"
+    return 0, ""
 
 
 def start_pre_vote(member: Member) -> None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from raftkv.raft.log import Log, LogStore
-from raftkv.raft.messages import Message
+from raftkv.raft.messages import Message, Stall
 from raftkv.raft.tracker.backlog import Backlog
 from raftkv.raft.tracker.disk_speed import DiskSpeed
 from raftkv.raft.tracker.lease import LeaderLease, Promises, Rounds
@@ -41,8 +41,10 @@ class Follower:
     follows_since: float = math.inf
     """When the first message of this term's leader arrived."""
     postponed_until: float = math.inf
-    """When this member stands for election despite its backlog; inf if it has not timed out since the leader's last
-    message."""
+    """When this member stands for election although it lets the others go first; inf if it has not timed out since
+    the leader's last message."""
+    stall: Stall = Stall.NONE
+    """What the leader's last heartbeat has reported."""
 
 
 @dataclass(slots=True)
@@ -148,6 +150,16 @@ class Leader:
     """The commit index at the last review. A voter that lacks this entry at the next one is not up to date."""
     held_until: float = -math.inf
     """Until this time the leader ignores higher priorities, because an operator has chosen it."""
+    stalls_reviewed_at: float = -math.inf
+    """This field and the following ones are for stalls.py."""
+    uncommitted_index: int = 0
+    """The first entry that was not committed at the last review; 0: none."""
+    uncommitted_since: float = math.inf
+    """The time of the first review that found this entry."""
+    earlier_stalls: int = 0
+    """How many leaders in a row had stepped down because of a stall shortly before that."""
+    is_stalled: bool = False
+    """Whether the entries reach no quorum, although the heartbeats do."""
 
     def log_time(self, now: float) -> int:
         """The log time for an entry that is appended now, in milliseconds. It stands still until `serve_from`,
@@ -205,6 +217,19 @@ ROLE_NAMES: dict[type[Role], str] = {
 
 
 # ---- every role ------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class StallResignation:
+    """Records that a leader has stepped down because its entries did not arrive (stalls.py)."""
+
+    term: int = 0
+    stalls: int = 0
+    """How many leaders in a row have done so, this one included."""
+    series_ends_at: float = -math.inf
+    """A stall that begins later does not continue that series."""
+    until: float = -math.inf
+    """Until this time, the member stands for election last, and asks not to be handed the leadership."""
 
 
 @dataclass(slots=True)
@@ -305,6 +330,7 @@ class Member:
         monitoring."""
         self.resigned_until = -math.inf
         """Until when this member counts as having resigned, after it began to hand over because it was slow."""
+        self.stall_resignation = StallResignation()
         self.rank = 0
         """The last `AppendEntries.rank` that this member has received."""
         self.priority_attempts: dict[int, int] = {}

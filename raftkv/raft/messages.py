@@ -4,8 +4,19 @@
 from __future__ import annotations
 
 from dataclasses import KW_ONLY, dataclass, field
+from enum import IntEnum
 
 from raftkv.raft.types import Entry, Leadership, LogPosition, SnapshotMeta
+
+
+class Stall(IntEnum):
+    """Where a leader's entries do not arrive, although its heartbeats do (stalls.py)."""
+
+    NONE = 0
+    FOLLOWER = 1
+    """At the recipient of the heartbeat."""
+    QUORUM = 2
+    """At so many voters that no entry can be committed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +63,8 @@ class AppendEntries(Envelope):
     rank: int = 0
     """The recipient's place among the voters by priority, from 1. It decides who stands first in an early election. If
     it is 0, the ids decide."""
+    stall: Stall = Stall.NONE
+    """The stall that affects the recipient. Only requests without entries have it. Only for monitoring."""
 
     def accepted(
         self,
@@ -62,6 +75,7 @@ class AppendEntries(Envelope):
         has_resigned: bool = False,
         backlog_ms: int = 0,
         sync_us: int = 0,
+        earlier_stalls: int = 0,
     ) -> AppendEntriesReply:
         return AppendEntriesReply(
             self.recipient,
@@ -75,6 +89,7 @@ class AppendEntries(Envelope):
             has_resigned=has_resigned,
             backlog_ms=backlog_ms,
             sync_us=sync_us,
+            earlier_stalls=earlier_stalls,
             call=self.call,
         )
 
@@ -103,13 +118,19 @@ class AppendEntriesReply(Envelope):
     priority: int = 0
     """On success: the follower's `Config.priority`. A follower of 1.2.0 reports none, and so has 0."""
     has_resigned: bool = False
-    """On success: whether the follower has recently handed over because it was slow."""
+    """On success: whether the follower has recently given up the leadership because it was slow or stalled."""
     backlog_ms: int = 0
     """On success: how long the follower expects to need to apply its log (tracker/backlog.py). Followers up to 1.3.0
     report none, and so count as up to date."""
     sync_us: int = 0
     """On success: how long a sync of the follower's log takes (tracker/disk_speed.py). If it is 0, the leader uses
     `own_delay_ms`, which includes the time to apply. Followers up to 1.5.0 always report 0."""
+    earlier_stalls: int = 0
+    """On success: how many leaders in a row have stepped down because of a stall, if the follower has just done so
+    (stalls.py)."""
+    is_applying: bool = False
+    """Whether the follower replies in the middle of a long apply, during which it reads no new entries. Followers up
+    to 1.8.0 never report this."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from raftkv.raft import catch_up
+from raftkv.raft import catch_up, stalls
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import Follower, Leader, Member, PreCandidate
 from raftkv.raft.messages import (
@@ -15,6 +15,7 @@ from raftkv.raft.messages import (
     AppendEntriesReply,
     InstallSnapshot,
     InstallSnapshotReply,
+    Stall,
     TimeoutNow,
 )
 from raftkv.raft.reads import renew_lease
@@ -29,14 +30,17 @@ and the leader sends no heartbeats meanwhile. Without this limit, it could be de
 _LASTING_TIMEOUTS: Final = 120
 """After this many configured election timeouts, a leadership counts as lasting, which ends the back-off of
 priority.py."""
+_NO_STALL: Final = Stall.NONE  # a constant, because reading a member of an Enum calls a function
 
 # ---- the follower ----------------------------------------------------------------------------------------------------
 
 
 def handle_append_entries(member: Member, request: AppendEntries) -> None:
-    _follow(member, request)
+    follower = _follow(member, request)
     _promise_lease(member, request)
     member.rank = request.rank
+    if request.stall is not follower.stall and not request.entries:
+        stalls.learn_of_stall(member, follower, request.stall)
     if not member.log.holds(request.prev):
         if request.prev.index <= member.log.committed_index:
             raise Diverged(member.log.committed_index)
@@ -52,10 +56,15 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
         catch_up.note_commit(member, request.leader_commit)
     delay_ms = member.own_delays.longest_ms(member.now)
     has_resigned = member.now < member.resigned_until or member.now < member.disk_speed.declines_until
+    earlier_stalls = 0
+    if member.now < member.stall_resignation.until:
+        has_resigned = True
+        earlier_stalls = stalls.earlier_stalls(member)
     priority = member.config.priority
     backlog_ms = member.backlog.ms
     sync_us = math.ceil(member.disk_speed.sync_time * 1e6)
-    member.send(request.accepted(member.current_term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us))
+    term = member.current_term
+    member.send(request.accepted(term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us, earlier_stalls))
 
 
 def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
@@ -82,7 +91,7 @@ def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
     member.send(request.accepted(member.current_term, max(snapshot.last.index, log.committed_index)))
 
 
-def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> None:
+def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> Follower:
     """Recognize the sender as the leader of this term."""
     if isinstance(member.role, Leader):
         raise InvariantBroken(f"member {request.sender} leads term {request.term} too: a voter has forgotten its vote")
@@ -107,6 +116,7 @@ def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> None:
     follower.leader_heard_at = member.now
     follower.leader_seems_stopped = False
     follower.election_deadline = member.draw_election_deadline()
+    return follower
 
 
 def _promise_lease(member: Member, request: AppendEntries) -> None:
@@ -214,6 +224,7 @@ def _send_entries(member: Member, leader: Leader, peer: int, progress: Progress)
     entries = log.entries_unless_damaged(progress.next_index, last, member.config.max_append_bytes)
     if not entries:
         progress.call_failed()  # the follower will get the snapshot that replaces the damaged entries
+        progress.delivery.restart()  # the link is not to blame
         return False
     _send_append(member, leader, peer, progress.next_index - 1, entries)
     progress.entries_sent(entries[-1].index, payload_bytes(entries) + ENTRY_BYTES * len(entries), member.now)
@@ -241,7 +252,11 @@ def _send_snapshot(member: Member, leader: Leader, peer: int, progress: Progress
 def _send_append(
     member: Member, leader: Leader, peer: int, prev_index: int, entries: Sequence[Entry], is_notice: bool = False
 ) -> None:
-    leader.progress[peer].commit_sent = min(prev_index + len(entries), member.log.committed_index)
+    progress = leader.progress[peer]
+    progress.commit_sent = min(prev_index + len(entries), member.log.committed_index)
+    stall = _NO_STALL
+    if not entries and (leader.is_stalled or progress.delivery.is_stalled):
+        stall = Stall.QUORUM if leader.is_stalled else Stall.FOLLOWER
     member.send(
         AppendEntries(
             member.id,
@@ -254,6 +269,7 @@ def _send_append(
             leader.rounds.current,
             is_notice,
             leader.ranks.get(peer, 0),
+            stall,
         )
     )
 
@@ -270,6 +286,9 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
     if reply.round < progress.first_round or not _comes_from_known_incarnation(member, leader, reply):
         return False
     progress.wants_commits = reply.wants_commits
+    progress.delivery.replied_at = member.now
+    if reply.is_applying:
+        progress.delivery.restart()
     if progress.is_trusted and leader.rounds.acknowledge(reply.sender, reply.round, member.now):
         _observe_round(member, leader)
         renew_lease(member, leader)
@@ -277,6 +296,7 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         progress.own_delay = reply.own_delay_ms / 1000
         progress.sync_time = reply.sync_us / 1e6
         progress.has_resigned = reply.has_resigned
+        progress.delivery.earlier_stalls = reply.earlier_stalls
         backlog = reply.backlog_ms / 1000
         progress.backlog = backlog if backlog > member.config.election_timeout else 0.0
         leader.priorities[reply.sender] = reply.priority
@@ -287,6 +307,7 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         progress.rewound_in_round = leader.rounds.current
         conflict = reply.conflicting_term, reply.conflicting_index
         progress.probe(member.log.next_index_after(reply.rejected_index, *conflict))
+        progress.delivery.rewound(progress.next_index)
         # If `next_index` has not decreased, another probe at once would get the same reply, in an endless loop. So the
         # next heartbeat is the next probe.
         progress.probe_sent = progress.next_index > reply.rejected_index

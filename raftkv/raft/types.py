@@ -215,6 +215,9 @@ class Config:
     """A leader hands over to a healthy voter whose priority is higher (priority.py)."""
     transfer_hold: float = 300.0
     """For how long a leader that an operator has chosen ignores the priorities."""
+    stall_timeout: float = 10.0
+    """The shortest time without progress after which replication to a follower that responds counts as stalled
+    (stalls.py)."""
 
     @property
     def lease_duration_ms(self) -> int:

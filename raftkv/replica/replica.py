@@ -17,11 +17,11 @@ from typing import Any, Final
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.versions import GROUPS_VERSION
-from raftkv.raft import catch_up, core, founders, incarnations
+from raftkv.raft import catch_up, core, founders, incarnations, stalls
 from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import ROLE_NAMES, Leader
-from raftkv.raft.messages import Message
+from raftkv.raft.messages import Message, Stall
 from raftkv.raft.transfer import TargetBehind, TransferRefused, require_log
 from raftkv.raft.types import NO_MEMBERS, NOT_CAUGHT_UP, Config, Configuration, Entry, SnapshotMeta
 from raftkv.replica.groups import grouped
@@ -96,6 +96,8 @@ class ReplicaStatus:
     """Whether a write to the disk has run for seconds. node/disk_monitor.py sets this field and the next."""
     is_hung: bool = False
     """Whether the cluster has advanced during that stall."""
+    replication_stall: Stall = Stall.NONE
+    """Whether the leader's entries do not arrive at this member or at a quorum, although its heartbeats do."""
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""
@@ -213,6 +215,7 @@ class Replica:
             lease_wait_ms=math.ceil(lease_wait * 1000),
             log_time_ms=role.log_time(raft.now) if isinstance(role, Leader) else 0,
             has_caught_up=self.machine.applied_index >= raft.caught_up_at,
+            replication_stall=stalls.known_stall(raft),
         )
 
     # ---- inputs ------------------------------------------------------------------------------------------------------

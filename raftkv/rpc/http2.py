@@ -144,6 +144,11 @@ class Http2(Generic[S]):
         self._has_settings = False
         self.is_foreign = False
         """The peer's first settings are not those of a node, on either transport."""
+        self.hides_progress = False
+        """The peer is not this transport, so its window updates do not show that a long message is arriving."""
+        self.delivered = 0
+        """The bytes of data that the peer's window updates for the connection have shown to have arrived."""
+        self._has_first_update = False
         self.granted = 0
         """The sum of the peer's window updates for open streams."""
         self._pending_window_update = 0
@@ -513,7 +518,8 @@ class Http2(Generic[S]):
         elif not flags & frames.ACK:
             settings = frames.settings_in(payload)
             if not self._has_settings:
-                self.is_foreign = not (set(settings).issuperset(_OWN_SETTINGS) or _GRPCIO_SETTING in settings)
+                self.hides_progress = not set(settings).issuperset(_OWN_SETTINGS)
+                self.is_foreign = self.hides_progress and _GRPCIO_SETTING not in settings
             self._has_settings = True
             self._set(settings)
         elif payload:
@@ -630,6 +636,9 @@ class Http2(Generic[S]):
         if not increment:
             raise ProtocolError("a WINDOW_UPDATE frame with the increment 0")
         self.send_window += increment
+        if self._has_first_update and not self.hides_progress:  # the first one is part of the greeting
+            self.delivered += increment
+        self._has_first_update = True
         if self.send_window > frames.LARGEST_WINDOW:
             raise ProtocolError("the window is too large", frames.FLOW_CONTROL_ERROR)
         self._is_widened = True

@@ -71,6 +71,11 @@ more often."""
 _PROBES: Final = {"TCP_KEEPIDLE": 1, "TCP_KEEPALIVE": 1, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 10}
 """TCP keep-alive, which is used while a response is late: it probes the other machine every second. Servers do not
 count these probes as pings. Some systems lack some of these options."""
+SLOWEST_BYTES_PER_S: Final = 64 << 10
+"""If a transport does not show how much of a message has arrived, a long one gets the time that it needs at this
+rate."""
+_SLOWEST_FRAME_BYTES_PER_S: Final = 8 << 10
+"""Even the built-in transport shows only whole frames. A frame gets the time that it needs at this rate."""
 _WINDOW: Final = frames.LARGEST_WINDOW
 _MAX_UNCLAIMED: Final = _WINDOW // 4
 connect: Callable[[tuple[str, int], float], socket.socket] = connecting.connect
@@ -97,6 +102,12 @@ def set_dialer(
     global connect, route
     connect = connect_to
     route = route_to
+
+
+def unseen_s(size: int, hides_progress: bool) -> float:
+    """For how many seconds a message of `size` bytes may travel before its sender sees any of it arrive."""
+    first_frame_s = min(size, http2.MAX_FRAME_BYTES) / _SLOWEST_FRAME_BYTES_PER_S
+    return max(first_frame_s, size / SLOWEST_BYTES_PER_S) if hides_progress else first_frame_s
 
 
 class Stream(Channel):
@@ -231,6 +242,17 @@ class Stream(Channel):
         """A counter that grows while a long message is being sent or received. Window updates count only in units of a
         whole frame, because a proxy also sends them for small requests that it has merely buffered."""
         return self._arrivals + self._http2.granted // frames.DEFAULT_FRAME
+
+    @property
+    def delivered_frames(self) -> int:
+        """A counter that grows while the server reports that a long message is arriving. Handshakes, pings and small
+        messages do not count."""
+        return self._http2.delivered // frames.DEFAULT_FRAME
+
+    def unseen_s(self, size: int) -> float:
+        """For how long a message of this size may travel on the slowest link before a response, or `delivered_frames`,
+        shows progress."""
+        return unseen_s(size, self._http2.hides_progress)
 
     def cancel(self) -> None:
         """End the call. `ended` will be called."""

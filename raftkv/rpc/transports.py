@@ -24,6 +24,11 @@ class TimedStream(OpenedStream, Protocol):
     silence_s: float | None
     """The `silence_s` argument of `Stream`. Unless it was None, it may be changed at any time."""
 
+    @property
+    def delivered_frames(self) -> int: ...
+
+    def unseen_s(self, size: int) -> float: ...
+
 
 def stream_type(transport: str) -> Callable[..., TimedStream]:
     """Return the class of a transport's streams. Both take the arguments of `Stream`."""

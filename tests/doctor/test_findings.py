@@ -104,6 +104,24 @@ def test_hung_disks_of_a_majority_are_critical(role):
     assert findings(seen) == [("critical", "hung_disk", [1]), ("critical", "hung_disk", [2])]
 
 
+def test_entries_that_do_not_arrive_at_a_majority_are_critical_and_the_mtu_is_named():
+    leader, *_ = seen = cluster()
+    leader.reply.examination.metrics["raftkv_replication_stalled"] = 1
+    for peer in 2, 3:
+        leader.reply.examination.metrics[f'raftkv_peer_replication_stalled{{peer="{peer}"}}'] = 1
+        leader.reply.examination.metrics[f'raftkv_peer_reachable{{peer="{peer}"}}'] = 0
+    assert findings(seen) == [("critical", "replication_stalled", [1, 2, 3])]
+    assert "do not arrive at member 2 and member 3" in report_on(ExaminedCluster(seen)).text()
+    assert "MTU" in report_on(ExaminedCluster(seen)).text()
+
+
+def test_follower_reports_a_stalled_leader_that_does_not_respond_to_doctor():
+    seen = cluster()
+    seen[0] = silent(seen[0])
+    seen[1].reply.examination.metrics["raftkv_replication_stalled"] = 1
+    assert ("critical", "replication_stalled", [1]) in findings(seen)
+
+
 def test_no_member_responds():
     seen = [ExaminedMember(0, "10.0.0.1:50051", failure=CONNECTION_REFUSED)]
     assert findings(seen) == [("critical", "no_majority", [])]
@@ -289,6 +307,8 @@ TLS_CERT = 'raftkv_certificate_expiry_timestamp_seconds{certificate="TLS_CERT"}'
         (change_clock(speed=1.05), ("critical", "clock_speed", [3])),
         (wipe, ("warning", "wiped", [3])),
         (change_metric('raftkv_peer_reachable{peer="2"}', 0, (1,)), ("warning", "cut_off", [2])),
+        (change_metric('raftkv_peer_replication_stalled{peer="2"}', 1, (1,)), ("warning", "replication_stalled", [2])),
+        (change_metric("raftkv_resigned_after_stall", 1), ("warning", "replication_stalled", [2])),
         (fill_the_state(81), ("warning", "state_full", [])),
         (fill_the_state(100), ("critical", "state_full", [])),
         (fill_the_state(99.9), ("critical", "state_full", [])),

@@ -38,6 +38,7 @@ from tests.mutants.session import SESSION
 from tests.mutants.shared import SHARED
 from tests.mutants.slow_disks import SLOW_DISKS
 from tests.mutants.snapshots import SNAPSHOTS
+from tests.mutants.stalls import STALLS
 from tests.mutants.state import STATE
 from tests.mutants.states import STATES
 from tests.mutants.storage import STORAGE
@@ -57,6 +58,7 @@ MUTANTS: Final = (
     *PRIORITIES,
     *BACKLOGS,
     *SLOW_DISKS,
+    *STALLS,
     *STATES,
     *FOUNDING,
     *READS,

@@ -91,8 +91,8 @@ CLIENTS = [
             Patch(
                 _REPLICATION,
                 "handle_append_entries",
-                "_follow(member, request)",
-                ('if type(member.role).__name__ == "Candidate":\n    return\n_follow(member, request)'),
+                "follower = _follow(member, request)",
+                ('if type(member.role).__name__ == "Candidate":\n    return\nfollower = _follow(member, request)'),
             ),
         ),
         ("tests/raft/test_paper_5_2.py",),

@@ -61,8 +61,8 @@ REPLICATION = [
             Patch(
                 _REPLICATION,
                 "handle_append_entries",
-                "request.accepted(member.current_term, verified,",
-                "request.accepted(member.current_term, member.log.last_index,",
+                "request.accepted(term, verified,",
+                "request.accepted(term, member.log.last_index,",
             ),
         ),
         _TESTS,

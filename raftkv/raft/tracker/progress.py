@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, NamedTuple
 
+from raftkv.raft.tracker.delivery import Delivery
 from raftkv.raft.types import Config
 
 NEAR_SECONDS: Final = 0.004
@@ -91,6 +92,7 @@ class Progress:
     is_trusted: bool = True
     """Whether the follower's replies count for a quorum. False while its vote is vacant, and once it has lost
     entries."""
+    delivery: Delivery = field(default_factory=Delivery)
 
     @property
     def is_waiting(self) -> bool:

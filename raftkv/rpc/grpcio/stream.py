@@ -33,8 +33,6 @@ _PING_AFTER_MS: Final = 2000
 _PING_TIMEOUT_MS: Final = 10_000
 _LATE_PING_TIMEOUT_MS: Final = 120_000
 """The ping timeout for a server that may be too busy to respond to a ping (`responds_late`)."""
-_SLOWEST_BYTES_PER_S: Final = 64 << 10
-"""grpcio does not show how much of a message has arrived, so a long one gets the time that it needs at this rate."""
 _NO_CONNECTION: Final = "failed to connect to all addresses"
 _FAILURES: Final = (
     # grpcio reports only a text, which has the system's error code in parentheses, or after " -- " on Windows.
@@ -105,6 +103,14 @@ class GrpcioStream:
     def cancel(self) -> None:
         """End the call. `ended` will be called."""
         self._end(RpcError(StatusCode.CANCELLED, "cancelled"))
+
+    @property
+    def delivered_frames(self) -> int:
+        """Always 0: grpcio does not show how much of a message has arrived."""
+        return 0
+
+    def unseen_s(self, size: int) -> float:
+        return stream.unseen_s(size, hides_progress=True)
 
     def break_off(self) -> None:
         """End the call as if its connection had failed."""
@@ -195,7 +201,7 @@ class GrpcioStream:
             while len(sizes) > max(sent - self._response_count, 0):
                 sizes.popleft()
             if self.silence_s is not None and sizes:
-                allowed = self.silence_s + sizes[0] / _SLOWEST_BYTES_PER_S
+                allowed = self.silence_s + sizes[0] / stream.SLOWEST_BYTES_PER_S
                 seconds = max(asked_at, self._heard_at) + allowed - monotonic()
                 if seconds <= 0:
                     self.break_off()

@@ -1,0 +1,41 @@
+"""Reports entries that do not arrive although heartbeats do (raftkv/raft/stalls.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftkv.doctor.finding_table import WARNING
+from raftkv.doctor.report import Finding
+from raftkv.doctor.view import ExaminedCluster
+
+_CAUSE: Final = "a likely cause is a wrong MTU"
+_ADVICE: Final = (
+    "Test whether large packets pass between the members, in both directions (ping -M do -s 1472 HOST for an MTU of "
+    '1500). If not, lower the MTU of their network interfaces. See "Entries do not arrive" in the manual.'
+)
+
+
+def check_replication(view: ExaminedCluster) -> Iterator[Finding]:
+    leader = view.newest
+    stalled = sorted(map(int, leader.labelled("raftkv_peer_replication_stalled", "peer")))
+    names = " and ".join(f"member {id}" for id in stalled) or "a majority"
+    # Followers report a stalled majority too, which matters if the leader does not respond to this program.
+    if witnesses := [member for member in view.responding if member.metric("raftkv_replication_stalled")]:
+        leader_id = witnesses[0].reply.leader_id
+        problem = (
+            f"no write can be committed: the entries of the leader, member {leader_id}, do not arrive at {names}, "
+            f"although its heartbeats do; {_CAUSE}"
+        )
+        yield Finding.of("replication_stalled", problem, _ADVICE, [leader_id, *stalled])
+        return
+    if stalled:
+        problem = f"the entries of the leader, {leader.name}, do not arrive at {names}, although its heartbeats do"
+        yield Finding.of("replication_stalled", f"{problem}; {_CAUSE}", _ADVICE, stalled, level=WARNING)
+    for member in view.responding:
+        if member.metric("raftkv_resigned_after_stall") and member.id not in stalled:
+            problem = (
+                f"{member.name} has stepped down as the leader within the last hour, because its entries did not "
+                f"arrive, although its heartbeats did; {_CAUSE}"
+            )
+            yield Finding.of("replication_stalled", problem, _ADVICE, [member.id], level=WARNING)

@@ -1,0 +1,150 @@
+"""Notices that a leader's entries do not arrive although its heartbeats do, and lets another member lead.
+
+The usual cause is a wrong MTU, which drops only large packets. The followers then see no reason for an election, and
+CheckQuorum sees none to step down, but one large entry blocks all later ones. The paper does not have this rule.
+
+Slowness is no stall. Time counts only while the follower responds, which it does not while it waits for its disk. The
+count begins anew when the follower acknowledges an entry, is busy applying one, or receives bytes of the pending ones
+(`Raft.measured_delivery`).
+
+A leader whose entries reach no quorum steps down, if the other voters that respond can elect a leader without it.
+Otherwise only it could win again, and could then serve no reads either. So it keeps leading, and reports the stall.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.raft.member import Follower, Leader, Member, StallResignation
+from raftkv.raft.messages import Stall
+from raftkv.raft.tracker.quorum import is_quorum
+
+_STALL_TIMEOUTS: Final = 10
+"""A stall lasts at least this many election timeouts."""
+_MAX_DOUBLINGS: Final = 5
+"""Each leader in a series of stalls waits twice as long as its predecessor: by default, for up to five minutes."""
+_MAX_DOUBLINGS_UNLESS_SERVING: Final = 2
+"""A leader that has committed no entry serves no reads either, so its clients gain nothing from a long wait."""
+_EARLY_REPORT: Final = 0.3
+"""In a series of stalls, a leader reports after this part of the timeout, so that the report has only short gaps."""
+_SERIES_TIMEOUTS: Final = 6
+"""A stall continues a series if it begins within this many stall timeouts after the last leader has stepped down."""
+_RESIGNATION_TIMEOUTS: Final = 360
+"""For how many stall timeouts a member avoids the leadership after a stall: an hour by default. Only by leading could
+it learn that the fault has ended."""
+
+LIKELY_CAUSE: Final = "a likely cause is a wrong MTU, which drops large packets"
+PROBLEMS: Final = {
+    Stall.FOLLOWER: f"the leader's entries do not arrive at this member, although its heartbeats do; {LIKELY_CAUSE}",
+    Stall.QUORUM: (
+        f"no write can be committed: the leader's entries do not arrive at a majority, although its heartbeats do; "
+        f"{LIKELY_CAUSE}"
+    ),
+}
+"""What a member says about a stall that affects it."""
+
+# ---- the leader ------------------------------------------------------------------------------------------------------
+
+
+def review_stalls(member: Member, leader: Leader) -> None:
+    """Find the followers at which replication is stalled, and step down if that helps. Call this once in each
+    configured election timeout."""
+    _review_commit(member, leader)
+    timeout = max(member.config.stall_timeout, _STALL_TIMEOUTS * member.election_timeout)
+    report_after = timeout * (_EARLY_REPORT if leader.earlier_stalls else 1.0)
+    _review_followers(member, leader, timeout, report_after)
+    leader.stalls_reviewed_at = member.now
+    is_stalled = _is_quorum_stalled(member, leader, report_after)
+    doublings = min(leader.earlier_stalls, _MAX_DOUBLINGS if member.is_serving else _MAX_DOUBLINGS_UNLESS_SERVING)
+    if is_stalled and _is_quorum_stalled(member, leader, timeout * 2**doublings) and _has_successor(member, leader):
+        _resign(member, leader)
+    elif is_stalled != leader.is_stalled:
+        leader.is_stalled = is_stalled
+        member.note(PROBLEMS[Stall.QUORUM] if is_stalled else "replication to a majority is no longer stalled")
+
+
+def _review_commit(member: Member, leader: Leader) -> None:
+    log = member.log
+    awaited_index = log.committed_index + 1 if log.committed_index < log.last_index else 0
+    if not awaited_index or awaited_index != leader.uncommitted_index:
+        leader.uncommitted_index = awaited_index
+        leader.uncommitted_since = member.now
+        leader.earlier_stalls = 0
+    else:
+        reported = [progress.delivery.earlier_stalls for progress in leader.progress.values()]
+        leader.earlier_stalls = max([leader.earlier_stalls, earlier_stalls(member), *reported])
+
+
+def _review_followers(member: Member, leader: Leader, timeout: float, report_after: float) -> None:
+    # A longer time between two reviews is this leader's own delay.
+    elapsed = min(member.now - leader.stalls_reviewed_at, 2 * member.config.election_timeout)
+    for peer, progress in leader.progress.items():
+        delivery = progress.delivery
+        is_present = member.now - delivery.replied_at < timeout and peer not in leader.removed
+        lacks_entries = progress.match_index < member.log.last_index
+        seconds = elapsed if delivery.replied_at > leader.stalls_reviewed_at else 0.0
+        delivery.review(progress.match_index + 1 if is_present and lacks_entries else 0, seconds)
+        is_stalled = delivery.waited > 0 and (delivery.is_stalled or delivery.exceeds(report_after))
+        if is_stalled and not delivery.is_stalled:
+            member.note(f"its entries do not arrive at node {peer}, although its heartbeats do; {LIKELY_CAUSE}")
+        elif delivery.is_stalled and not is_stalled and is_present:
+            member.note(f"its entries arrive at node {peer} again")
+        delivery.is_stalled = is_stalled
+
+
+def _responding_voters(member: Member, leader: Leader) -> set[int]:
+    """The other voters whose responses count, and that have responded within the last election timeout."""
+    since = member.now - member.election_timeout
+    others = member.configuration.voters & leader.progress.keys()
+    return {voter for voter in others if leader.rounds.has_responded_since(voter, since)}
+
+
+def _is_quorum_stalled(member: Member, leader: Leader, timeout: float) -> bool:
+    """Whether no entry has been committed for `timeout` seconds, because every quorum that responds has a follower at
+    which replication has been stalled for that long."""
+    if member.now - leader.uncommitted_since < timeout:
+        return False
+    responding = _responding_voters(member, leader)
+    stalled = {voter for voter in responding if leader.progress[voter].delivery.exceeds(timeout)}
+    return bool(stalled) and not is_quorum(member.configuration.voters, (responding - stalled) | {member.id})
+
+
+def _has_successor(member: Member, leader: Leader) -> bool:
+    return is_quorum(member.configuration.voters, _responding_voters(member, leader))
+
+
+def _resign(member: Member, leader: Leader) -> None:
+    timeout = max(member.config.stall_timeout, _STALL_TIMEOUTS * member.config.election_timeout)
+    member.stall_resignation = StallResignation(
+        term=member.current_term,
+        stalls=leader.earlier_stalls + 1,
+        series_ends_at=member.now + _SERIES_TIMEOUTS * timeout,
+        until=member.now + _RESIGNATION_TIMEOUTS * timeout,
+    )
+    waited = member.now - leader.uncommitted_since
+    reason = f"for {waited:.0f} s, its entries have not arrived at a majority, although its heartbeats have"
+    member.become_follower(member.current_term, f"{reason}; {LIKELY_CAUSE}")
+
+
+# ---- every role ------------------------------------------------------------------------------------------------------
+
+
+def earlier_stalls(member: Member) -> int:
+    """How many leaders in a row have stepped down because of a stall, if this member was the last of them a short time
+    ago; otherwise 0."""
+    resignation = member.stall_resignation
+    return resignation.stalls if member.now < resignation.series_ends_at else 0
+
+
+def learn_of_stall(member: Member, follower: Follower, stall: Stall) -> None:
+    """Record that the leader's heartbeats have begun or ceased to report a stall."""
+    follower.stall = stall
+    member.note(PROBLEMS.get(stall, "replication is no longer stalled"))
+
+
+def known_stall(member: Member) -> Stall:
+    """The stall that affects this member's clients now. Safe from any thread."""
+    role = member.role  # read once
+    if isinstance(role, Leader):
+        return Stall.QUORUM if role.is_stalled else Stall.NONE
+    return role.stall if isinstance(role, Follower) else Stall.NONE

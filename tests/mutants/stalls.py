@@ -1,0 +1,49 @@
+"""Mutants that overlook entries that do not arrive, or take slowness for that."""
+
+from tests.mutants.mutant import one_change
+
+_TESTS = "tests/raft/test_stalls.py"
+_STALLS = "raft/stalls.py"
+_REVIEW = _STALLS, "review_stalls"
+_COMMIT = _STALLS, "_review_commit"
+_FOLLOWERS = _STALLS, "_review_followers"
+_QUORUM = _STALLS, "_is_quorum_stalled"
+_DELIVERY = "raft/tracker/delivery.py"
+_MEASURED = "raft/core.py", "Raft.measured_delivery"
+_BUSY = "raft/core.py", "Raft.heartbeat_during_apply"
+_REPORT = "raft/replication.py", "handle_append_entries"
+_REPLY = "raft/replication.py", "handle_append_reply"
+_STAND = "raft/elections.py", "_postponement"
+
+STALLS = [
+    one_change(f"stall: {name}", *place, old, new, _TESTS)
+    for name, place, old, new in (
+        ("the leader never steps down", _REVIEW, "_resign(member, leader)", "pass"),
+        ("the leader steps down without a successor", _REVIEW, " and _has_successor(member, leader)", ""),
+        ("it may be shorter than ten seconds", _REVIEW, "member.config.stall_timeout", "0"),
+        ("the election timeout does not lengthen it", _REVIEW, "_STALL_TIMEOUTS * member.election_timeout", "0"),
+        ("the attempts do not back off", _REVIEW, "2**doublings", "1"),
+        ("a leader that serves nothing backs off", _REVIEW, "if member.is_serving", "if True"),
+        ("a series is reported late", _REVIEW, "_EARLY_REPORT", "1.0"),
+        ("the next leader does not learn of a series", _COMMIT, ", *reported", ""),
+        ("a series never ends", (_STALLS, "earlier_stalls"), "member.now < resignation.series_ends_at", "True"),
+        ("a follower's silence counts", _FOLLOWERS, "delivery.replied_at > leader.stalls_reviewed_at", "True"),
+        ("the leader's own pause counts", _FOLLOWERS, "2 * member.config.election_timeout", "1e9"),
+        ("a stopped follower stays stalled", _FOLLOWERS, "member.now - delivery.replied_at < timeout", "True"),
+        ("recent commits do not matter", _QUORUM, "member.now - leader.uncommitted_since < timeout", "False"),
+        ("one stalled follower deposes the leader", _QUORUM, "(responding - stalled) | {member.id}", "()"),
+        ("an acknowledgement is no progress", (_DELIVERY, "Delivery.review"), "== self._awaited_index", "> 0"),
+        ("every rejection is progress", (_DELIVERY, "Delivery.rewound"), "next_index < self._lowest_probe", "True"),
+        ("no rejection is progress", _REPLY, "progress.delivery.rewound(progress.next_index)", "pass"),
+        ("bytes that arrive are no progress", _MEASURED, "if has_progress:", "if False:"),
+        ("a large request gets no more time", (_DELIVERY, "Delivery.exceeds"), " + self.allowance", ""),
+        ("a retry loses its allowance", _MEASURED, "max(delivery.allowance, allowance)", "allowance"),
+        ("a follower hides a long apply", _BUSY, "is_applying=True", "is_applying=False"),
+        ("a long apply is no progress", _REPLY, "reply.is_applying", "False"),
+        ("followers do not learn of it", _REPORT, "request.stall is not follower.stall", "False"),
+        ("priority brings the former leader back", _REPORT, "has_resigned = True", "pass"),
+        ("the former leader stands first", _STAND, "member.now < resignation.until", "False"),
+        ("the member with the lost entries does not stand last", _STAND, "if has_stalled_log", "if False"),
+        ("only that member stands later", _STAND, "else _BACKLOG_TIMEOUTS", "else 0"),
+    )
+]
