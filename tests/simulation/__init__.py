@@ -3,7 +3,8 @@ introduces it.
 
 A seed selects among these faults:
 
-    network         lost, duplicated, delayed and reordered messages; network partitions in one or both directions
+    network         lost, duplicated, delayed and reordered messages; network partitions in one or both directions;
+                    links that lose only large packets
     disk            I/O errors, a full disk, flipped bits; slow syncs, which make a leader apply committed entries and
                     respond before it syncs new entries
     directories     on a minority: wiped, rolled back, copied to another address, or with a damaged or missing file

@@ -107,6 +107,10 @@ class FaultContext:
                 if self.rng.random() < 0.7:
                     self.network.cut(other, member.name)
 
+    def draw_mtu(self) -> int:
+        """No entry passes, or only single ones, or most requests."""
+        return self.rng.choice([0, 0, 60, 150])
+
     def heal(self) -> None:
         """Restore all connections. Old messages may then be replayed."""
         self.world.tell("faults", "all links work again")

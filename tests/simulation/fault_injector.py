@@ -7,6 +7,7 @@ replaced by an intact copy. `end` undoes all at once, and no fault happens after
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from tests.simulation.bad_directories import BadDirectories
@@ -167,6 +168,17 @@ class FaultInjector:
             self._context.say(Fault.NEW_LEADER, f"cuts {leader.name} off from others")
             self._context.later(self._context.heal)
 
+    def _lower_mtu(self) -> None:
+        """Lose large packets from a member, to it, or on all links, mostly for longer than a leader tolerates."""
+        context, everyone = self._context, self._network.members
+        victim = [context.victim().name]
+        sources, targets = self._rng.choice([(victim, everyone)] * 2 + [(everyone, victim), (everyone, everyone)])
+        mtu, steps = context.draw_mtu(), self._rng.choice([5, 15, 15, 40])
+        context.say(Fault.WRONG_MTU, f"loses packets of more than {mtu} bytes from {sources} to {targets}")
+        self._network.set_mtu(sources, targets, mtu)
+        context.keep_quiet(steps * self._rng.random())
+        context.in_steps(steps, self._network.set_mtu, sources, targets, math.inf)
+
     def _change_membership(self) -> None:
         self._operator.inject()
 
@@ -300,6 +312,7 @@ _ACTIONS: dict[Fault, Callable[[FaultInjector], None]] = {
     Fault.LAGGING_FOLLOWER: FaultInjector._leave_behind,
     Fault.CRASH_ALL: FaultInjector._crash_all,
     Fault.CRASH_TWICE: FaultInjector._crash_twice,
+    Fault.WRONG_MTU: FaultInjector._lower_mtu,
     Fault.MEMBERSHIP: FaultInjector._change_membership,
     Fault.READDED_MEMBERS: FaultInjector._lose_disks,
     Fault.OLD_DISK: FaultInjector._return,

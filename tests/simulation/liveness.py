@@ -1,8 +1,8 @@
 """Liveness mode, as in TigerBeetle's simulator: an intact majority has to serve while all else stays broken for ever.
 
 At a random moment after the first write, a smallest majority with intact disks becomes the *core*. Its faults end. Each
-other member stays down, paused or half connected. A leader then has to emerge, to stay, and to serve all clients,
-unless an `Excuse` applies. That leader may be a half connected member that still has a quorum.
+other member stays down, paused or half connected, or loses its large packets. A leader then has to emerge, to stay, and
+to serve all clients, unless an `Excuse` applies. That leader may be a half connected member that still has a quorum.
 
 Some runs have a rolling upgrade first, after which the leader must accept the new version's operations. In half of the
 runs the members have priorities (priorities.py), and odd seeds add a cluster in which a member has a backlog
@@ -28,6 +28,8 @@ from tests.simulation.world import Violation
 
 _STABLE_STEPS = 12
 """For how long a leader has to stay. Each member's election timer would run out at least twice in this time."""
+_STALL_STEPS = 600
+"""The time for stalled leaders to step down. Earlier stalls may have doubled it several times."""
 _MOST_EVENTS_WITH_FAULTS = 4_000
 
 
@@ -150,6 +152,9 @@ class LivenessSimulation(Simulation):
     def _break_for_ever(self, member: Member) -> None:
         rng = self._rng
         fate = rng.choice(["down", "down", "paused", "deaf", "mute", "without some peers", "without some directions"])
+        if self.plan.has(Fault.WRONG_MTU) and rng.random() < 0.8:
+            fate = "behind a wrong MTU"
+            self.network.set_mtu([member.name], self.network.members, self._context.draw_mtu())
         self.world.tell("faults", f"{member.name} stays {fate}")
         self.world.count("liveness", f"members that stay {fate}")
         if fate == "down":
@@ -169,6 +174,8 @@ class LivenessSimulation(Simulation):
         world, step = self.world, self.plan.step
         term, since, is_finishing = 0, world.now, False
         deadline = world.now + REST_STEPS * step * (6 if self.plan.lasting else 2)
+        if self.plan.has(Fault.WRONG_MTU):
+            deadline += _STALL_STEPS * step
         while world.now < deadline and self._aftermath is None:
             world.run(world.now + step)
             leader = self._context.leader()

@@ -26,7 +26,7 @@ from typing import Any
 from raftkv.protocol.versions import GROUPS_VERSION
 from raftkv.raft.configuration import Change
 from raftkv.raft.log import InvariantBroken
-from raftkv.raft.member import ROLE_NAMES
+from raftkv.raft.member import ROLE_NAMES, Leader
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -38,6 +38,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
+from raftkv.raft.stalls import LIKELY_CAUSE
 from raftkv.raft.types import Configuration, Entry, EntryKind, Proposal
 from raftkv.replica.inputs import (
     ConfigurationChange,
@@ -203,6 +204,8 @@ class Member:
         """Reads without the lock whose threads have not run yet."""
         self._wake_at = 0.0
         self._busy_until = 0.0
+        self._measured_at = 0.0
+        """When it last told the algorithm whether its entries are arriving."""
         self._latency = 0.0
         """How long the present round has kept the disk busy."""
         self._apply_latency = 0.0
@@ -581,6 +584,8 @@ class Member:
         assert self._snapshots is not None
         self._snapshots.committed(self.replica.raft.committed_index)
         self._remember_cluster()
+        if world.now >= self._measured_at + self._plan.step:
+            self._report_deliveries()
         self._let_readers_go()
         self._in_round = False
         self._busy_until = world.now + self._latency
@@ -595,6 +600,16 @@ class Member:
             raise Violation(f"{self.name} does not reply to {describe(next(iter(self._pending.values())))}")
         lateness = self._plan.timer_lateness * self._rng.random()
         self._schedule(self.clock.true_time(self.replica.deadline()) + lateness)
+
+    def _report_deliveries(self) -> None:
+        assert self.replica is not None
+        assert self._snapshots is not None
+        raft = self.replica.raft
+        for peer in raft.role.progress if isinstance(raft.role, Leader) else ():
+            link = self._network.links.get((self.name, f"n{peer}"))
+            has_carried = link is not None and link.carries_entries_until > self._measured_at
+            raft.measured_delivery(peer, self._snapshots.has_progress(peer) or has_carried, 0.0)
+        self._measured_at = self._world.now
 
     def _serve_queued_reads(self) -> None:
         assert self.replica is not None
@@ -857,6 +872,8 @@ class Member:
         self._network.send(self.name, caller.client, Response(caller.call.number, outcome, path), self._latency)
 
     def _note(self, text: str) -> None:
+        if text.startswith("steps down") and text.endswith(LIKELY_CAUSE):
+            self._world.count("faults", "leaders that step down after a stall")
         self._world.tell(self.name, text)
 
 

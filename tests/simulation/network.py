@@ -1,8 +1,8 @@
 """The simulated network between members and clients.
 
 There is a link for each *direction* of each pair of endpoints. Packets can be dropped, delayed, duplicated and
-reordered. A link can be cut, or clogged: then packets pile up, and arrive when it is unclogged. Old messages between
-members are kept, so that they can be replayed much later.
+reordered. A link can be cut, or clogged: then packets pile up, and arrive when it is unclogged. It can also lose only
+large packets. Old messages between members are kept, so that they can be replayed much later.
 
 The sender may learn that a packet was lost, as from a failed call, or not, as when only the reply is lost. Clients'
 calls are lost or late, but never duplicated or replayed, since the transport prevents that.
@@ -10,6 +10,7 @@ calls are lost or late, but never duplicated or replayed, since the transport pr
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -18,6 +19,7 @@ from raftkv.raft.messages import AppendEntries
 from raftkv.raft.types import payload_bytes
 from tests.simulation.calls import describe
 from tests.simulation.plan import Fault, Plan
+from tests.simulation.snapshot_streams import ToFollower
 from tests.simulation.world import World
 
 Packet = Any
@@ -42,9 +44,19 @@ class Link:
     last_arrival: float = 0.0
     busy_until: float = 0.0
     """When a thin link has carried the entries that were sent so far."""
+    carries_entries_until: float = 0.0
+    """The same, without the empty requests that wait behind the entries."""
+    mtu: float = math.inf
+    """Packets with more bytes of entries, or of a snapshot, are lost."""
     held: list[Packet] = field(default_factory=list)
     past: list[Packet] = field(default_factory=list)
     """All packets that were ever sent, if it is a link between members."""
+
+
+def _data_bytes(packet: Packet) -> int:
+    if isinstance(packet, AppendEntries):
+        return payload_bytes(packet.entries)
+    return len(packet.request.data) if isinstance(packet, ToFollower) else 0
 
 
 class Network:
@@ -88,6 +100,8 @@ class Network:
             link.past.append(packet)
         if link.is_cut:
             self._lose(link, packet, "cut")
+        elif link.mtu < math.inf and _data_bytes(packet) > link.mtu:
+            self._lose(link, packet, "too large")
         elif link.is_clogged:
             link.held.append(packet)
         elif link.drop and rng.random() < link.drop:
@@ -118,6 +132,8 @@ class Network:
             link.busy_until = arrival = max(arrival, link.busy_until) + lasting.byte_time * payload_bytes(
                 packet.entries
             )
+            if packet.entries:
+                link.carries_entries_until = arrival
         self._world.at(arrival, self._arrive, link, packet)
 
     def _arrive(self, link: Link, packet: Packet) -> None:
@@ -147,6 +163,12 @@ class Network:
         """Undo `cut`."""
         if (source, target) in self.links:
             self.links[source, target].is_cut = False
+
+    def set_mtu(self, sources: Collection[str], targets: Collection[str], mtu: float) -> None:
+        """Let the links from these members to those lose larger packets; inf: none."""
+        for (source, target), link in self.links.items():
+            if source in sources and target in targets:
+                link.mtu = mtu
 
     def clog(self, link: Link) -> None:
         """Hold all packets in this direction back."""
@@ -183,5 +205,6 @@ class Network:
         self.heal()
         for link in self.links.values():
             link.drop = link.duplicate = link.slow = 0.0
+            link.mtu = math.inf
             link.in_order = link.between_members
             self.unclog(link)

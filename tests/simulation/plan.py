@@ -52,6 +52,7 @@ class Fault(Enum):
     READDED_MEMBERS = "wipe members and add them again"
     OLD_DISK = "old disk of a replaced member"
     STOP_HINT = "false hint that a leader has stopped"
+    WRONG_MTU = "lose large packets"
     # These hit a minority, and nobody undoes them
     WIPE = "lost directory"
     ROLLBACK = "directory put back to an older copy"
@@ -69,7 +70,8 @@ INJECTED = tuple(fault for fault in Fault if fault not in (*OF_MESSAGES, *OF_DIR
 OF_SNAPSHOTS = (Fault.CRASH_IN_SAVE, Fault.LAGGING_FOLLOWER)
 """Drawn together with the snapshots, by a generator of their own."""
 _OF_LIVES = (Fault.MEMBERSHIP, Fault.READDED_MEMBERS, Fault.OLD_DISK)
-_DRAWN = tuple(fault for fault in Fault if fault not in (*OF_SNAPSHOTS, *_OF_LIVES, *OF_DIRECTORIES, Fault.STOP_HINT))
+_BY_SEED = (Fault.STOP_HINT, Fault.WRONG_MTU)
+_DRAWN = tuple(fault for fault in Fault if fault not in (*OF_SNAPSHOTS, *_OF_LIVES, *OF_DIRECTORIES, *_BY_SEED))
 
 
 EXTRA_ROUNDS_BELOW: Final = 2_000_000
@@ -98,6 +100,8 @@ SLOW_INSTALL_EVERY, SLOW_INSTALL_FROM = 29, 420
 """Likewise for followers that take so long to sync their first snapshot that the leader begins another transfer."""
 SMALL_MACHINES_EVERY, SMALL_MACHINES_FROM = 5, 1028
 """Likewise for members that are short of memory and disk space (small_machines.py)."""
+WRONG_MTU_EVERY, WRONG_MTU_FROM = 13, 2_000_100
+"""Likewise for links that lose large packets, and deliver heartbeats."""
 PROGRAMS_EVERY: Final = 16
 """One of so many seeds (12, 28, ...) has programs that use the client library's locks, queues and times to live."""
 USERS_EVERY, USERS_FROM = 2 * PROGRAMS_EVERY, 156
@@ -255,8 +259,22 @@ def draw(seed: int, has_users: bool = True) -> Plan:
         plan = replace(plan, has_slow_install=True)
     if seed >= SMALL_MACHINES_FROM and (seed - SMALL_MACHINES_FROM) % SMALL_MACHINES_EVERY == 0:
         plan = replace(plan, has_small_machines=True)
+    if seed >= WRONG_MTU_FROM and (seed - WRONG_MTU_FROM) % WRONG_MTU_EVERY == 0:
+        plan = _with_wrong_mtu(plan, random.Random(f"{seed}/mtu"))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
+
+
+def _with_wrong_mtu(plan: Plan, rng: random.Random) -> Plan:
+    """A stall takes ten election timeouts, and not ten seconds. In half of the runs little else happens, since most
+    other faults would depose the leader first."""
+    others = plan.faults if rng.random() < 0.5 else plan.faults & {*OF_MESSAGES, *OF_SNAPSHOTS, Fault.MEMBERSHIP}
+    return replace(
+        plan,
+        faults=others | {Fault.WRONG_MTU},
+        fault_seconds=max(plan.fault_seconds, 60 * plan.step),
+        configs={member: replace(config, stall_timeout=0.0) for member, config in plan.configs.items()},
+    )
 
 
 def _with_slow_syncs(plan: Plan, rng: random.Random) -> Plan:

@@ -10,6 +10,7 @@ from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Write
 from raftkv.server.host import BlockingCaller
 from tests.simulation.fault_context import FaultContext
+from tests.simulation.member import Member
 from tests.simulation.plan import Plan
 from tests.simulation.world import Violation
 
@@ -34,6 +35,10 @@ def with_priorities(plan: Plan, seed: int) -> Plan:
     return replace(plan, configs=configs)
 
 
+def _has_resigned_after_stall(member: Member) -> bool:
+    return member.replica is not None and member.clock.read() < member.replica.raft.stall_resignation.until
+
+
 def check_settling(context: FaultContext, core: Collection[int]) -> None:
     """`core`: the intact members that reach each other. Raises Violation."""
     world, term, since = context.world, 0, 0
@@ -50,6 +55,7 @@ def check_settling(context: FaultContext, core: Collection[int]) -> None:
         cut = [set(ends) for ends, link in context.network.links.items() if link.is_cut]
         voters = [context.members[id] for id in leader.status().configuration.voters if id in core]
         reached = [voter for voter in voters if {voter.name, leader.name} not in cut]
+        reached = [voter for voter in reached if not _has_resigned_after_stall(voter)]
         if steps - since >= _SETTLED_STEPS and all(each.config.priority <= leader.config.priority for each in reached):
             world.count("liveness", "priorities settled")
             return

@@ -123,6 +123,9 @@ class SnapshotStreams:
         self._chunk_bytes = plan.chunk_bytes
         self._sending: dict[int, _Sending] = {}
         """By peer."""
+        self._advanced: set[int] = set()
+        """The peers whose transfers have advanced since the last call of `has_progress`, or were held up by something
+        other than the link."""
         self._staging = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
         self._receiving: dict[tuple[str, int], _Receiving] = {}
         """By (source, stream)."""
@@ -155,12 +158,14 @@ class SnapshotStreams:
             return
         if len(self._sending) >= MAX_TRANSFERS:
             self._count("put off, as there are too many")
+            self._advanced.add(peer)
             member.bring(Unreachable(peer))
             return
         assert member.replica is not None
         reader = member.replica.snapshots.open()
         if reader is None:
             self._count("put off, as the file is damaged")
+            self._advanced.add(peer)
             member.bring(Unreachable(peer))
             return
         outgoing = OutgoingSnapshot(message, reader, checksum_of(reader), wire.Identity(), self._chunk_bytes)
@@ -168,6 +173,14 @@ class SnapshotStreams:
         self._count("begun")
         member.post(f"n{peer}", ToFollower(sending.stream, outgoing.first()))
         self._watch(sending)
+
+    def has_progress(self, peer: int) -> bool:
+        """As `SnapshotSenders.measure_delivery` finds it."""
+        sending = self._sending.get(peer)
+        is_installing = sending is not None and sending.outgoing.acknowledged == sending.reader.size
+        has_advanced = peer in self._advanced
+        self._advanced.discard(peer)
+        return has_advanced or is_installing
 
     def lost(self, packet: SnapshotPacket) -> None:
         """The connection of a packet's stream has failed, and the sender notices."""
@@ -192,6 +205,8 @@ class SnapshotStreams:
         self._member.later(_TIMEOUT_STEPS * self._step, look)
 
     def _on_response(self, sending: _Sending, reply: wire.InstallSnapshotReply | None) -> None:
+        if reply is None or sending.has_begun:
+            self._advanced.add(sending.peer)
         if reply is None or not self._member.leads(sending.term):
             self._give_up(sending, "given up, as the term was over" if reply else "broken off by the follower")
             return

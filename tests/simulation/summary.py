@@ -43,7 +43,8 @@ _TABLES = (
 EXPECTED: dict[str, tuple[str, ...]] = {
     "small machines": ("changes of the limits", "rounds with delayed writes", "snapshots installed by a restart"),
     "crashes at": tuple(boundary.value for boundary in Boundary),
-    "faults": tuple(fault.value for fault in Fault),
+    # Only high seeds have a wrong MTU. test_wrong_mtu.py runs some of them.
+    "faults": tuple(fault.value for fault in Fault if fault is not Fault.WRONG_MTU),
     "crashes": (
         *("process", "power lost", "power lost after a process that left data unsynced"),
         "while a sync was deferred",
