@@ -55,7 +55,7 @@ def test_mistake_gets_a_short_story_that_a_correct_solution_survives(name):
     ("stage", "mistake"),
     [
         (5, "never answers a read within on_read"),
-        (6, "never responds"),
+        (6, "applies the write w1 a second time"),
         (7, "applied entries in its log"),
     ],
 )
