@@ -6,6 +6,9 @@ than real time: it is a sum of durations that leaders have measured one after th
 stands still while no leader serves. If an old log has no renewals, the first entry of renewals restarts the TTL of each
 lease.
 
+A change of leader loses the log time since the last entry, which makes leases end late. So an idle leader appends
+entries that only record the time. Each costs every member a sync, so they are rare while no lease is about to expire.
+
 A revocation is proposed only in the term in which the time was measured. Otherwise a leader that was paused could
 revoke leases that its successor has renewed.
 """
@@ -15,7 +18,7 @@ from __future__ import annotations
 import math
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
@@ -23,8 +26,13 @@ from raftkv.protocol import clock
 from raftkv.state.etcd.leases import LeaseRecord
 
 CHECK_INTERVAL_S: Final = 0.5
-"""Seconds between two checks for expired leases. Each check also records the log time, so a change of leader loses at
-most this much of it."""
+"""Seconds between two checks for expired leases."""
+_RECORD_SHARE: Final = 0.1
+_MIN_RECORD_S: Final = 1.0
+_MAX_RECORD_S: Final = 60.0
+"""The log time is recorded at intervals of `_RECORD_SHARE` of the time until the next expiry, within these bounds."""
+_MAX_REFRESHED: Final = 100
+"""The most outdated items of the heap that one check replaces ahead of their time, since renewals wait meanwhile."""
 _MAX_GRACE_S: Final = 1.0
 _STALL_S: Final = 2 * CHECK_INTERVAL_S
 """If two checks are further apart than this, the leader has stalled, for example in a long deletion, and renewals have
@@ -53,6 +61,8 @@ class LeaseTable(NamedTuple):
     """The current log time; None if leases may have been renewed without an entry in the log."""
     granted: Sequence[int] | None = None
     """The ids of the leases that were granted since the last table; None: not known."""
+    recorded_ms: int = 0
+    """The log time of the last applied entry, of whatever kind."""
 
 
 class Lessor:
@@ -107,15 +117,46 @@ class Lessor:
         return max(min(int(rest), lease.ttl - 1), 0)
 
     def check(self) -> None:
-        """Revoke the expired leases, and record the log time. Called every CHECK_INTERVAL_S seconds, by a thread that
-        may wait for the replica's lock."""
+        """Revoke the expired leases, and record the log time if that is due. Called every CHECK_INTERVAL_S seconds,
+        by a thread that may wait for the replica's lock."""
         table = self._read_leases()
         with self._lock:
             overdue = self._find_overdue(table)
-        if table.leases:
+            must_record = bool(table.leases) and self._must_record(table)
+        if must_record:
             self._record_time(table.term)
         if overdue and not table.is_corrupt:
             self._revoke(overdue, table.term)
+
+    def _must_record(self, table: LeaseTable) -> bool:
+        """Whether an entry has to record the log time now."""
+        if table.time_ms is None:
+            return True
+        now = self._checked_at
+        interval = min(max(_RECORD_SHARE * (self._next_expiry(table.leases) - now), _MIN_RECORD_S), _MAX_RECORD_S)
+        interval -= CHECK_INTERVAL_S / 2  # use the check that is nearest to the end of the interval
+        # Record about half of each term at least. Otherwise frequent changes of leader would keep a lease for ever.
+        return (table.time_ms - table.recorded_ms) / 1000 >= min(interval, (now - self._leads_since) / 2)
+
+    def _next_expiry(self, leases: Mapping[int, LeaseRecord]) -> float:
+        """Return a time before which no lease expires. Items at the top of the heap whose leases were all renewed or
+        revoked are replaced first."""
+        for _ in range(_MAX_REFRESHED):
+            if not self._due:
+                break
+            due_at, ids = self._due[0]
+            if any(self._deadlines[lease.grant] <= due_at for _, lease in self._timed(ids, leases)):
+                break
+            heappop(self._due)
+            self._push(dict(self._timed(ids, leases)))
+        return self._due[0][0] if self._due else math.inf
+
+    def _timed(self, ids: list[int], leases: Mapping[int, LeaseRecord]) -> Iterator[tuple[int, LeaseRecord]]:
+        """Yield those of the leases that exist and have a deadline. One without a deadline is new, and the next check
+        finds it."""
+        for id in ids:
+            if (lease := leases.get(id)) and lease.grant in self._deadlines:
+                yield id, lease
 
     def _enter(self, term: int) -> None:
         if term > self._term:
@@ -184,10 +225,7 @@ class Lessor:
         fail."""
         due: dict[int, LeaseRecord] = {}
         while self._due and self._due[0][0] <= self._expired_until:
-            for id in heappop(self._due)[1]:
-                # A lease without a deadline is new, and the next check finds it.
-                if (lease := leases.get(id)) and lease.grant in self._deadlines:
-                    due[id] = lease
+            due.update(self._timed(heappop(self._due)[1], leases))
         self._push(due)
         return {id: lease for id, lease in due.items() if self._deadlines[lease.grant] <= self._expired_until}
 

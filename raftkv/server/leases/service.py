@@ -276,7 +276,8 @@ class LeaseService:
             if not status.serving or machine.applied_term != status.term:
                 return None
             granted, machine.leases.granted = machine.leases.granted, []
-            return LeaseTable(status.term, machine.leases, is_corrupt(machine), self._log_time(status), granted)
+            time_ms = self._log_time(status)
+            return LeaseTable(status.term, machine.leases, is_corrupt(machine), time_ms, granted, machine.time_ms)
 
         table: LeaseTable | None = self._read_locally(read) if host.is_leader else None
         if table is None:

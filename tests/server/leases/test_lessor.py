@@ -26,10 +26,11 @@ from tests.support.request_machine import Machine
 
 TTL = 10
 LEASE = 7
+HOUR = 3600
 
 
-def grant(id=LEASE):
-    return request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=id, TTL=TTL))
+def grant(id=LEASE, ttl=TTL):
+    return request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=id, TTL=ttl))
 
 
 def revoke(id=LEASE):
@@ -46,6 +47,7 @@ class Member:
     def __init__(self):
         self.now = 100.0
         self.machine = self.state = Machine()
+        self._view = Machine()  # compiled code accepts only a real one
         self.grant()
         self.asked_leader = []
         self.unapplied = []
@@ -68,12 +70,13 @@ class Member:
         self.lessor.check()
 
     def _read(self, read):
-        view = Machine()  # compiled code accepts only a real one
+        view = self._view
         view.applied_term, view.leases, view.alarms = self.term, self.machine.leases, self.machine.alarms
+        view.time_ms = self.machine.time_ms
         return read(view)
 
-    def grant(self, id=LEASE):
-        self.machine.run(grant(id))
+    def grant(self, id=LEASE, ttl=TTL):
+        self.machine.run(grant(id, ttl))
 
     def status(self):
         last = self.machine.applied_index + len(self.unapplied)
@@ -294,6 +297,67 @@ def test_cluster_without_leases_writes_nothing(recording):
     before = recording.machine.applied_index
     recording.pass_time(60)
     assert recording.machine.applied_index == before
+
+
+def replace_lease(member, ttl):
+    member.machine.run(revoke())
+    member.grant(ttl=ttl)
+    member.pass_time(0)
+
+
+def entries_within(member, seconds, renewal_interval=None):
+    before = member.machine.applied_index
+    for _ in range(int(seconds / (renewal_interval or seconds))):
+        member.pass_time(renewal_interval or seconds)
+        if renewal_interval:
+            assert member.renew() != [0]
+    return member.machine.applied_index - before
+
+
+@pytest.mark.parametrize("renewal_interval", [None, 2400], ids=["never renewed", "renewed"])
+def test_lease_that_expires_in_hours_costs_an_entry_a_minute(recording, renewal_interval):
+    replace_lease(recording, 2 * HOUR if renewal_interval else 5 * HOUR)
+    recording.pass_time(120)
+    assert 4 * 60 - 1 <= entries_within(recording, 4 * HOUR, renewal_interval) <= 4 * 60 + 6
+
+
+def test_renewals_count_as_records_of_the_time(recording):
+    recording.pass_time(3)
+    recording.renew()
+    assert entries_within(recording, 60, renewal_interval=3) <= 60 + 20
+    assert entries_within(recording, 60, renewal_interval=0.5) == 120
+
+
+def test_short_lease_beside_a_long_one_causes_frequent_entries_only_while_it_exists(recording):
+    replace_lease(recording, 5 * HOUR)
+    recording.pass_time(120)
+    recording.grant(LEASE + 1, ttl=60)
+    assert entries_within(recording, 30) >= 5
+    recording.machine.run(revoke(LEASE + 1))
+    assert entries_within(recording, 30) == 0
+
+
+@pytest.mark.parametrize("ttl", [TTL, 300, HOUR])
+@pytest.mark.parametrize("share", [0.13, 0.5, 0.77, 0.95])
+def test_change_of_leader_prolongs_a_lease_by_about_a_tenth_of_its_rest_and_at_most_a_minute(recording, ttl, share):
+    replace_lease(recording, ttl)
+    recording.pass_time(share * ttl)
+    recording.change_leader()
+    rest = (1 - share) * ttl
+    recording.pass_time(rest - 0.01)
+    assert recording.has_lease
+    recording.pass_time(min(max(rest / 9, 1), 60) + 0.1)
+    assert not recording.has_lease
+
+
+@pytest.mark.parametrize("term_s", [1.5, 7.5, 31.5, 59])
+def test_frequent_changes_of_leader_at_most_double_the_time_of_a_lease(recording, term_s):
+    replace_lease(recording, HOUR)
+    began = recording.now
+    while recording.has_lease and recording.now <= began + 2 * HOUR:
+        recording.pass_time(term_s)
+        recording.change_leader()
+    assert HOUR <= recording.now - began <= 2 * HOUR
 
 
 def test_leader_refuses_an_anonymous_caller_of_a_follower_that_has_not_enabled_authentication_yet(member):
