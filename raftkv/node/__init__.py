@@ -54,6 +54,8 @@ These threads never take the lock:
     log               writes log messages: 1 for each output, while messages are queued
     leadership        calls `on_leadership` of a node inside a program
     grpcio            runs the event loop of the grpcio transport
+
+While the member is idle, *ticks*, *sorter*, *history* and *budget* do their work only once a second (server/pacer.py).
 """
 
 from __future__ import annotations

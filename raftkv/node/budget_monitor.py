@@ -57,8 +57,14 @@ class BudgetMonitor:
         self.must_clean = False
         """Whether the obsolete files have to be deleted without pauses, because the log needs their space."""
 
+    @property
+    def has_temporary_files(self) -> bool:
+        """Whether the last measurement has found files that are being written or deleted, on a disk without ample
+        space."""
+        return self._usage is not None and self._usage.obsolete + self._usage.unfinished > 0
+
     def measure(self, now: float) -> None:
-        """Measure the memory and the disk, and update `budget` and the `Room`. Called several times a second."""
+        """Measure the memory and the disk, and update `budget` and the `Room`. Called at each tick of the `Pacer`."""
         room = self._room
         if now >= self._memory_read_at + _MEMORY_INTERVAL_S:
             self._memory_read_at = now

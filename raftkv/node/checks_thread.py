@@ -123,7 +123,8 @@ class ChecksThread:
                 jobs = self._hashes or self._file_checks
                 if began >= tick_at:
                     tick_at = began + TICK
-                    self._with_lock(self._tick)
+                    if self._needs_tick(clock.now()):
+                        self._with_lock(self._tick)
                     if self._wants_alarm:
                         self._wants_alarm = False
                         self._server.raise_corrupt_alarm()
@@ -142,6 +143,10 @@ class ChecksThread:
                 steps.close()
         except BaseException as error:
             self._fail(error)
+
+    def _needs_tick(self, now: float) -> bool:
+        """Whether a tick is worth the round of the replica that it takes."""
+        return not self._server.pacer.is_idle or self.comparison.has_work(now) or now >= self._files_due_at
 
     def _hash(self, job: HashJob) -> _Steps:
         keys = len(job.state.records)

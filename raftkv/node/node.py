@@ -87,7 +87,8 @@ from raftkv.replica.throttle import Throttle
 from raftkv.rpc import timed_waits
 from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import BlockingCaller
-from raftkv.server.server import TICK_S, Server
+from raftkv.server.pacer import TICK_S
+from raftkv.server.server import Server
 from raftkv.server.states import State
 from raftkv.state.deadlines.clock import Clock
 from raftkv.state.hooks import Hooks, SessionObserver
@@ -141,7 +142,6 @@ class NodeRuntime:
         self._listener = listener
         self._fail = fail
         self._has_started = False
-        self._stopping = timed_waits.event()
         self._round_began_at = self._grace_period_end = self._ping_at = 0.0
         self._pause_at = math.inf
         """The time at which the current round of the replica next pauses for heartbeats."""
@@ -320,7 +320,7 @@ class NodeRuntime:
         self._snapshots.close()
         self.apis.drain(grace)
         self._replica_lock.finish(lambda: _StoppedReplica(self._replica, self._throttle))
-        self._stopping.set()
+        self.server.pacer.stop()
         self.apis.stop()
         self.server.stop()
         self._listener.stop()
@@ -332,11 +332,36 @@ class NodeRuntime:
 
     def _run_ticks(self) -> None:
         due_at = self.now() + TICK_S
-        while not self._stopping.wait(TICK_S):
-            if (late := self.now() - due_at) > self._config.heartbeat_interval:
+        pacer = self.server.pacer
+        has_work = True
+        while pacer.sleep(TICK_S):
+            now = self.now()
+            if (late := now - due_at) > self._config.heartbeat_interval:
                 self.delegate(Paused(late))
-            self._tick()
+            self._disk.tick(now)
+            if pacer.is_due(now, self._activity(), has_work or self._storage.current_write != 0):
+                self._tick()
+                has_work = self._has_work()
             due_at = self.now() + TICK_S
+
+    def _activity(self) -> object:
+        """Return a value that changes with each request of a client, each entry and each election."""
+        raft = self._replica.raft
+        indexes = raft.log.last_index, self._replica.machine.applied_index
+        return self._listener.client_loop.woke_at, indexes, raft.current_term, raft.leader_id
+
+    def _has_work(self) -> bool:
+        """Whether the member needs frequent ticks even without `_activity`."""
+        return (
+            not self._replica.raft.leader_id
+            or self.founding.identity.needs_update
+            or self.server.has_work
+            or self.apis.relays.has_work
+            # The use of memory and disk changes while a state is saved, hashed or received.
+            or not self.state.can_freeze
+            or self._receiver.has_snapshot
+            or self._budget.has_temporary_files
+        )
 
     def _run_measurements(self, is_measured: threading.Event) -> None:
         release = MemoryRelease(
@@ -346,7 +371,7 @@ class NodeRuntime:
             self._budget.measure(self.now())
             self._peer_calls.budget = encode_budget(self._budget.budget)
             is_measured.set()
-            if self._stopping.wait(TICK_S):
+            if not self.server.pacer.wait():
                 return
             release.tick(self.now(), self._budget.memory)
             if self._replica.snapshots.needs_housekeeping:
@@ -356,7 +381,6 @@ class NodeRuntime:
         return self._room.must_hurry or self._budget.must_clean or self._replica.snapshots.is_making_space
 
     def _tick(self) -> None:
-        self._disk.tick(self.now())
         self.propose_settings()
         self.apis.tick()
         self.founding.tick(self.now())

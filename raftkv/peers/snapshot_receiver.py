@@ -76,6 +76,11 @@ class SnapshotReceiver:
         self._note = note
         self._closed = False
 
+    @property
+    def has_snapshot(self) -> bool:
+        """Whether a snapshot is arriving, or a part of one waits for the rest."""
+        return self._incoming.last_index > 0
+
     def committed(self, index: int, run_in_background: Callable[[Callable[[], None]], object]) -> None:
         """This member has every entry up to `index`, so discard a partial snapshot that ends there or earlier.
         `run_in_background` does this, because it may take some time, and the caller holds the replica's lock."""

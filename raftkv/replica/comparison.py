@@ -181,8 +181,13 @@ class Comparison:
     def _progress(self) -> float:
         return 0.0 if self._job is None else self._job.progress
 
+    def has_work(self, now: float) -> bool:
+        """Whether a comparison is due or in progress. Safe from any thread."""
+        return self._is_open or now >= self._due_at
+
     def tick(self, now: float) -> None:
-        """Begin or continue a comparison. Call this every TICK seconds."""
+        """Begin or continue a comparison. Call this every TICK seconds, except while the member is idle and this object
+        has no work."""
         self._now = now
         raft = self._raft
         growth = max(raft.log.last_index - self._last_index, 0)

@@ -74,6 +74,8 @@ class Loop:
         self._submitted: deque[Callable[[], None]] = deque()
         self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self.woke_at = 0.0
+        """When the loop last had something to do."""
         self._working_since = math.inf
         """When the round began whose `work` is running; infinite outside `work`."""
         self._substitute: threading.Thread | None = None
@@ -168,7 +170,7 @@ class Loop:
                 if not self._ready:
                     seconds = max(due - time.monotonic(), 0.0) if self._tick else None
                     self._ready.extend(self._poll.poll(seconds if _HAS_EPOLL or seconds is None else 1000 * seconds))
-                now = time.monotonic()
+                self.woke_at = now = time.monotonic()
                 if self._tick is not None and now >= due:
                     due = self._tick(now)
                 self._read(now)

@@ -207,6 +207,11 @@ class Backend:
         if not self.host.is_batching():
             self.flush()
 
+    @property
+    def has_work(self) -> bool:
+        """Whether a call may time out."""
+        return bool(self._open)
+
     def tick(self) -> None:
         """Fail the calls that have timed out. Propose the early writes once the cluster can serve them. Called several
         times a second."""

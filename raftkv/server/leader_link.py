@@ -148,6 +148,11 @@ class LeaderLink:
             with self._lock:
                 self._advance()
 
+    @property
+    def has_work(self) -> bool:
+        """Whether a request waits for the leader."""
+        return bool(self._writes or self._requests or self._waiting_reads)
+
     def tick(self) -> None:
         """Try again to reach the leader, and fail the requests that have timed out. Called several times a second."""
         now = time.monotonic()

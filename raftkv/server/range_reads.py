@@ -67,6 +67,11 @@ class RangeReads:
         """The reads that wait for their turn, in order, and since when."""
         self._is_reading = False
 
+    @property
+    def has_work(self) -> bool:
+        """Whether a read waits for its turn."""
+        return bool(self._waiting)
+
     def tick(self) -> None:
         """Refuse the reads that have waited for too long, and begin the next one if the response budget allows it."""
         if self._waiting:

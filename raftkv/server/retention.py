@@ -70,10 +70,12 @@ class Retention:
         self._now = 0.0
         self._cut_at = NOTHING_COMPACTED
         self._next_compaction = 0.0
+        self.has_work = False
+        """Whether the last tick may have left chunks without an index."""
 
     def tick(self, now: float, is_leader: bool) -> None:
-        """Propose a compaction if one is due, index a chunk of the history, and free dropped chunks. Called several
-        times a second, by a thread that may wait for the replica's lock."""
+        """Propose a compaction if one is due, index a chunk of the history, and free dropped chunks. Called at each
+        tick of the `Pacer`, by a thread that may wait for the replica's lock."""
         history = self._machine.history
         revision = self._machine.revision
         self._now = now
@@ -93,8 +95,8 @@ class Retention:
         # Measure the load both by the revision and by the history's length: the revision stands still during a large
         # deletion, and the history does not grow once it is at its limit.
         length = len(history)
-        if max(revision - self._revision, length - self._history_length) < _BUSY_CHANGES:
-            history.index_a_chunk()
+        is_busy = max(revision - self._revision, length - self._history_length) >= _BUSY_CHANGES
+        self.has_work = is_busy or history.index_a_chunk()
         self._revision = revision
         self._history_length = length
         while history.free_a_chunk():

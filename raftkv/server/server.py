@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from raftkv.config.fitted_limits import FittedLimits
 from raftkv.protocol.checks import ENCODING_BYTES
@@ -15,7 +15,6 @@ from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.protocol.revisions import to_etcd
 from raftkv.replica.inputs import FollowerWaits, LocalQuery, Served
-from raftkv.rpc import timed_waits
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
 from raftkv.server.access.callers import Callers
@@ -39,6 +38,7 @@ from raftkv.server.member_calls import member_streams
 from raftkv.server.member_changes import MemberChanges
 from raftkv.server.observation.holders import Holders
 from raftkv.server.observation.traffic import Traffic
+from raftkv.server.pacer import Pacer
 from raftkv.server.queues import Queues
 from raftkv.server.retention import Retention
 from raftkv.server.space import Space
@@ -57,7 +57,15 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 T = TypeVar("T")
 
-TICK_S: Final = 0.1
+
+def _repeat(name: str, work: Callable[[], None], pause: Callable[[], bool]) -> None:
+    """Do the work after each pause in a thread with this name, until `pause` returns False."""
+
+    def run() -> None:
+        while pause():
+            work()
+
+    threading.Thread(target=run, name=name, daemon=True).start()
 
 
 class Server:
@@ -146,17 +154,24 @@ class Server:
         """The last revision for which the watches were notified."""
         self._announced_auth = machine.auth
         self._pending: set[Operation] = set()
-        self._stopping = timed_waits.event()
+        self.pacer = Pacer()
 
     def start(self) -> None:
         self.watches.start()
-        self._repeat("leases", self.leases.lessor.check, lambda: CHECK_INTERVAL_S)
-        self._repeat("sorter", self.sort, lambda: 0 if self.sorter.has_waiting else TICK_S)
-        self._repeat("history", lambda: self.retention.tick(time.monotonic(), self.host.status().serving))
+        pacer = self.pacer
+        sorter = self.sorter
+        retention = self.retention
+        _repeat("leases", self.leases.lessor.check, lambda: pacer.sleep(CHECK_INTERVAL_S))
+        _repeat("sorter", self.sort, lambda: pacer.sleep(0) if sorter.has_waiting else pacer.wait(sorter.has_work))
+        _repeat(
+            "history",
+            lambda: retention.tick(time.monotonic(), self.host.status().serving),
+            lambda: pacer.wait(retention.has_work),
+        )
 
     def stop(self) -> None:
         """The replica has stopped, so no call can succeed any more: respond to those that are left."""
-        self._stopping.set()
+        self.pacer.stop()
         self._fail_all(SERVER_STOPPED)
         self.watches.stop()
         self.link.close()
@@ -231,8 +246,14 @@ class Server:
             for peer in host.membership.addresses.keys() - {host.member_id}:
                 host.delegate(FollowerWaits(peer))
 
+    @property
+    def has_work(self) -> bool:
+        """Whether something waits for a retry or a timeout, so that `tick` has to be called often."""
+        parts = self.backend, self.link, self.kv.ranges, self.waits
+        return any(part.has_work for part in parts) or bool(self.locks.retries) or self.sorter.has_waiting
+
     def tick(self) -> None:
-        """Repeat what has failed, and end what has timed out. Called every TICK_S seconds."""
+        """Repeat what has failed, and end what has timed out. Called at each tick of the `pacer`."""
         self.backend.tick()
         self.kv.ranges.tick()
         self.kv.deletions.tick()
@@ -254,15 +275,6 @@ class Server:
         a thread of its own because it waits for the replica's lock: while the disk hangs, `tick` must still let calls
         time out."""
         self.sorter.tick()
-
-    def _repeat(self, name: str, work: Callable[[], None], pause_s: Callable[[], float] = lambda: TICK_S) -> None:
-        """Do the work again and again in a thread with this name, until `stop`."""
-
-        def run() -> None:
-            while not self._stopping.wait(pause_s()):
-                work()
-
-        threading.Thread(target=run, name=name, daemon=True).start()
 
     def _fail_all(self, failure: RpcError) -> None:
         self.locks.fail_all(failure)

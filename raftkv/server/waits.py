@@ -130,6 +130,11 @@ class Waits:
             for name, taken in names.items():
                 self._offer(machine, name, taken)
 
+    @property
+    def has_work(self) -> bool:
+        """Whether an offer may expire."""
+        return bool(self._with_offers)
+
     def tick(self) -> None:
         """Expire the offers that were not accepted, and wake all waiters if this member no longer leads. Safe from any
         thread."""

@@ -316,9 +316,10 @@ class History:
         """The bytes by which the keys of the changes are longer than `size` assumes."""
         return sum([chunk.memory - chunk.size for chunk in self._chunks[:]])
 
-    def index_a_chunk(self) -> None:
-        """Build the index of the newest chunk that has none."""
+    def index_a_chunk(self) -> bool:
+        """Build the index of the newest chunk that has none. Returns False if there was none."""
         for chunk in self._chunks[::-1]:
             if chunk.index is None:
                 chunk.build_index()
-                return
+                return True
+        return False

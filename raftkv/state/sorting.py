@@ -69,6 +69,11 @@ class Sorter:
     def has_waiting(self) -> bool:
         return bool(self._waiting)
 
+    @property
+    def has_work(self) -> bool:
+        """Whether changed keys remain to be merged."""
+        return bool(self._machine.index.changed)
+
     def is_needed_by(self, machine: StateMachine, start: bytes, end: bytes | None) -> bool:
         """Whether a reader of this range has to wait (`run_when_sorted`). The caller holds the replica's lock."""
         self._last_read = time.monotonic()

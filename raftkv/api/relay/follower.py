@@ -60,6 +60,11 @@ class Relays:
             assert method is not None
             methods.add(path, replace(method, begin=partial(self._begin, method.begin)))
 
+    @property
+    def has_work(self) -> bool:
+        """Whether a relay is open."""
+        return bool(self._open)
+
     def tick(self) -> None:
         """End the relays to a former leader, which would not end them if it is paused or partitioned, and those that
         exceed the file descriptors. Called several times a second."""
