@@ -278,6 +278,11 @@ class NodeRuntime:
         self._has_started = True
         if line := lowered_buffers(self._config, self.server.limits, memory_limit()):
             log.info(line)
+        if timed_waits.follow_wall_clock():
+            log.warning(
+                "runs on a Python whose timeouts follow the wall clock, so elections and expiry stop if that clock is "
+                "set back: use a Python with the module ctypes, or one that was built with sem_clockwait"
+            )
         is_measured = timed_waits.event()
         threading.Thread(target=self._run_measurements, args=[is_measured], name="budget", daemon=True).start()
         is_measured.wait(_FIRST_MEASUREMENT_S)
