@@ -2,8 +2,8 @@
 
 On Linux, a Python without `sem_clockwait` gives the timeouts of `threading`, `queue` and `concurrent.futures` to the
 kernel as times of the wall clock. If that clock is set back by an hour, a wait in progress takes an hour longer. This
-concerns Python 3.10, and builds for musl or an old glibc, such as Alpine's and conda-forge's. There, the functions of
-this module return objects that wait on a futex. Elsewhere they return the standard library's own.
+concerns builds for musl or an old glibc, such as conda-forge's. There, the functions of this module return objects
+that wait on a futex. Elsewhere they return the standard library's own.
 
 `time.sleep`, `poll` and asyncio are not affected. Nor are gevent and eventlet, whose objects are used once they have
 replaced the threads. A program may patch at any time, so each wait looks that up anew.
