@@ -243,6 +243,7 @@ NEED_REAL_TIME = {
     "tests/contrib/celery/test_workers.py": ["a call times out in another process"],
     "tests/nemesis/proxy.py": ["a link delays its data"],
     "tests/node/test_delays.py": ["a running node measures a slow entry"],
+    "tests/node/test_idle.py": ["a running node measures a pause"],
     "tests/node/test_joining.py": ["a call uses up the time that it is given"],
     "tests/node/test_node.py": ["a timer in grpcio's C code runs out"],
     "tests/processes/test_catching_up.py": ["the time in which real nodes catch up"],
