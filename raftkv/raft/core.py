@@ -8,8 +8,8 @@ returns, until that is None, and reports with `carried_out` how long that took. 
 driver may read a member's state, but changes it only through the methods of `Raft`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
-priority.py, stalls.py, configuration_change.py, incarnations.py and founders.py. Numbers in comments are sections of
-the Raft paper, unless they say "dissertation".
+priority.py, stalls.py, configuration_change.py, incarnations.py, founders.py and catch_up.py. Numbers in comments are
+sections of the Raft paper, unless they say "dissertation".
 """
 
 from __future__ import annotations
