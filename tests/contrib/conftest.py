@@ -63,6 +63,7 @@ def start(tmp_path, url):
             log = tmp_path / f"{len(list(tmp_path.glob('*.log')))}.log"
             paths = os.pathsep.join(filter(None, [str(tmp_path), str(ROOT), os.environ.get("PYTHONPATH")]))
             env = {**os.environ, "RAFTKV_URL": url, "PYTHONPATH": paths, "PYTHONUNBUFFERED": "1", **variables}
+            env = {name: value for name, value in env.items() if value is not None}
             with log.open("w") as output:
                 how = {"cwd": tmp_path, "env": env, "stdout": output, "stderr": output, "start_new_session": True}
                 process = subprocess.Popen([sys.executable, *arguments], stdin=subprocess.DEVNULL, **how)

@@ -2,9 +2,11 @@
 
 import asyncio
 import itertools
+import os
 import re
 import shutil
 import sys
+from unittest import mock
 
 import django
 import pytest
@@ -42,7 +44,7 @@ def root(cluster):
 
 @pytest.fixture
 def url():
-    return ""
+    return None
 
 
 @pytest.fixture
@@ -232,7 +234,9 @@ def test_applications_are_kept_apart(cluster, add, name, other, suffix, tmp_path
 
 
 def test_printed_client_works(settings, root):
-    exec(settings["Client"], names := {})
+    with mock.patch.dict(os.environ):
+        os.environ.pop("RAFTKV_URL", None)
+        exec(settings["Client"], names := {})
     with names["client"] as client:
         client.set("shop/colour", "blue")
     assert root.get("shop/colour") == b"blue"

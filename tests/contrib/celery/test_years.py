@@ -38,7 +38,7 @@ for number in itertools.takewhile(lambda _: not os.path.exists("stop"), itertool
 @pytest.fixture
 def url():
     """The programs have theirs from `raftkv app add`."""
-    return ""
+    return
 
 
 class Site:

@@ -21,25 +21,32 @@ def settings_for(name: str, profile: Path, size: int, cache_size: int) -> str:
     """Return an application's settings for Client, Celery and Django."""
     data, cache = prefixes_of(name)
     url = f"raftkv://?profile={quote(os.fsencode(profile))}"
+    # pytest's fixtures redirect a location only if it is the variable's value.
+    set_url = f'RAFTKV_URL = os.environ.setdefault("RAFTKV_URL", "{url}")'
     return f"""\
 # {name} may use two prefixes: {data} refuses writes at {show_bytes(size)}, and {cache} evicts at \
 {show_bytes(cache_size)}.
 # Its profile is a secret. Copy that folder to the application's machines, and adapt the path below.
-# Or name the folder in RAFTKV_PROFILE, and write only Client() and "raftkv://".
+# The variable RAFTKV_URL overrides that path.
+# To keep tests away from this cluster, set raftkv_isolated = true in pytest's configuration.
 
 # ---- Client ----
+import os
 from raftkv import Client
 
-client = Client(profile={str(profile)!a})  # begin the names of keys, locks and queues with "{data}"
+{set_url}
+client = Client(RAFTKV_URL)  # begin the names of keys, locks and queues with "{data}"
 
 # ---- Celery ----
+import os
 import raftkv.contrib.celery
 from celery import Celery
 
+{set_url}
 app = Celery("{name}")
 app.conf.update(
-    broker_url="{url}",
-    result_backend="{url}",
+    broker_url=RAFTKV_URL,
+    result_backend=RAFTKV_URL,
     broker_transport_options={{"key_prefix": "{data}celery/"}},
     result_backend_transport_options={{"key_prefix": "{data}celery/"}},
     task_acks_late=True,
@@ -49,7 +56,9 @@ app.conf.update(
 # ---- Django ----
 # For the command raftkv_worker, also add "raftkv.contrib.django" to INSTALLED_APPS.
 # Before Django 6, tasks need the package django-tasks.
-RAFTKV_URL = "{url}"
+import os
+
+{set_url}
 _cache = {{"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": RAFTKV_URL}}
 CACHES = {{
     "default": {{**_cache, "OPTIONS": {{"key_prefix": "{cache}django/"}}}},
