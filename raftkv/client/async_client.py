@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
 from raftkv.client import old_nodes
 from raftkv.client.access.access import Access, FilePath
+from raftkv.client.access.fixtures import TEST_ADDRESSES
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.arguments import (
     Seconds,
@@ -45,7 +46,6 @@ from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import fits_one_request, read_at_one_revision
@@ -798,6 +798,8 @@ class AsyncClient(BaseClient):
         self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"", kind: type[PendingCall] = PendingCall
     ) -> Any:
         """Send an operation in the session, and return its result."""
+        if TEST_ADDRESSES:
+            self._renew()  # before the timeout begins, since it may wait for a test's cluster to start
         return await self._send(kind(code, key, value, expected, monotonic() + self._timeout))
 
     async def _send(self, call: PendingCall) -> Any:

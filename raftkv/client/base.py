@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeVar, cast
 
 from raftkv.client.access.access import Access, FilePath, make_access
+from raftkv.client.access.fixtures import FIXTURES, TEST_ADDRESSES
 from raftkv.client.access.profile import addresses_in, choose_target
 from raftkv.client.administration import Administration
 from raftkv.client.arguments import Seconds, checked_timeout
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.discovery.cluster import Cluster
-from raftkv.client.errors import NOT_DONE, NotApplied
-from raftkv.client.inheritance import TEST_ADDRESSES, keep, renewal_lock
+from raftkv.client.inheritance import keep, renewal_lock
 from raftkv.client.old_nodes import StoreOfAnyRelease
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.driver import Driver
@@ -120,13 +120,9 @@ class BaseClient:
         self._cluster = cluster
 
     def _renew(self) -> None:
-        """Replace the client's parts if they are inherited (inheritance.py). Call this before each use of them."""
-        if TEST_ADDRESSES and self._has_default_addresses and TEST_ADDRESSES.isdisjoint(self._addresses):
-            raise NotApplied(
-                f"this client has the default addresses from before the test ({', '.join(self._addresses)}), not those "
-                f"of the test's cluster: create it in the test or in a fixture, not at import; {NOT_DONE}",
-                "FAILED_PRECONDITION",
-            )
+        """Replace the client's parts if they are inherited (inheritance.py) or parked. Call this before each use."""
+        if TEST_ADDRESSES:
+            FIXTURES.check_client(self._addresses, self._has_default_addresses)
         if self._cluster.worker.is_inherited():
             call_locked(renewal_lock(), self._replace_inherited)
 

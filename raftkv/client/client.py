@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from raftkv.client import old_nodes
 from raftkv.client.access.access import Access, FilePath
+from raftkv.client.access.fixtures import TEST_ADDRESSES
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.arguments import (
     Seconds,
@@ -42,7 +43,6 @@ from raftkv.client.coordination.tickets import Stop
 from raftkv.client.copies import State, restore_copy
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import fits_one_request, read_at_one_revision

@@ -32,8 +32,6 @@ _kept: Final[list[object]] = []
 _locks: Final[dict[object, threading.RLock]] = {}
 WITH_CALLBACKS: Final = WeakSet["Inheritable"]()
 """The clients that have had mirrors with `on_change`. A program may rely on these without calling the client."""
-TEST_ADDRESSES: Final = set[str]()
-"""The addresses of the clusters that the running test has from the fixtures (testing/plugin.py)."""
 
 
 class Inheritable(Protocol):

@@ -64,13 +64,12 @@ class SharedClient:
         return self._get((self._settings, fixture_url(self._location)))
 
     def _get(self, key: _Key) -> Client:
-        if key not in _clients:
+        if (client := _clients.get(key)) is None:
             new = self._create(self._options, key[1])
             if isinstance(new, Error):
                 raise new
-            if _clients.setdefault(key, new) is not new:
+            if (client := _clients.setdefault(key, new)) is not new:
                 new.close()
-        client = _clients[key]
         if _is_worker:
             # The caller's next call shows whether the unrelated cluster is still there.
             with suppress(NotApplied):
@@ -152,7 +151,11 @@ def fitting(key: str) -> bytes:
 
 
 def is_outage(error: BaseException) -> bool:
-    return isinstance(error, Error) and error.code not in _LASTING and not isinstance(error, ClusterReplaced)
+    if not isinstance(error, Error) or isinstance(error, ClusterReplaced):
+        return False
+    # An isolated session's worker outlives tests, and the end of a test closes the clients of its cluster for good.
+    has_test_ended = error.code == "CANCELLED" and internal.FIXTURES.isolation is not None
+    return error.code not in _LASTING and not has_test_ended
 
 
 def is_refusal(error: BaseException) -> bool:

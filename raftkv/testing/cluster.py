@@ -12,6 +12,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from raftkv.client.access.access import Access, make_access
+from raftkv.client.access.fixtures import FIXTURES
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client
 from raftkv.local.calls import NoResponse
@@ -110,9 +111,10 @@ class RaftCluster:
             if self._users is not None:
                 settings = {"BCRYPT_COST": 4, **settings}
             write_config(directory / "config.ini", settings)
-            for _ in range(self._size):
+            while len(self._ports) < self._size:  # session.py brings its port
                 self._ports.append(ReservedPort())
             self.nodes = [Node(id, directory, self._ports) for id in range(1, self._size + 1)]
+            FIXTURES.set_running(self.addresses, is_running=True)
             self._set_access(make_access(ca=self.ca))
             self.restore()
             if self._users is not None:
@@ -159,6 +161,7 @@ class RaftCluster:
             return  # this process is a fork, and the cluster belongs to its parent; or the cluster is closed already
         self._owner = 0
         running.remove(self)
+        FIXTURES.set_running(self.addresses, is_running=False)
         self.close_clients()
         for node in self.nodes:
             node.kill()

@@ -1,12 +1,13 @@
-"""Fixtures for pytest.
+"""Fixtures for pytest, and the option `raftkv_isolated`.
 
 pytest loads this module in every environment where raftkv is installed, even if no test uses it. To keep pytest's start
-fast, the module imports the rest of the package only when a test uses a fixture.
+fast, the module imports the rest of the package only for a fixture or for the option.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import sys
 import threading
 from collections.abc import Generator, Iterator
@@ -17,13 +18,65 @@ import pytest
 
 if TYPE_CHECKING:
     from raftkv.testing.cluster import RaftCluster
+    from raftkv.testing.session import Session
 
 _OPTIONS = "size", "settings", "tls", "users"
 _shared: dict[str, RaftCluster] = {}
 """Options -> the cluster that all tests with these options share."""
+_session: Session | None = None
+"""The isolated session that this process runs."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    text = "let raftkv's adapters, and its clients without addresses, use only test clusters"
+    parser.addini("raftkv_isolated", text, type="bool", default=False)
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest-django imports the settings
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    _isolate(early_config)
+
+
+def _isolate(config: pytest.Config) -> None:
+    """If the option is set, isolate this process and its children. That is never undone, since threads and functions
+    that run at exit outlive the session."""
+    global _session
+    try:
+        if _session is not None or not config.getini("raftkv_isolated"):
+            return
+        from raftkv.client.access.fixtures import FIXTURES
+        from raftkv.client.access.isolation import VARIABLE, Isolation
+        from raftkv.testing.session import Session
+
+        _session = session = Session()
+    except (OSError, TypeError, ValueError) as error:
+        raise pytest.UsageError(f"raftkv_isolated: {error}") from None
+    FIXTURES.isolate(isolation := Isolation(session.variable))
+    os.environ[VARIABLE] = session.variable
+    os.environ["RAFTKV_ADDRESSES"] = isolation.address
+    os.environ["RAFTKV_URL"] = _without_cluster(os.environ.get("RAFTKV_URL", ""))
+
+    def end() -> None:
+        global _session
+        _session = None
+        try:
+            for function in FIXTURES.at_end:
+                function(isolation.url)
+        finally:
+            session.close()
+
+    config.add_cleanup(end)
+
+
+def _without_cluster(url: str) -> str:
+    """Return a URL that names no cluster, but keeps the timeouts. It also keeps a `?`, since settings may append
+    `&option=value`."""
+    _, separator, query = url.rpartition("@")[2].partition("?")
+    return f"raftkv://{separator}" + "&".join(re.findall(r"(?:^|&)((?:timeout|fail_fast)=[^&]*)", query))
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    _isolate(config)  # a plugin that a conftest.py names is loaded after `pytest_load_initial_conftests`
     arguments = "size=3, settings=None, tls=False, users=None"
     config.addinivalue_line("markers", f"raft_cluster({arguments}): arguments of RaftCluster for this test")
 
@@ -79,10 +132,13 @@ def _as_default(cluster: RaftCluster) -> Iterator[None]:
     """Let the adapters and new clients without addresses use this cluster, also in processes that the test starts.
     Earlier clients without addresses, such as those that modules have created at their import, refuse all calls
     meanwhile: their cluster may be a real one."""
-    from raftkv.client.inheritance import TEST_ADDRESSES
+    from raftkv.client.access.fixtures import FIXTURES, TEST_ADDRESSES
     from raftkv.testing.cluster import url_of
 
     url = url_of(cluster)
+    if FIXTURES.isolation is not None:
+        # Settings that this test imports may get this cluster's URL, and have to follow the fixtures of later tests.
+        FIXTURES.isolation.exempt(cluster.addresses, is_exempt=False)
     with pytest.MonkeyPatch.context() as patch, _redirect_adapters(url):
         patch.setenv("RAFTKV_URL", url)
         patch.setenv("RAFTKV_ADDRESSES", ",".join(cluster.addresses))
@@ -99,21 +155,27 @@ def _redirect_adapters(url: str) -> Iterator[None]:
     from raftkv.client.access.fixtures import FIXTURES
 
     earlier_threads = threading.enumerate()
-    FIXTURES.is_test_address = _is_test_address
     FIXTURES.former_urls.update([url, os.environ.get("RAFTKV_URL") or url])
+    FIXTURES.process = os.getpid()
     FIXTURES.active.append(url)
     try:
+        _announce_switch()
         yield
     finally:
         FIXTURES.leftover_threads.update({*threading.enumerate()}.difference(earlier_threads))
         FIXTURES.active.remove(url)
+        _announce_switch()
         for function in FIXTURES.at_end:
             function(url)
 
 
-def _is_test_address(address: str) -> bool:
-    module = sys.modules.get("raftkv.testing.cluster")
-    return module is not None and any(address in cluster.addresses for cluster in module.running)
+def _announce_switch() -> None:
+    """Tell Celery's connections, and the children of an isolated session, that a fixture has begun or ended."""
+    from raftkv.client.access.fixtures import FIXTURES
+
+    FIXTURES.switches += 1
+    if _session is not None and FIXTURES.isolation is not None:
+        FIXTURES.isolation.switch_to(FIXTURES.active[-1] if FIXTURES.active else FIXTURES.isolation.url)
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -129,7 +191,6 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
     from raftkv.client.access.fixtures import FIXTURES
 
     FIXTURES.former_urls.add(os.environ.get("RAFTKV_URL") or "raftkv://")
-    FIXTURES.is_test_address = _is_test_address
     FIXTURES.is_requested = True
     try:
         yield

@@ -1,57 +1,10 @@
 """While a test has a fixture of pytest, the adapters use its cluster and leave the developer's real one alone."""
 
-import textwrap
-
-import django
-import pytest
-
-from raftkv.testing import RaftCluster
-from raftkv.testing.cluster import url_of
+from raftkv.cli.cluster.rendering.app_settings import settings_for
+from tests.contrib.projects import real, run_tests, url  # noqa: F401
 from tests.support.long_tests import slow_test
-from tests.support.pages import write_programs
-from tests.support.processes import ROOT
 
-CONFTEST = """
-import django, pytest
-
-django.setup()
-
-@pytest.fixture(scope="session")
-def raft_cluster_options():
-    return {"size": 1}
-"""
-
-
-@pytest.fixture(scope="module")
-def real():
-    with RaftCluster(1, tls=True, users={"root": "real:p@ss"}) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def url(real):
-    return url_of(real)
-
-
-@pytest.fixture
-def run_tests(real, start, tmp_path):
-    """Runs pytest in a project with the manual's programs. Returns its output, and the keys of the real cluster."""
-
-    def run_tests(source="", *files):
-        for page in "django", "celery", "testing-your-program":
-            write_programs(ROOT / f"docs/programming/{page}.md", tmp_path)
-        if django.VERSION < (6,):
-            mails = tmp_path / "mails.py"
-            mails.write_text(mails.read_text().replace("django.tasks", "django_tasks"))
-        (tmp_path / "conftest.py").write_text(CONFTEST)
-        (tmp_path / "test_it.py").write_text(textwrap.dedent(source))
-        real.clear()
-        variables = {"DJANGO_SETTINGS_MODULE": "settings", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-        tests = start("-m", "pytest", "-p", "raftkv.testing.plugin", "test_it.py", *files, **variables)
-        assert tests.process.wait(100) == 0, tests.output()
-        return tests.output(), real.client().keys()
-
-    return run_tests
+# ruff: noqa: F811
 
 
 def test_adapters_follow_each_fixture_and_return_to_the_real_cluster(run_tests):
@@ -64,6 +17,7 @@ def test_adapters_follow_each_fixture_and_return_to_the_real_cluster(run_tests):
         from raftkv.contrib.limits import Storage
 
         limits, later = Storage(os.environ["RAFTKV_URL"]), []
+        patient = Cache(os.environ["RAFTKV_URL"] + "&timeout=30&tls=true", {})
         empty = Cache("", {"OPTIONS": {"user": "ann", "password_file": "missing", "ca": "missing.pem"}})
 
         def test_before():
@@ -76,12 +30,12 @@ def test_adapters_follow_each_fixture_and_return_to_the_real_cluster(run_tests):
         def test_plain(shared_raft_cluster):
             later.append(Cache(os.environ["RAFTKV_URL"], {}))  # as settings that this test imports
             caches["sessions"].clear()
-            for number, cache in enumerate([caches["sessions"], empty, later[0]]):
+            for number, cache in enumerate([caches["sessions"], empty, later[0], patient]):
                 cache.set(str(number), 1)
             limits.incr("hits", 60)
             with Client(os.environ["RAFTKV_URL"]) as client:
                 assert client.keys() == shared_raft_cluster.client().keys()
-                assert len(client.keys("django/")) == 3
+                assert len(client.keys("django/")) == 4
                 assert client.keys("limits/")
 
         def test_after():
@@ -103,7 +57,7 @@ def test_setup_and_teardown_around_the_fixture_do_not_reach_the_real_cluster(run
 
         def check_refusal():
             for cache in caches["sessions"], Cache(os.environ["RAFTKV_URL"], {}):
-                with pytest.raises(RuntimeError, match="not active yet, or no longer"):
+                with pytest.raises(RuntimeError, match="not active yet, or no longer.*raftkv_isolated"):
                     cache.set("key", 1)
 
         class TestProtected:
@@ -149,7 +103,7 @@ def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_cluste
         from raftkv.contrib.django import Cache
         from raftkv.testing import RaftCluster
 
-        other = os.environ["RAFTKV_URL"] + "&timeout=30"
+        other = os.environ["RAFTKV_URL"].replace("root:", "%72oot:")
         bare = other.partition("@")[2].partition("?")[0]
 
         def test_other(shared_raft_cluster):
@@ -157,7 +111,7 @@ def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_cluste
                 with warnings.catch_warnings(), pytest.raises(RuntimeWarning):
                     warnings.filterwarnings("error", "an adapter of raftkv")
                     Cache(location, {}).set("refused", 1)
-            with pytest.warns(RuntimeWarning, match="not the cluster of the test") as caught:
+            with pytest.warns(RuntimeWarning, match="not the cluster of the test.*raftkv_isolated") as caught:
                 Cache(other, {}).set("key", 1)
                 Cache(other, {}).get("key")
             assert len(caught) == 1
@@ -197,6 +151,7 @@ def test_work_that_a_test_leaves_behind_does_not_reach_the_real_cluster(run_test
             is_over.set()
             sending, commit = left
             assert "outlived its test" in str(sending.exception(60))
+            assert "raftkv_isolated" in str(sending.exception())
             with pytest.raises(NotApplied, match="closed"):
                 commit()
         """
@@ -223,3 +178,46 @@ def test_examples_of_the_manual_pass_and_celerys_pool_follows_the_fixtures(run_t
     )
     assert "5 passed" in output
     assert keys == []
+
+
+@slow_test
+def test_pooled_connection_declares_its_bindings_again_in_each_test(run_tests):
+    output, keys = run_tests(
+        """
+        import pytest
+        from kombu import Exchange, Queue
+        from shop import app
+
+        app.conf.task_queues = [Queue("mails", Exchange("events", type="topic"), routing_key="mail.#")]
+
+        @pytest.mark.parametrize("fixture", ["shared_raft_cluster", "shared_raft_cluster", "raft_cluster"])
+        def test_routed_task_arrives(request, fixture):
+            client = request.getfixturevalue(fixture).client()
+            app.send_task("unknown", queue="mails", routing_key="mail.sent")
+            assert client.queue("celery/queues/mails").count() == 1
+        """
+    )
+    assert "3 passed" in output
+    assert keys == []
+
+
+@slow_test
+def test_fixtures_redirect_the_settings_that_app_add_prints(run_tests, tmp_path):
+    printed = settings_for("shop", tmp_path / "missing profile", 64 << 20, 64 << 20)
+    (tmp_path / "printed.py").write_text(printed.partition("# ---- Celery ----")[2])
+    output, _ = run_tests(
+        """
+        from django.core.cache import cache
+        from printed import app
+
+        def test_it(shared_raft_cluster):
+            cache.set("page", 1)
+            app.send_task("shop.charge_card", ignore_result=True)
+            client = shared_raft_cluster.client()
+            assert client.keys("shop.cache/")
+            assert client.queue("shop/celery/queues/celery").count() == 1
+        """,
+        DJANGO_SETTINGS_MODULE="printed",
+        RAFTKV_URL=None,
+    )
+    assert "1 passed in" in output

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftkv.client import arguments
+from raftkv.client.access.fixtures import FIXTURES
 from raftkv.client.access.layout import PROFILE_ADDRESSES, PROFILE_CA, PROFILE_CERT, PROFILE_KEY
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.protocol.addresses import AddressError, canonical, is_loopback, parse_members
@@ -19,6 +20,7 @@ from raftkv.protocol.text_file import NotText, read_lines
 
 VARIABLE: Final = "RAFTKV_PROFILE"
 _ADVICE: Final = "name a folder that `raftkv setup` or `raftkv app add` has written, such as DIR/admin or DIR/apps/NAME"
+_NO_CREDENTIALS: Final = {"profile": False, "tls": False, **dict.fromkeys(["ca", "cert", "key", "user", "password"])}
 
 
 class Target(NamedTuple):
@@ -36,7 +38,8 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     """Return the addresses and options that the client should use. Raises WrongValue and WrongType.
 
     Arguments override environment variables. Among the arguments, and likewise among the variables, explicit addresses
-    and files override those of a profile.
+    and files override those of a profile. Under pytest's option `raftkv_isolated`, a test cluster replaces the
+    variables' cluster, with its TLS settings and its login.
     """
     addresses, in_url = ([], {}) if given is None else arguments.checked_addresses(given)
     options = options | in_url
@@ -44,6 +47,11 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     if is_default:
         addresses, in_variable = arguments.addresses_in_environment()
         options |= in_variable | in_url
+        if FIXTURES.isolation is not None:
+            if not FIXTURES.isolation.are_exempt(addresses):
+                addresses, of_test = arguments.checked_addresses(FIXTURES.isolated_url())
+                options |= _NO_CREDENTIALS | of_test
+            FIXTURES.chosen_addresses.update(addresses)
     named = options.pop("profile")
     folder = None
     if named is None and os.environ.get(VARIABLE):

@@ -83,6 +83,18 @@ class Bindings:
         for key in keys:
             self._delete(key)
 
+    def forget_all(self) -> None:
+        """Forget what this connection has declared or read, because a test has got an empty cluster."""
+        self._arguments.clear()
+        self._rows.clear()
+        self._cached_arguments.cache_clear()
+
+    def store_all(self) -> None:
+        """Store this connection's bindings again, because a test has got an empty cluster."""
+        self._cached_arguments.cache_clear()
+        for queue, rows in self._rows.copy().items():
+            self._write(queue, rows.copy())
+
     def table(self, exchange: str) -> list[tuple[Any, ...]]:
         return self._unexpired_rows(f"{self._prefix}{quote(exchange, safe='')}/")
 

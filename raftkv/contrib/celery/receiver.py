@@ -48,12 +48,14 @@ from raftkv.contrib.common import (
     note_refusal,
     warn_once,
 )
-from raftkv.contrib.redirection import fixture_url, redirected
+from raftkv.contrib.redirection import current_test, redirected
 from raftkv.contrib.settings import client_settings
 
 T = TypeVar("T")
 
 _MAX_CONCURRENT_TAKES: Final = 32
+_SWITCH_S: Final = 1.0
+"""How long a worker waits for its acknowledgements before it leaves a test's cluster."""
 _BATCH_WINDOW_S: Final = 0.025
 """Jobs that arrive or end within this time of each other are taken or settled in one batch."""
 _FULL_BATCH: Final = 8
@@ -121,8 +123,8 @@ class Receiver:
         self._broker = broker
         self._ttl = ttl
         self._max_attempts = max_attempts
-        self.test_url = fixture_url(broker.url)
-        """The URL of the test's cluster, if the receiver uses that instead of the broker's."""
+        self.test = current_test(broker.url)
+        """The test whose cluster the receiver uses instead of the broker's, if any."""
         self._queue_prefix = broker.queue_key("")
         self._held: dict[str, Delivery] = {}
         """The jobs that are taken and not yet settled, by their delivery tags."""
@@ -152,10 +154,25 @@ class Receiver:
         self._client = self.run(self._connect())
 
     async def _connect(self) -> AsyncClient:
-        url, options = redirected(
-            self.test_url, *client_settings(self._broker.url, {"password": self._broker.password})
-        )
+        settings = client_settings(self._broker.url, {"password": self._broker.password})
+        url, options = redirected(self.test and self.test[0], *settings)
         return AsyncClient(url, **options)
+
+    def switch_to(self, test: tuple[str, int] | None) -> None:
+        """Give up the held jobs, and use the cluster of another test. No consumer may be running."""
+
+        async def switch() -> None:
+            with suppress(asyncio.TimeoutError):  # the former cluster may have stopped
+                await asyncio.wait_for(self._await_settled(), _SWITCH_S)
+            for task in self._settling:
+                task.cancel()
+            await self._client.close()
+            self._held.clear()
+            self._unconfirmed.clear()
+            self.test = test
+            self._client = await self._connect()
+
+        self.run(switch())
 
     @property
     def is_inherited(self) -> bool:

@@ -32,20 +32,23 @@ from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from raftkv import Error, __version__
-from raftkv.client.internal import Reporter
+from raftkv.client.internal import FIXTURES, Reporter
 from raftkv.contrib.celery.bindings import Bindings
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import call
 from raftkv.contrib.celery.declarations import DEAD_LETTERS, effective_arguments, warn_of_ignored
+from raftkv.contrib.celery.fixtures import Declarations, restore_workers_bindings
 from raftkv.contrib.celery.receiver import Delivery, Receiver
 from raftkv.contrib.celery.redis_settings import claim_queue, warn_of_redis_settings
 from raftkv.contrib.common import LOG, become_worker
-from raftkv.contrib.redirection import fixture_url
+from raftkv.contrib.redirection import current_test
 
 _MAX_INBOX: Final = 64
 _INBOX_TIMEOUT_S: Final = 1.0
 """A worker with short tasks takes more jobs than its prefetch count. If they wait in its inbox for this long, it
 returns them to their queue for other workers."""
+_TEST_POLL_S: Final = 0.05
+"""How often a worker under `raftkv_isolated` checks whether another test has begun."""
 
 
 class Channel(virtual.Channel):
@@ -94,6 +97,7 @@ class Channel(virtual.Channel):
 
     def _new_queue(self, queue: str, arguments: Any = None, is_passive: bool = False, **options: Any) -> None:
         if not is_passive:
+            self._transport.declarations.follow_test()
             owner = self._transport.client.transport_options.get("global_keyprefix")
             if owner and not (options.get("auto_delete") or options.get("exclusive")):
                 claim_queue(self._broker, queue, str(owner))
@@ -103,6 +107,7 @@ class Channel(virtual.Channel):
         self, queue: str, exchange: Any = None, routing_key: str = "", arguments: Any = None, **_: Any
     ) -> None:
         warn_of_ignored(f"a binding of the queue {queue!r}", arguments)
+        self._transport.declarations.follow_test()
         self.state.binding_declare(queue, exchange := exchange or "amq.direct", routing_key, arguments)
         if (kind := self.typeof(exchange)).type != "fanout":
             row = kind.prepare_bind(queue, exchange, routing_key, arguments)
@@ -120,11 +125,13 @@ class Channel(virtual.Channel):
                 LOG.info("raftkv: the queue %r is deleted on request, with %d messages", queue, count)
 
     def get_table(self, exchange: str) -> list[tuple[Any, ...]]:
+        restore_workers_bindings()
         return self._bindings.table(exchange)
 
     # ---- publishing --------------------------------------------------------------------------------------------------
 
     def _put(self, queue: str, message: dict[str, Any], **_: Any) -> None:
+        self._transport.declarations.follow_test()
         declared = self._bindings.arguments(queue)
         # A task with `expires` stays, as with Redis: a worker has to mark it as revoked, or its caller waits for ever.
         own_ttl = None if "task" in message["headers"] else message["properties"].get("expiration")
@@ -150,10 +157,13 @@ class Channel(virtual.Channel):
         become_worker()
         warn_of_ignored(f"a consumer of the queue {queue!r}", options.get("arguments"))
         self._use(queue)
-        receiver = self._transport.receiver
         # Pass no_ack=True to the base class, since this class tracks acknowledgements itself.
         super().basic_consume(queue, True, callback, consumer_tag, **options)
         self._no_ack[queue] = no_ack
+        self._start_consumer(consumer_tag, queue)
+
+    def _start_consumer(self, consumer_tag: str, queue: str) -> None:
+        receiver = self._transport.receiver
         stops = self._stops.setdefault(consumer_tag, [])
         exchanges = {binding.exchange for binding in self.state.queue_bindings(queue)}
         fanouts = {exchange for exchange in exchanges if self.typeof(exchange).type == "fanout"}
@@ -162,6 +172,20 @@ class Channel(virtual.Channel):
             stops.append(receiver.start(receiver.listen(queue, self._inbox, exchange, watch)))
         stops.append(self._bindings.keep(queue))
         self._queues_changed()
+
+    def pause_consumers(self) -> None:
+        """Stop the consumers, and give up the messages that the channel has received."""
+        for stops in self._stops.values():
+            while stops:
+                stops.pop()()
+        self._queues_changed()
+        self._requeue([*self._inbox])
+        self._unacked.clear()
+        self._not_begun.clear()
+
+    def resume_consumers(self) -> None:
+        for consumer_tag, queue in self._tag_to_queue.items():
+            self._start_consumer(consumer_tag, queue)
 
     def _use(self, queue: str) -> None:
         self._transport.follow_test()
@@ -315,6 +339,9 @@ class Transport(virtual.Transport):
         self.broker = Broker(client.hostname, client.password, client.transport_options.get("key_prefix", "celery/"))
         warn_of_redis_settings(client.transport_options, client.ssl)
         self.bindings = Bindings(self.broker)
+        self.declarations = Declarations(self.broker.url, self.bindings, partial(bool, self._callbacks))
+        client.declared_entities = self.declarations
+        self._poll_s = _INBOX_TIMEOUT_S if FIXTURES.isolation is None else _TEST_POLL_S
         self._ttl = client.transport_options.get("ttl", 10)
         limit = self._max_attempts = client.transport_options.get("max_attempts")
         if limit is not None and (type(limit) is not int or limit < 1):
@@ -335,9 +362,23 @@ class Transport(virtual.Transport):
     def follow_test(self) -> None:
         """Close the receiver if it is idle and uses another cluster than the current test does, so that a new one is
         created. A connection in Celery's pool outlives a test."""
-        is_stale = self.is_receiving and self.receiver.test_url != fixture_url(self.broker.url)
-        if is_stale and not self._callbacks:
+        self.declarations.follow_test()
+        if self.is_receiving and not self._callbacks and self.receiver.test != current_test(self.broker.url):
             self._close_receiver()
+
+    def _move_consumers(self) -> None:
+        """Under `raftkv_isolated`, let a worker that outlives a test consume from the current test's cluster."""
+        while (test := current_test(self.broker.url)) != self.receiver.test:
+            for channel in self.channels:
+                channel.pause_consumers()
+            self.receiver.switch_to(test)
+            try:
+                self.declarations.follow_test()
+                for channel in self.channels:
+                    channel.resume_consumers()
+            except Error:
+                if current_test(self.broker.url) == test:  # else that test has ended too
+                    raise
 
     def driver_version(self) -> str:
         return __version__
@@ -363,6 +404,8 @@ class Transport(virtual.Transport):
         self._receiver = None
 
     def _deliver_one(self) -> bool:
+        if FIXTURES.isolation is not None:
+            self._move_consumers()
         receiver = self.receiver
         if failure := receiver.failure:
             receiver.failure = None
@@ -376,7 +419,7 @@ class Transport(virtual.Transport):
             while not self._deliver_one():
                 if (left := until - time.monotonic()) <= 0:
                     raise TimeoutError
-                if selector.select(min(left, _INBOX_TIMEOUT_S)):
+                if selector.select(min(left, self._poll_s)):
                     self.receiver.clear_wakeup()
 
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
@@ -392,5 +435,5 @@ class Transport(virtual.Transport):
             receiver.wake_connection()  # deliver the remaining messages after the loop's other work
 
         loop.add_reader(receiver.wakeup_socket, deliver)
-        timer = loop.call_repeatedly(_INBOX_TIMEOUT_S, receiver.wake_connection)
+        timer = loop.call_repeatedly(self._poll_s, receiver.wake_connection)
         self._unregister_from_loop = lambda: (timer.cancel(), loop.remove(receiver.wakeup_socket))
