@@ -44,6 +44,7 @@ from raftkv.client.coordination.queues import AsyncQueue, Jobs, QueueStats, stat
 from raftkv.client.coordination.schedule import IntervalSchedule, Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
+from raftkv.client.copies import State, restore_async_copy
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.keys.codecs import Choice, Functions, V
@@ -733,6 +734,9 @@ class AsyncClient(BaseClient):
     def _open(self, access: Access, before: Cluster | None) -> None:
         self._loop = None  # after a fork, the former loop belongs to the parent process
         super()._open(access, before)
+
+    def __setstate__(self, state: State) -> None:
+        restore_async_copy(self, state)
 
     async def __aenter__(self) -> AsyncClient:
         asyncio_loop()  # under trio, fail here and not at the end of the block

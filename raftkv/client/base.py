@@ -39,6 +39,10 @@ class BaseClient:
     _is_blocking: ClassVar[bool] = False
     _driver_type: ClassVar[type[Driver]]
     _has_default_addresses = _fails_fast = False
+    _is_parked = False
+    """Whether the parts are closed only until the next use (copies.py)."""
+    _needs_closing = True
+    """False for a copy that the program may drop without a ResourceWarning (copies.py)."""
     _profile: Path | None = None
     _used_store: RemoteStore | None = None
     _used_renewer: LeaseRenewer | None = None
@@ -125,13 +129,22 @@ class BaseClient:
             FIXTURES.check_client(self._addresses, self._has_default_addresses)
         if self._cluster.worker.is_inherited():
             call_locked(renewal_lock(), self._replace_inherited)
+        elif self._is_parked and not self._driver.is_nested():
+            call_locked(renewal_lock(), self._unpark)
+
+    def _unpark(self) -> None:
+        if self._is_parked:
+            self._close_parts()  # the former background thread has to end before the renewer is reset
+            self._open(self._cluster.access, self._cluster)
+            self._is_parked = False
 
     def _replace_inherited(self) -> None:
         old = self._cluster
-        if old.worker.is_inherited() and not old.worker.is_closed:
+        if old.worker.is_inherited() and (self._is_parked or not old.worker.is_closed):
             access = old.access.successor()
             keep(self)
             self._open(access, old)
+            self._is_parked = False
 
     def _keep_queue(self, name: str | bytes, codec: object, ttl: object, max_attempts: object, queue: T) -> T:
         if len(self._queues) >= _MAX_KEPT_QUEUES:
@@ -182,7 +195,7 @@ class BaseClient:
         if self._used_store is not None and self._used_store.client is not self:
             return  # this is an unpickled copy, whose connections belong to a hidden client (copies.py)
         driver = getattr(self, "_driver", None)
-        if driver is not None and driver.close_when_idle():
+        if driver is not None and driver.close_when_idle() and self._needs_closing:
             warnings.warn(f"unclosed {self!r}: call close(), or use `with`", ResourceWarning, 1, source=self)
 
     # The objects below refer back to the client. They are created at their first use, so that a client that only gets

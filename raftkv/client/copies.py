@@ -4,15 +4,20 @@ A process pool unpickles a client for each task, and a client that has used a lo
 parts of a copy belong to a hidden client, their *owner*, whose attributes the copy shares. When the program has dropped
 the copy and everything that it got from it, the next copy gets that owner. No two copies have an owner at the same
 time, so `close` affects only one.
+
+The objects of an `AsyncClient` have no portal, so it is unknown when the program has dropped them all. Its owner is
+therefore not reused but *parked*: it closes its parts, and opens new ones if such an object is used again.
 """
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from raftkv.client.base import BaseClient
+from raftkv.client.pipeline.awaiting import LoopDriver
 from raftkv.rpc.clock import monotonic
 
 State = tuple[list[str], float, dict[str, Any]]
@@ -24,6 +29,8 @@ client, it would refuse a new cluster at the same addresses."""
 _idle: Final[dict[BaseClient, float]] = {}
 """An owner without a copy -> since when it has had none. Finalizers change this dict, so it has no lock: the thread
 that removes an item owns it."""
+_unparked: Final[weakref.WeakValueDictionary[int, BaseClient]] = weakref.WeakValueDictionary()
+"""The owners of dropped copies of an `AsyncClient` that were still busy."""
 
 
 def restore_copy(copy: BaseClient, state: State) -> None:
@@ -34,6 +41,41 @@ def restore_copy(copy: BaseClient, state: State) -> None:
         BaseClient.__setstate__(owner, state)
     copy.__dict__ = vars(owner._store.client)  # the store has to refer to the owner, or it would keep the copy alive
     _when_dropped(copy, _on_copy_dropped, owner)
+
+
+def restore_async_copy(copy: BaseClient, state: State) -> None:
+    """Give an unpickled `AsyncClient` the attributes of a new owner."""
+    for reference in _unparked.valuerefs():
+        if (earlier := reference()) is not None:
+            _park(earlier)
+    owner = object.__new__(type(copy))
+    BaseClient.__setstate__(owner, state)
+    owner._needs_closing = False
+    copy.__dict__ = vars(owner._store.client)
+    _when_dropped(copy, _park, owner)
+
+
+def _park(owner: BaseClient) -> None:
+    """Close the parts of an `AsyncClient` unless the program still relies on them."""
+    _unparked.pop(id(owner), None)
+    if owner._cluster.worker.refusal() is not None:
+        return
+    if _is_busy(owner):
+        _unparked[id(owner)] = owner
+    else:
+        owner._is_parked = owner._driver.close_when_idle()
+
+
+def _is_busy(owner: BaseClient) -> bool:
+    store, renewer = owner._used_store, owner._used_renewer
+    assert store is not None
+    if renewer is not None and (renewer.kept or renewer.is_revoking):
+        return True
+    if renewer is None and not (store.hubs or store.turns or owner._driver.unfinished_calls()):
+        return False
+    # A task may be between two steps of a lock, a job or a watch.
+    loops = cast(LoopDriver, owner._driver).loops
+    return any(loop.is_running() or asyncio.all_tasks(loop) for loop in loops if not loop.is_closed())
 
 
 def _when_dropped(target: object, function: Callable[[BaseClient], None], owner: BaseClient) -> None:

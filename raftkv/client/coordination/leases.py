@@ -374,6 +374,10 @@ class LeaseRenewer:
                 if not isinstance(error, NotApplied):  # else there is no thread, and the lease expires
                     raise
 
+    @property
+    def is_revoking(self) -> bool:
+        return bool(self._revocations)
+
     async def await_revocations(self, seconds: float) -> None:
         until = now() + seconds
         for done in reversed(self._revocations.copy().values()):

@@ -31,6 +31,11 @@ class LoopDriver(Driver):
         next step. Otherwise, if the task released the lock at once, its release would have to wait for a whole commit
         of those calls, and so would all later holders."""
 
+    @property
+    def loops(self) -> list[asyncio.AbstractEventLoop]:
+        """The event loops that have made calls."""
+        return [*self._readers.copy()]
+
     async def finish(self, call: PendingCall) -> Any:
         if RUNNER.get() is not EVENT_LOOP:
             return await self._finish_in_background(call)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import time
+import weakref
 from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from functools import partial
@@ -16,6 +17,7 @@ from raftkv.client.inheritance import WITH_CALLBACKS, keep
 from raftkv.client.portal import Portal
 from raftkv.client.runtime.tasks import Signal, Task, spawn
 from raftkv.client.runtime.threads import in_thread
+from raftkv.client.store import RemoteStore
 from raftkv.client.watches.feed import Event, Feed
 
 _LOG: Final = logging.getLogger(__name__)
@@ -150,6 +152,9 @@ class _Copy(Mapping[bytes, bytes]):
             await self._feed.catch_up()
 
     async def _end(self) -> None:
+        self._stop()
+
+    def _stop(self) -> None:
         self._is_closed = True
         for feed in (self._feed, self._next_feed):
             if feed is not None and not feed.worker.is_inherited():
@@ -240,6 +245,11 @@ class AsyncMirror(_Copy):
         await self._end()
 
 
+def _stop_dropped(store: RemoteStore, twin: _Copy) -> None:
+    if not twin._is_closed:
+        store.background.call_soon(twin._stop)
+
+
 class Mirror(_Copy):
     """A read-only `dict` of the keys with a prefix, which stays current.
 
@@ -256,19 +266,29 @@ class Mirror(_Copy):
     the fork. The reads of an `AsyncMirror` raise NotApplied until the child has awaited it.
     """
 
+    # All other attributes are shared with the twin. The background tasks refer only to the twin, so that they keep
+    # neither a dropped mirror nor its portal alive (copies.py).
+    __slots__ = "_portal", "_twin"
+
     def __init__(self, portal: Portal, unopened: AsyncMirror) -> None:
         # `on_change` gets a thread, since it may take long, and may use the client.
         on_change = None if unopened._on_change is None else partial(in_thread, unopened._on_change)
-        super().__init__(unopened._begin, on_change, unopened._max_age)
+        self._twin = _Copy(unopened._begin, on_change, unopened._max_age)
+        self.__dict__ = vars(self._twin)
         self._portal = portal
         try:
-            portal.run(self._open())
+            portal.run(self._twin._open())
         except BaseException:  # after Ctrl-C, the mirror may have opened all the same
             self.close()
             raise
         if self._on_change is not None:
             portal.resumers[id(self)] = self._resume_callbacks
             WITH_CALLBACKS.add(portal.store.client)
+        else:
+            weakref.finalize(self, _stop_dropped, portal.store, self._twin).atexit = False
+
+    def __copy__(self) -> Mirror:
+        return self
 
     @property
     def age(self) -> float:
@@ -278,7 +298,7 @@ class Mirror(_Copy):
         return super().age
 
     def _resume(self) -> None:
-        self._portal.run(self._open())
+        self._portal.run(self._twin._open())
 
     def _resume_callbacks(self) -> None:
         while self._is_inherited() and self._portal.store.cluster.worker.refusal() is None:
@@ -296,11 +316,11 @@ class Mirror(_Copy):
 
     def refresh(self) -> None:
         """Wait until the mirror has all changes that have been acknowledged by now."""
-        self._portal.run(self._refresh())
+        self._portal.run(self._twin._refresh())
 
     def close(self) -> None:
         """Stop updating the mirror. Its last values can still be read."""
         self._is_closed = True
         self._portal.resumers.pop(id(self), None)
         with suppress(NotApplied):  # the client is closed
-            self._portal.run(self._end())
+            self._portal.run(self._twin._end())
