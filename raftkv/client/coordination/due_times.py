@@ -2,40 +2,41 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime, tzinfo
 from datetime import timezone as fixed_offset
-from typing import Final
 
 from raftkv.client.arguments import check_type
-from raftkv.client.errors import WrongValue
-
-_FIELDS: Final = 'expected minute, hour, day of month, month and day of week, as in "0 3 * * *"'
+from raftkv.client.coordination.cron_syntax import excerpt, refusal, translate
+from raftkv.client.errors import WrongType, WrongValue
 
 
 class DueTimes:
-    def __init__(self, expression: str, timezone: str, now: float) -> None:
+    def __init__(self, expression: str, timezone: str | tzinfo, now: float) -> None:
         """Raises WrongValue for a wrong expression, for one that never matches, and for an unknown zone."""
         # Imported here, because nodes that run from a clone lack this package.
         from cronsim import CronSim, CronSimError
 
         check_type("expression", expression, str)
         self.expression = expression
+        self._fields = translate(expression)
+        self.has_seconds = len(self._fields.split()) == 6
         self._zone = _zone_of(timezone)
+        self.zone_name = str(self._zone)
         self._iterate = CronSim
         try:
             self.next_after(now)
         except WrongValue:
             raise
         except (CronSimError, ValueError, TypeError, AssertionError) as error:  # odd combinations raise the last three
-            reason = f" ({str(error).lower()})" if isinstance(error, CronSimError) else ""
-            raise WrongValue(f"the cron expression {expression!r} is not valid{reason}: {_FIELDS}") from None
+            raise refusal(expression, str(error) if isinstance(error, CronSimError) else None) from None
 
     def next_after(self, time: float) -> int:
         """Return the first due time after this time."""
-        for due in self._iterate(self.expression, datetime.fromtimestamp(int(time), self._zone)):
+        for due in self._iterate(self._fields, datetime.fromtimestamp(int(time), self._zone)):
             if due.timestamp() > time:  # in an hour that is repeated, cronsim may return a time of its first pass
                 return int(due.timestamp())
-        raise WrongValue(f"the cron expression {self.expression!r} never matches")
+        raise WrongValue(f"the cron expression {excerpt(self.expression)} never matches")
 
     def latest_between(self, after: float, until: float) -> int | None:
         """Return the last due time that is later than `after` and not later than `until`; None if there is none.
@@ -57,14 +58,20 @@ class DueTimes:
         return datetime.fromtimestamp(time, self._zone).isoformat(" ")
 
 
-def _zone_of(name: str) -> tzinfo:
-    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # here, because most programs do not need it
+def _zone_of(zone: str | tzinfo) -> tzinfo:
+    # Imported here, because most programs do not need it.
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
-    check_type("timezone", name, str)
-    if name == "UTC":  # also on a system without a database of time zones
+    if isinstance(zone, ZoneInfo | fixed_offset):
+        return zone
+    if not isinstance(zone, str):  # a zone of pytz would give wrong offsets, since cronsim does not call `localize`
+        raise WrongType(f'timezone must be a name such as "Europe/Berlin" or a ZoneInfo, not {type(zone).__name__}')
+    if zone.upper() == "UTC":  # also on a system without a database of time zones
         return fixed_offset.utc
-    try:
-        return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
-        advice = 'expected a name such as "Europe/Berlin"; if the system has no time zones, install the package tzdata'
-        raise WrongValue(f"unknown time zone {name!r}: {advice}") from None
+    with suppress(ZoneInfoNotFoundError, ValueError, OSError):
+        return ZoneInfo(zone)
+    for name in available_timezones():
+        if name.lower() == zone.lower():
+            return ZoneInfo(name)
+    advice = 'expected a name such as "Europe/Berlin"; if the system has no time zones, install the package tzdata'
+    raise WrongValue(f"unknown time zone {excerpt(zone)}: {advice}")
