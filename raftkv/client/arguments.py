@@ -3,13 +3,15 @@ TypeError."""
 
 from __future__ import annotations
 
+import inspect
 import logging
 import math
 import os
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
-from functools import cache
+from functools import cache, partial
+from types import FunctionType
 from typing import Any, Final
 
 from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
@@ -78,6 +80,24 @@ def check_type(name: str, argument: object, kind: type) -> None:
 def check_function(name: str, argument: object) -> None:
     if not callable(argument):
         raise WrongType(f"{name} must be a function, not {type(argument).__name__}")
+
+
+def check_signature(function: Callable[..., object], count: int, requirement: str) -> None:
+    """Raise WrongType if the function is sure to refuse a call with this number of positional arguments."""
+    inner: object = function
+    while isinstance(inner, partial) or inspect.ismethod(inner):
+        inner = inner.func if isinstance(inner, partial) else inner.__func__
+    # A decorator may supply arguments, and yet show the signature of the function that it wraps.
+    if hasattr(inner, "__signature__") or (hasattr(inner, "__wrapped__") and type(inner) is not FunctionType):
+        return
+    try:
+        signature = inspect.signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):  # many callables that are written in C have no signature
+        return
+    try:
+        signature.bind(*[None] * count)
+    except TypeError as error:
+        raise WrongType(f"{requirement}: {error}") from None
 
 
 def encoded_amount(amount: int) -> bytes:

@@ -15,10 +15,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import tzinfo
 from typing import Final, NamedTuple
 from uuid import uuid4
 
 from raftkv.client.arguments import Seconds, as_seconds, checked_duration
+from raftkv.client.coordination.cron_syntax import SIX_FIELDS
 from raftkv.client.coordination.due_times import DueTimes
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.coordination.locks import AsyncLock
@@ -28,6 +30,7 @@ from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import sleep
+from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.operations import MAX_TTL_S
 from raftkv.protocol.schedule_records import CRON, PROGRESS, ScheduleRecord, claim_suffix
 from raftkv.rpc.clock import monotonic
@@ -75,13 +78,13 @@ class CronSchedule(Schedule):
         lock: AsyncLock,
         name: bytes,
         expression: str,
-        timezone: str,
+        timezone: str | tzinfo,
         grace: Seconds,
         function: Callable[[], object],
         stop: Stop | None,
     ) -> None:
         self._times = DueTimes(expression, timezone, time.time())
-        super().__init__(renewer, lock, name, ScheduleRecord(CRON, expression, str(timezone)), function, stop)
+        super().__init__(renewer, lock, name, ScheduleRecord(CRON, expression, self._times.zone_name), function, stop)
         is_zero = not isinstance(grace, bool) and as_seconds("grace", grace) == 0
         self._grace = _MIN_GRACE_S if is_zero else max(checked_duration("grace", grace), _MIN_GRACE_S)
         self._called_at = now()
@@ -115,6 +118,10 @@ class CronSchedule(Schedule):
                 self._watch_run(self._interval)
                 return True
         return False
+
+    async def _describe_next_run(self) -> str:
+        text = f"its next due time is {self._times.show(self._times.next_after(time.time()))}"
+        return f"{text}; {SIX_FIELDS}" if self._times.has_seconds else text
 
     def run(self) -> object:
         """Call the function, however late it is: no other process will begin a run that this one has claimed."""
@@ -191,8 +198,8 @@ class CronSchedule(Schedule):
         if (last := self._times.latest_between(unhandled - 1, progress.handled)) is not None:
             first = self._times.show(unhandled)
             runs = f"run of {first}" if last == unhandled else f"runs from {first} to {self._times.show(last)}"
-            text = "raftkv: the schedule %r skips the missed %s; it makes up only the latest run, for at most %g s"
-            LOG.warning(text, self._name, runs, self._grace)
+            text = "raftkv: the schedule %s skips the missed %s; it makes up only the latest run, for at most %g s"
+            LOG.warning(text, quoted(self._name), runs, self._grace)
 
     async def _resolve(self, claim: _Claim) -> bool:
         """Return whether a claim with an unknown outcome is written. If the lock is still held, write it again."""
@@ -219,7 +226,8 @@ class CronSchedule(Schedule):
                 rpc.TxnRequest(compare=[is_own], success=[deletion]), monotonic() + _WITHDRAWAL_S
             )
         except Error as error:
-            LOG.warning("raftkv: the schedule %r may lose the run that it was about to begin: %s", self._name, error)
+            text = "raftkv: the schedule %s may lose the run that it was about to begin: %s"
+            LOG.warning(text, quoted(self._name), error)
 
     async def _read_progress(self) -> _Progress | None:
         value = await self._read(PROGRESS) or b""

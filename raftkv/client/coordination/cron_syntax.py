@@ -21,7 +21,7 @@ _NICKNAMES: Final = {
     "@hourly": "0 * * * *",
 }
 _FIVE_FIELDS: Final = 'expected minute, hour, day of month, month and day of week, as in "0 3 * * *"'
-SIX_FIELDS: Final = "with six fields, the first is the second, and the last is the day of week"
+SIX_FIELDS: Final = "with six fields, the first gives the second, and the last the day of week"
 _NO_COMMAND: Final = "leave it out, since cron calls the function that you pass"
 _MAX_QUOTED: Final = 60
 _WEEKDAYS: Final = re.compile(r"(?:[0-9*?,/#l-]|(?:sun|mon|tues?|wed(?:nes)?|thu(?:rs?)?|fri|sat(?:ur)?)(?:day)?)+")

@@ -4,7 +4,7 @@
 *claims* each run beforehand: it writes the marker `<name>/tick`, guarded by the lock, with a time to live a little
 longer than the interval. The next holder of the lock waits until the cluster has deleted this key. A run begins only
 while its claim is sure to last for another whole interval, so the first run of a successor is at least an interval
-after the last one of its predecessor.
+after the last one of its predecessor. A process that succeeds itself needs no such wait, and goes by its own clock.
 """
 
 from __future__ import annotations
@@ -17,10 +17,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
 from typing import Final
 from uuid import uuid4
 
-from raftkv.client.arguments import check_function
+from raftkv.client.arguments import check_function, check_signature
 from raftkv.client.coordination.activity import Activity
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.coordination.locks import AsyncLock
@@ -32,8 +34,10 @@ from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.ending import hidden_interrupt
 from raftkv.client.runtime.tasks import Signal, Task, sleep
 from raftkv.client.watches.change import next_change
+from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.lock_keys import SCHEDULE_MARK
 from raftkv.protocol.schedule_records import EVERY, ScheduleRecord
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import HoldReport
@@ -42,6 +46,8 @@ LOG: Final = logging.getLogger(__name__)
 _CLAIM_S: Final = 0.5
 """The least time that a claim allows for its own write. A claim that takes longer is repeated with more time."""
 _DENIED_S: Final = 1.0
+_DESCRIBE_S: Final = 0.5
+"""How long the log line at the start of `every` waits for the cluster."""
 _JITTER: Final = 0.1
 """A run that is late by less than this part of the interval does not shift the later ones."""
 _LONG_RUN: Final = 5
@@ -70,6 +76,9 @@ class Schedule:
         stop: Stop | None,
     ) -> None:
         check_function("function", function)
+        check_signature(function, 0, "function is called without arguments, so bind them with functools.partial")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise WrongType("function is a generator function, so a call would not run its body")
         if renewer.for_threads and inspect.iscoroutinefunction(function):
             raise WrongType("function is a coroutine function: use an AsyncClient")
         self._store = renewer.store
@@ -78,6 +87,7 @@ class Schedule:
         self._function = function
         self._stop = checked_stop(stop)
         self._recorder = ScheduleRecorder(self._store, name, definition)
+        self._has_started = False
         self._run_ended = Signal()
         self._running_since: float | None = None
         self._established_at = now() + self._store.timeout
@@ -88,6 +98,9 @@ class Schedule:
     async def claim(self) -> bool:
         """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
         self._run_ended.set()
+        if not self._has_started and LOG.isEnabledFor(logging.INFO):
+            LOG.info("raftkv: the schedule %s starts; %s", quoted(self._name), await self._describe_next_run())
+        self._has_started = True
         while True:
             try:
                 return await self._claim()
@@ -98,6 +111,9 @@ class Schedule:
             await sleep(_DENIED_S)
 
     async def _claim(self) -> bool:
+        raise NotImplementedError
+
+    async def _describe_next_run(self) -> str:
         raise NotImplementedError
 
     def run(self) -> object:
@@ -112,14 +128,14 @@ class Schedule:
         if failure is not None:
             if _ends_schedule(failure):
                 raise failure
-            LOG.error("raftkv: the function of the schedule %r has failed", self._name, exc_info=failure)
+            LOG.error("raftkv: the function of the schedule %s has failed", quoted(self._name), exc_info=failure)
             if (interrupt := hidden_interrupt(failure, sys.exc_info()[1])) is not None and _ends_schedule(interrupt):
                 raise interrupt
 
     def log_end(self, error: Error) -> None:
         """Log the error that ends the schedule. It is raised too, but a program may never look at the result of a task
         or a future."""
-        LOG.error("raftkv: the schedule %r ends in this process: %s", self._name, error)
+        LOG.error("raftkv: the schedule %s ends in this process: %s", quoted(self._name), error)
 
     async def end(self) -> None:
         self._run_ended.set()
@@ -157,8 +173,8 @@ class Schedule:
 
     async def _warn_unless(self, ended: Signal, seconds: float) -> None:
         if not await ended.wait(seconds):
-            text = "raftkv: a run of the schedule %r has taken %g s so far; no process begins another until it ends"
-            LOG.warning(text, self._name, seconds)
+            text = "raftkv: a run of the schedule %s has taken %g s so far; no process begins another until it ends"
+            LOG.warning(text, quoted(self._name), seconds)
 
     def _activity(self) -> Activity:
         since = self._running_since
@@ -188,6 +204,9 @@ class IntervalSchedule(Schedule):
         self._claim_id = uuid4().hex.encode()
         """The value that this process writes to the marker when it claims its next run. If the marker has this value,
         the claimed run has not begun, so there is no need to wait for it."""
+        self._begun_claim_id: bytes | None = None
+        """The claim of this process's last run. If the marker has this value, no other process has run since, and
+        `_due` is valid. The marker would expire later than that if the cluster was down, or slept with this machine."""
         self._is_successor = True
         """Whether another process may have held the lock since this one last read the marker."""
 
@@ -223,8 +242,20 @@ class IntervalSchedule(Schedule):
             return None
         is_on_time = begin - self._due < self._interval * _JITTER
         self._due = (self._due if is_on_time else begin) + self._interval
+        self._begun_claim_id = self._claim_id
         self._claim_id = uuid4().hex.encode()
         return super().run()
+
+    async def _describe_next_run(self) -> str:
+        deadline = monotonic() + _DESCRIBE_S
+        with suppress(Error, OverflowError, ValueError, OSError):  # the last three: `datetime` lacks that year
+            markers = (await self._store.range(RangeRequest(key=self._key), deadline)).kvs
+            if not markers:
+                return "its next run is due at once"
+            if (seconds := await self._store.time_to_live(markers[0].lease, deadline)) is not None:
+                due = datetime.fromtimestamp(int(time.time()) + seconds).astimezone()
+                return f"its next run is due at about {due}"
+        return f"its next run is due {self._interval:g} s after the last one"
 
     async def _await_run(self) -> bool:
         while not self._is_stopped():
@@ -239,6 +270,8 @@ class IntervalSchedule(Schedule):
                     self._is_successor = not (task.ended.is_set() and await task.result())
                 finally:
                     task.cancel()
+                if not self._is_successor and now() < self._due:
+                    self._recorder.expect(time.time() + self._due - now())
             elif now() < self._due:
                 await sleep(min(self._due - now(), POLL_S))
             else:
@@ -246,10 +279,10 @@ class IntervalSchedule(Schedule):
         return False
 
     async def _await_predecessor(self) -> bool:
-        """Return True if no other process's marker exists, so that a whole interval has passed since the last run.
+        """Return True if no other process's marker exists, so that only this process's clock decides when to run.
         Otherwise wait until the marker may have been deleted, and return False."""
         found = await self._store.range(RangeRequest(key=self._key))
-        if not found.kvs or found.kvs[0].value == self._claim_id:
+        if not found.kvs or found.kvs[0].value in (self._claim_id, self._begun_claim_id):
             return True
         header = found.header
         await next_change(self._store, self._key, header.revision, only_deletions=True, cluster_id=header.cluster_id)

@@ -19,7 +19,7 @@ from contextlib import suppress
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, Generic, TypeVar
 
-from raftkv.client.arguments import Seconds, check_function
+from raftkv.client.arguments import Seconds, check_function, check_signature
 from raftkv.client.coordination.failure_records import write_record
 from raftkv.client.coordination.holding import closing
 from raftkv.client.coordination.jobs import LOG, AsyncJob, Job, Jobs, log_fields
@@ -241,11 +241,7 @@ def _check_handler(handler: Callable[..., object]) -> None:
     check_function("handler", handler)
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise WrongType(_GENERATOR)
-    if inspect.isfunction(handler) or inspect.ismethod(handler):  # other callables may lack a signature
-        try:
-            inspect.signature(handler, follow_wrapped=False).bind("job")
-        except (TypeError, ValueError) as error:
-            raise WrongType(f"the handler must take the job as its only argument: {error}") from None
+    check_signature(handler, 1, "the handler must take the job as its only argument")
 
 
 def _raise_hidden_interrupt(job: AsyncJob[Any], failure: Exception, callers_error: BaseException | None) -> None:

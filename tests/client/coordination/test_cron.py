@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import datetime
 from types import SimpleNamespace
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -79,6 +80,21 @@ def test_time_zone_decides_the_due_time_and_the_claim_names_it_in_utc(process, c
     suffixes = ".schedule", ".start/tick", "20270105T020000Z/tick"
     assert client.keys(name) == [f"{name}/{suffix}".encode() for suffix in suffixes]
     assert HOUR + DAY - 60 < client.ttl(f"{name}/20270105T020000Z/tick") <= HOUR + DAY
+
+
+@pytest.mark.parametrize(("expression", "margin"), [("* * * * * *", HOUR), ("*/5 * * * *", 30_000), (DAILY, DAY)])
+def test_claim_outlives_the_grace_period_by_the_tolerated_clock_error(process, client, name, expression, margin):
+    process(DUE - 0.5, DUE, expression=expression, grace=600)
+    assert margin - 60 < client.ttl(f"{name}/20270105T030000Z/tick") - 600 <= margin
+
+
+def test_start_is_logged_once_with_the_next_due_time(process, name, caplog):
+    caplog.set_level("INFO", "raftkv.client")
+    process(DUE - 2 * HOUR, DUE - HOUR, timezone=ZoneInfo("Europe/Berlin"))
+    process(DUE - 60, expression="30 0 3 * * *")
+    five, six = warnings(caplog)
+    assert five == f"raftkv: the schedule '{name}' starts; its next due time is 2027-01-05 03:00:00+01:00"
+    assert "2027-01-05 03:00:30+00:00; with six fields, the first gives the second" in six
 
 
 def test_new_schedule_does_not_run_for_earlier_times(process, caplog):
@@ -298,6 +314,7 @@ def test_wrong_arguments_raise_at_once(addresses):
             (WrongValue, DAILY, print, {"grace": -1}),
             (WrongType, DAILY, print, {"grace": None}),
             (WrongType, DAILY, coroutine, {}),
+            (WrongType, DAILY, lambda day: None, {}),
         ]:
             with pytest.raises(error):
                 client.cron("name", expression, function, **options)

@@ -1,5 +1,6 @@
 """The due times of cron expressions, also when daylight saving time begins and ends."""
 
+import re
 from datetime import datetime, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
@@ -7,6 +8,7 @@ import pytest
 
 from raftkv import WrongType, WrongValue
 from raftkv.client.coordination.due_times import DueTimes
+from tests.support.processes import ROOT
 
 SPRING = datetime.fromisoformat("2027-03-28 00:00+01:00").timestamp()
 AUTUMN = datetime.fromisoformat("2027-10-31 00:00+02:00").timestamp()
@@ -57,8 +59,11 @@ def test_span_includes_only_its_end():
         *[(each, "UTC", "space next to a comma") for each in ("0 9, 17 * * *", "0 9 ,17 * * *", "0 9 * * mon, fri")],
         ("0 9, 13, 17 * * * backup", "UTC", "space next to a comma"),
         ("0 9 * * mon,", "UTC", "bad day-of-week"),
-        ("0 0 9 * * monday", "UTC", "bad day-of-week.*the first is the second"),
-        *[(f"* * * * * {last}", "UTC", "step above 7.*the first is the second") for last in ("*/15", "0/8", "1,*/030")],
+        ("0 0 9 * * monday", "UTC", "bad day-of-week.*the first gives the second"),
+        *[
+            (f"* * * * * {last}", "UTC", "step above 7.*the first gives the second")
+            for last in ("*/15", "0/8", "1,*/030")
+        ],
         ("0 12 * * ? *", "UTC", "no field for the year"),
         *[(each, "UTC", "stands only for the whole day") for each in ("? 3 * * *", "0 3 ?/2 * *", "0 3 * ? *")],
         ("0 0 12 * * ? 2027", "UTC", "without a year"),
@@ -141,3 +146,14 @@ def test_error_quotes_only_the_beginning_of_a_long_input(expression, zone):
     with pytest.raises(WrongValue) as refusal:
         DueTimes(expression, zone, SPRING)
     assert len(str(refusal.value)) < 350
+
+
+def test_expressions_of_the_guide_are_due_when_it_says():
+    section = (ROOT / "docs/programming/schedules.md").read_text(encoding="utf-8").partition("### Cron expressions")[2]
+    expressions = re.findall(r"^\| `(.*?)` \|", section.partition("\n#")[0], re.M)
+    tuesday = datetime(2027, 1, 5, 12, 1, tzinfo=timezone.utc).timestamp()
+    times = [DueTimes(each, "UTC", tuesday) for each in expressions]
+    assert [each.show(each.next_after(tuesday))[5:16] for each in times] == [
+        *["01-05 12:15", "01-05 17:00", "01-09 08:00", "07-01 00:00", "02-01 03:00", "01-11 03:00", "01-31 03:00"],
+        *["01-11 03:00", "01-05 13:00", "01-06 00:00", "01-10 00:00", "02-01 00:00", "01-01 00:00"],
+    ]

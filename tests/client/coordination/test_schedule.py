@@ -1,11 +1,13 @@
 """`client.every`: a function at intervals, in one of several processes."""
 
 import asyncio
+import inspect
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import datetime, timedelta
+from functools import partial, wraps
 from itertools import pairwise
 from uuid import uuid4
 
@@ -16,6 +18,8 @@ from raftkv.client.coordination import schedule
 from raftkv.client.coordination.locks import AsyncLock
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, run, wait_until
+
+DAY = 86400
 
 
 @pytest.fixture
@@ -170,6 +174,50 @@ def test_claim_with_an_unknown_outcome_costs_no_run(client, name, monkeypatch):
     assert len(runs) == 1
 
 
+@pytest.mark.parametrize(("sleep_s", "is_replaced", "runs"), [(DAY, False, 2), (DAY / 2, False, 1), (DAY, True, 1)])
+def test_process_goes_by_its_own_clock_after_a_sleep_if_the_marker_is_its_own(
+    client, name, monkeypatch, sleep_s, is_replaced, runs
+):
+    async def remember(self, *arguments):
+        locks.append(self)
+        await mark(self, *arguments)
+
+    async def stop_waiting(*_, **__):
+        stop.set()
+
+    def run():
+        begun.append(None)
+        if len(begun) == 1:
+            locks[0].holder().lease.lose()
+            monkeypatch.setattr(schedule, "now", lambda: now() + sleep_s)
+            if is_replaced:
+                client.set(f"{name}/tick", uuid4().hex, ttl=DAY)
+
+    mark = AsyncLock._mark
+    now = schedule.now
+    stop, locks, begun = threading.Event(), [], []
+    monkeypatch.setattr(AsyncLock, "_mark", remember)
+    monkeypatch.setattr(schedule, "sleep", stop_waiting)
+    monkeypatch.setattr(schedule, "next_change", stop_waiting)
+    client.every(name, DAY, run, stop=stop)
+    assert len(begun) == runs
+
+
+def test_log_shows_the_next_due_time_at_the_start_and_the_name_as_text(client, name, caplog):
+    def fail():
+        stop.set()
+        raise OSError
+
+    caplog.set_level("INFO", schedule.LOG.name)
+    stop = threading.Event()
+    for _ in range(2):
+        client.every(f"{name}-é", DAY, fail, stop=stop)
+    first, failure, second = caplog.messages
+    assert first == f"raftkv: the schedule '{name}-é' starts; its next run is due at once"
+    assert failure == f"raftkv: the function of the schedule '{name}-é' has failed"
+    assert datetime.fromisoformat(second.partition("about ")[2]).timestamp() == pytest.approx(time.time() + DAY, abs=60)
+
+
 def test_stop_and_close_end_the_call_that_leads_and_those_that_wait(addresses, client, name):
     stop, runs = threading.Event(), []
     with ThreadPoolExecutor() as threads, Client(addresses) as closed:
@@ -203,3 +251,35 @@ def test_wrong_arguments_are_refused(client, name):
     for error, arguments in [(WrongValue, (0, print)), (WrongType, (print, 1)), (WrongType, (1, coroutine))]:
         with pytest.raises(error):
             client.every(name, *arguments)
+
+
+class Report:
+    def __call__(self, day): ...
+
+    def send(self, day, *, to="all"): ...
+
+
+@pytest.mark.parametrize(
+    "function", [lambda day: None, lambda *, day: None, Report(), Report().send, partial(Report().send, to="me")]
+)
+def test_function_that_needs_an_argument_is_refused(client, name, function):
+    with pytest.raises(WrongType, match=r"without arguments.*'day'"):
+        client.every(name, 1, function)
+
+
+def test_generator_function_is_refused(client, name):
+    with pytest.raises(WrongType, match="generator"):
+        client.every(name, 1, lambda: (yield))
+
+
+def test_function_whose_arguments_are_supplied_is_accepted(client, name):
+    @wraps(Report.send)
+    def decorated(): ...
+
+    def injected(*arguments): ...
+
+    injected.__signature__ = inspect.signature(Report.send)
+    stop = threading.Event()
+    stop.set()
+    for function in decorated, injected, partial(injected), partial(Report(), 1), Report, time.time, dict:
+        assert client.every(name, 1, function, stop=stop) is None

@@ -79,3 +79,25 @@ def test_scheduler_that_ends_just_before_the_due_time_loses_no_run(place, start,
     second.terminate()
     assert (first.wait(60), second.wait(60)) == (0 if number == signal.SIGTERM else -number, 0)
     assert first_output() + second_output() == "reported\n"
+
+
+@slow_test
+def test_management_command_of_django_runs_its_schedule_until_sigterm(place, start, client, addresses):
+    place["env"]["RAFTKV_URL"] = f"raftkv://{','.join(addresses)}"
+    commands = place["cwd"] / "shop/management/commands"
+    commands.mkdir(parents=True)
+    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
+    source = (place["cwd"] / "run_schedules.py").read_text()
+    (commands / "run_schedules.py").write_text(source.replace("@daily", "* * * * * *"))
+    (commands / "clearsessions.py").write_text(
+        "from django.core.management import BaseCommand\n"
+        "class Command(BaseCommand):\n"
+        "    def handle(self, **options): print('cleared', flush=True)\n"
+    )
+    (place["cwd"] / "settings.py").write_text("INSTALLED_APPS = ['shop']")
+    process, output = start("python -m django run_schedules --settings settings", "django")
+    wait_until(lambda: output().count("cleared") > 1, "two runs", 60)
+    process.terminate()
+    assert process.wait(60) == 0
+    assert set(output().splitlines()) == {"cleared"}
+    assert client.exists("clear-sessions/.start/tick")
