@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeV
 
 from raftkv.client.access.fixtures import FIXTURES as FIXTURES
 from raftkv.client.arguments import checked_addresses as checked_addresses
+from raftkv.client.arguments import checked_ttl as checked_ttl
 from raftkv.client.coordination.activity import Activity as Activity
 from raftkv.client.coordination.activity import Reporter as Reporter
 from raftkv.client.coordination.cancellation import cancel_all as cancel_all

@@ -8,24 +8,24 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import datetime
-from typing import Any, Final
+from typing import Any
 
 from celery import beat
+from celery.schedules import crontab
 from kombu.exceptions import OperationalError
 
-from raftkv import Absent, Client, Election, Error, Put, Unchanged
-from raftkv.contrib.celery.calls import CONTROL_RESERVE
+from raftkv import Client, Election, Error
+from raftkv.client.internal import checked_ttl
+from raftkv.contrib.celery.beat_report import Report
+from raftkv.contrib.celery.beat_runs import LastRun, RunStore, as_datetime, microseconds
+from raftkv.contrib.celery.beat_standby import Standby
+from raftkv.contrib.celery.beat_watchdog import Watchdog
+from raftkv.contrib.celery.calls import StoreFull
 from raftkv.contrib.celery.transport import Transport
-from raftkv.contrib.common import LOG, PAUSE_S, fitting, is_outage, shared_client
-
-_MAX_AHEAD_S: Final = 3600
-"""How far in the future a recorded last run may be. A later one comes from a wrong clock, and is ignored so that it
-does not delay its entry."""
+from raftkv.contrib.common import LOG, PAUSE_S, is_outage, shared_client
 
 
 class Scheduler(beat.Scheduler):
@@ -35,15 +35,26 @@ class Scheduler(beat.Scheduler):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._election: Election | None = None
-        self._has_loaded = False
-        """Whether the entries have got their last runs from the cluster since this process became the leader."""
+        self._election_client: Client | None = None
+        """For the watchdog, which must not use the broker's connection: kombu does not allow that in another thread."""
+        self._report: Report | None = None
+        """Exists from when this process, as the leader, has loaded the last runs, until it stands by again."""
+        self._last_runs: dict[str, LastRun] = {}
         self._unsent: dict[str, Any] = {}
-        self._unrecorded: dict[str, datetime] = {}
+        self._unrecorded: set[str] = set()
+        self._ahead: set[str] = set()
+        """The entries whose last run has been reported to lie in the future."""
+        self._lacks_broker = False
+        """Whether this process has resigned because it could not send, and has not reached the broker since."""
         self._is_ticking = False
         self._has_warned = False
         super().__init__(*arguments, **options)
-        self._options = self.app.conf.broker_transport_options
-        self._prefix = self._options.get("key_prefix", "celery/") + "beat/"
+        transport_options = self.app.conf.broker_transport_options
+        key_prefix = transport_options.get("key_prefix", "celery/")
+        self._prefix = key_prefix + "beat/"
+        self._ttl = checked_ttl(transport_options.get("ttl", 10))
+        self._standby = Standby(self.app, key_prefix)
+        self._watchdog = Watchdog(self._ttl, self._has_standby, self._hand_over)
 
     @property
     def info(self) -> str:
@@ -59,12 +70,14 @@ class Scheduler(beat.Scheduler):
             self._is_ticking = True
             # Record the runs that were sent even if the leadership is lost: the next leader must learn of them.
             self._record_runs()
-            if not self._lead():
-                self._has_warned = False
-                return 0
+            if (report := self._lead()) is None:
+                return self._stand_by()
+            for entry in self.schedule.values():
+                self._adjust(entry)
+            self._record_runs()
             delay: float = super().tick(*arguments, **options)
             for entry in [*self._unsent.values()]:
-                self._send(entry)
+                self._send(entry, report)
         except Error as error:
             if self._election is None:  # wrong settings, or no access from the start
                 raise
@@ -74,8 +87,21 @@ class Scheduler(beat.Scheduler):
             self._is_ticking = False
         if self._unsent:
             return min(delay, PAUSE_S)
+        self._watchdog.disarm()
+        if self._heap is not None:
+            report.expect(self._heap[0].time if self._heap else 0)
         self._has_warned = False
         return delay
+
+    def is_due(self, entry: Any) -> Any:
+        state = entry.is_due()
+        if state[0] and self._adjust(entry):  # the clock has just been set
+            state = entry.is_due()
+        if state[0] and self._report is not None:
+            # Celery waits for the broker before it calls `apply_entry`.
+            self._watchdog.arm()
+            self._report.note_due(entry.default_now().timestamp())
+        return state
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
         """Only note that the entry is due. `tick` sends its task, and retries while the broker is unavailable."""
@@ -85,11 +111,16 @@ class Scheduler(beat.Scheduler):
         # Called from a signal handler; the service calls `close` again once `tick` has ended.
         if self._is_ticking:
             return
+        self._watchdog.disarm()
         if self._election is not None:
             # If resigning fails, this process is not the leader, or its lease will expire anyway.
             with suppress(Error):
                 self._record_runs()
+                if self._report is not None:
+                    self._report.flush()
                 self._election.resign()
+        if self._report is not None:
+            self._report.close()
         super().close()
 
     @property
@@ -99,17 +130,23 @@ class Scheduler(beat.Scheduler):
             return transport.broker.client
         return shared_client(os.environ.get("RAFTKV_URL"))
 
-    def _lead(self) -> bool:
-        """Return whether this process is the leader. Otherwise campaign for a while."""
-        election = self._election or self._client.election(self._prefix + "leader", self._options.get("ttl", 10))
+    @property
+    def _runs(self) -> RunStore:
+        return RunStore(self._client, self._prefix)
+
+    # ---- the election ------------------------------------------------------------------------------------------------
+
+    def _lead(self) -> Report | None:
+        """Campaign for a while, unless this process is the leader. Returns the report of its leadership, if any."""
+        if (election := self._election) is None:
+            self._election_client = self._client
+            election = self._election_client.election(self._prefix + "leader", self._ttl)
         if not election.is_leader:
-            if self._has_loaded:
-                LOG.warning("raftkv: this beat has lost the leadership, and stands by")
-            self._has_loaded = False
-            # The unsent runs are not recorded, so the next leader will find them due.
-            self._unsent.clear()
+            self._end_leadership()
+            if self._lacks_broker and not self._reconnect():
+                return None
             try:
-                election.campaign(socket.gethostname(), self.max_interval)
+                election.campaign(self._standby.candidate, self.max_interval)
             except Error as error:
                 if is_outage(error):
                     self._election = election
@@ -117,66 +154,117 @@ class Scheduler(beat.Scheduler):
             if self._election is None and not election.is_leader:
                 LOG.info("raftkv: this beat stands by until it is elected")
             self._election = election
-        if election.is_leader and not self._has_loaded:
+        if election.is_leader and self._report is None:
             self._load_runs()
-            self._has_loaded = True
+            self._report = Report(self._client, self._prefix.removesuffix("/"), str(self.app.timezone), election)
+            self._standby.reset()
             LOG.info("raftkv: this beat is the leader, and sends the tasks")
-        return election.is_leader and self._has_loaded
+        return self._report if election.is_leader else None
+
+    def _end_leadership(self) -> None:
+        if self._report is not None:
+            if not self._lacks_broker:
+                LOG.warning("raftkv: this beat has lost the leadership, and stands by")
+            self._report.close()
+            self._report = None
+        self._watchdog.disarm()
+        # The unsent runs are not recorded, so the next leader will find them due.
+        self._unsent.clear()
+
+    def _stand_by(self) -> float:
+        """Return the seconds until the next tick."""
+        if self._lacks_broker:
+            return PAUSE_S
+        if self._election is not None:
+            self._standby.check(self._election.leader(), [*self.schedule.values()], self._runs)
+        self._has_warned = False
+        return 0
+
+    def _has_standby(self) -> bool:
+        """Whether this process leads, and another one could take over without repeating a run."""
+        if self._election is None or not self._election.is_leader or self._unrecorded:
+            return False
+        assert self._election_client is not None
+        return sum(bool(each.lease) for each in self._election_client.range(prefix=self._prefix + "leader/")) > 1
+
+    def _hand_over(self) -> None:
+        assert self._election is not None
+        LOG.warning("raftkv: this beat cannot send its tasks, and resigns; it stands by once it reaches the broker")
+        self._lacks_broker = True
+        self._election.resign()
+
+    def _reconnect(self) -> bool:
+        """Try each URL of the broker, and return whether one can be reached."""
+        with suppress(OperationalError):
+            self.connection.ensure_connection(max_retries=len(self.connection.alt), interval_start=0, interval_step=0)
+            self._lacks_broker = False
+        return not self._lacks_broker
+
+    # ---- the runs ----------------------------------------------------------------------------------------------------
 
     def _load_runs(self) -> None:
-        entries = [*self.schedule.values()]
-        for entry, value in zip(
-            entries, self._client.get_many([self._key(each.name) for each in entries]), strict=True
-        ):
-            now = entry.default_now()
-            if value is None:  # without a record, a handover just before the first run would skip it
-                self._unrecorded[entry.name] = entry.last_run_at
-            elif _decode(value) > now.timestamp() + _MAX_AHEAD_S:
-                LOG.warning("raftkv: the last run of %s lies in the future: check the machines' clocks", entry.name)
-                entry.last_run_at = self._unrecorded[entry.name] = now
-            else:
-                entry.last_run_at = datetime.fromtimestamp(_decode(value), now.tzinfo)
+        found = zip(self.schedule, self._runs.read([*self.schedule]), strict=True)
+        self._last_runs = {name: run for name, run in found if run is not None}
         self._heap = None
-        self._record_runs()
 
-    def _send(self, entry: Any) -> None:
+    def _adjust(self, entry: Any) -> bool:
+        """Set the entry's last run as the present clock and time zone require. Returns whether it has changed."""
+        name = entry.name
+        if name in self._unsent:
+            return False
+        clock = entry.default_now()
+        now = microseconds(clock)
+        known = self._last_runs.get(name)
+        # Record a new entry too. Otherwise a handover just before its first run would skip that run.
+        run = _in_zone(entry, (known or LastRun(microseconds(entry.last_run_at))).by_clock(now), now)
+        if run != known:
+            self._last_runs[name] = run
+            self._unrecorded.add(name)
+        if not run.is_ahead(now):
+            self._ahead.discard(name)
+        elif name not in self._ahead:
+            self._ahead.add(name)
+            LOG.warning("raftkv: the last run of %s lies in the future: check the machines' clocks", name)
+        if run.effective(now) == microseconds(entry.last_run_at):
+            return False
+        entry.last_run_at = as_datetime(run.effective(now), clock.tzinfo)
+        self._heap = None
+        return True
+
+    def _send(self, entry: Any, report: Report) -> None:
+        self._watchdog.arm()
         producer = self.producer  # this may wait for the broker
         # Check that the cluster can be reached. A partitioned leader learns of the partition only when its lease ends.
         # Until then, a broker other than raftkv would accept runs that this process can't record, and the next leader
         # would repeat them.
-        self._client.exists(self._key(entry.name))
-        with _deferred_stop_signals():
+        self._runs.check_access(entry.name)
+        with _deferred_stop_signals(), self._watchdog.sending:
             if self._election is None or not self._election.is_leader:
                 return
             try:
                 self.apply_async(entry, producer=producer, advance=False)
                 beat.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
+                report.note_sent(entry.name)
             except beat.SchedulingError as error:
+                report.note_failure(entry.name, error.__context__ or error)
+                if isinstance(error.__context__, StoreFull):  # it is full for the other beats too
+                    self._watchdog.disarm()
                 if isinstance(error.__context__, OperationalError | Error):
                     self._warn(f"beat will try again: {error}")
                     return
                 beat.error("Message Error: %s", error, exc_info=True)  # as in Celery: another attempt would fail too
+            self._watchdog.disarm()
             del self._unsent[entry.name]
-            self._unrecorded[entry.name] = self.schedule[entry.name].last_run_at
+            time = microseconds(self.schedule[entry.name].last_run_at)
+            self._last_runs[entry.name] = _in_zone(entry, self._last_runs[entry.name].followed_by(time), time)
+            self._unrecorded.add(entry.name)
             self._record_runs()
 
     def _record_runs(self) -> None:
-        client = self._client
-        for name, last_run in [*self._unrecorded.items()]:
-            key = self._key(name)
-            time = last_run.timestamp()
-            # After a pause of this process, another leader may have recorded a later run.
-            latest = self.schedule[name].default_now().timestamp() + _MAX_AHEAD_S
-            while not ((old := client.entry(key)) and time <= _decode(old.value) <= latest):
-                is_as_read = Unchanged(old) if old else Absent(key)
-                if client.transaction(is_as_read, Put(key, _encode(time)), reserve=CONTROL_RESERVE):
-                    break
-            del self._unrecorded[name]
-
-    def _key(self, name: str) -> bytes:
-        """Return the key for an entry's last run. Eviction spares a key that ends with /tick and has a hexadecimal
-        value."""
-        return fitting(f"{self._prefix}runs/{name}") + b"/tick"
+        runs = self._runs
+        for name in [*self._unrecorded]:
+            runs.write(name, self._last_runs[name], microseconds(self.schedule[name].default_now()))
+            self._unrecorded.remove(name)
 
     def _warn(self, problem: str) -> None:
         if not self._has_warned:
@@ -184,12 +272,9 @@ class Scheduler(beat.Scheduler):
         self._has_warned = True
 
 
-def _encode(time: float) -> str:
-    return f"{round(time * 1e6):x}"
-
-
-def _decode(value: bytes) -> float:
-    return int(value, 16) / 1e6
+def _in_zone(entry: Any, run: LastRun, now: int) -> LastRun:
+    """Apply `LastRun.in_zone` to a crontab. An interval and a solar schedule do not depend on the time zone."""
+    return run.in_zone(entry.schedule.tz, now) if isinstance(entry.schedule, crontab) else run
 
 
 @contextmanager
