@@ -32,6 +32,8 @@ class Scheduler(beat.Scheduler):
     """Sends the entries of `beat_schedule` while this process is the leader."""
 
     max_interval = 5
+    _heap: list[Any] | None
+    """Celery's heap of the entries by their due times. Celery rebuilds it if it is None."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._election: Election | None = None
