@@ -63,6 +63,25 @@ class Authority:
         files.cert.write_bytes(builder.sign(self.own.key, SHA256()).public_bytes(Encoding.PEM))
         return files
 
+    def issue_aged(self, name: str, age_days: float, days_left: float, names=(), usages=None) -> Files:
+        """Write a certificate that became valid `age_days` ago. `usages` replaces its extended key usages."""
+        files = self.issue(name, names)
+        old = x509.load_pem_x509_certificate(files.cert.read_bytes())
+        times = (datetime.now(timezone.utc) + timedelta(days) for days in (-age_days, days_left))
+        kept = [each for each in old.extensions if usages is None or not isinstance(each.value, x509.ExtendedKeyUsage)]
+        builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), old.serial_number, *times, kept)
+        if usages:
+            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        files.cert.write_bytes(builder.sign(self.own.key, SHA256()).public_bytes(Encoding.PEM))
+        return files
+
+    def write_secret(self, folder: Path, files: Files) -> Path:
+        """Give the folder the files of a Secret of cert-manager."""
+        folder.mkdir(parents=True, exist_ok=True)
+        for name, file in {"tls.key": files.key, "tls.crt": files.cert, "ca.crt": self.ca}.items():
+            (folder / name).write_bytes(file.read_bytes())
+        return folder
+
     def issue_without_digital_signature(self, name: str) -> Files:
         files = self.issue(name)
         old = x509.load_pem_x509_certificate(files.cert.read_bytes())
