@@ -166,9 +166,11 @@ groups:
           description: >-
             If RaftkvSlowDisk is not firing, check the network latency between the members and the leader's CPU usage.
 
-      # After the expiry, no new connection succeeds. If a program renews your certificates later, lower both limits.
+      # After the expiry, no new connection succeeds. The nodes report a later threshold for short-lived certificates.
       - alert: RaftkvCertificateEnds
-        expr: raftkv_certificate_expiry_timestamp_seconds{job=~"raftkv.*"} - time() < 30 * 86400
+        expr: >-
+          raftkv_certificate_expiry_timestamp_seconds{job=~"raftkv.*"} - time() < 30 * 86400
+          unless ignoring (level) raftkv_certificate_threshold_timestamp_seconds{job=~"raftkv.*", level="warning"} > time()
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}"
@@ -176,7 +178,11 @@ groups:
             Renew the certificate; see "Certificates" in the manual. The node reloads the files automatically.
 
       - alert: RaftkvClientCertificateEnds
-        expr: min by (job) (raftkv_client_certificate_expiry_timestamp_seconds{job=~"raftkv.*"}) - time() < 30 * 86400
+        expr: >-
+          min by (job) (
+            raftkv_client_certificate_expiry_timestamp_seconds{job=~"raftkv.*"} unless ignoring (level)
+            raftkv_client_certificate_threshold_timestamp_seconds{job=~"raftkv.*", level="warning"} > time()
+          ) - time() < 30 * 86400
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: a client's certificate expires in {{ $value | humanizeDuration }}"

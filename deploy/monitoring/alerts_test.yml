@@ -465,6 +465,29 @@ tests:
           - { labels: '{alertname="RaftkvCertificateEnds"}', value: 1 }
           - { labels: '{alertname="RaftkvClientCertificateEnds"}', value: 1 }
 
+  # Certificates of one hour cause no alert before their last quarter.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_certificate_expiry_timestamp_seconds{job="raftkv",instance="1",certificate="TLS_CERT"}'
+        values: '3600x200'
+      - series: 'raftkv_certificate_threshold_timestamp_seconds{job="raftkv",instance="1",certificate="TLS_CERT",level="warning"}'
+        values: '2700x200'
+      - series: 'raftkv_certificate_threshold_timestamp_seconds{job="raftkv",instance="1",certificate="TLS_CERT",level="critical"}'
+        values: '3570x200'
+      - series: 'raftkv_client_certificate_expiry_timestamp_seconds{job="raftkv",instance="1"}'
+        values: '3600x200'
+      - series: 'raftkv_client_certificate_threshold_timestamp_seconds{job="raftkv",instance="1",level="warning"}'
+        values: '2700x200'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 44m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 46m
+        exp_samples:
+          - { labels: '{alertname="RaftkvCertificateEnds"}', value: 1 }
+          - { labels: '{alertname="RaftkvClientCertificateEnds"}', value: 1 }
+
   # The disk is nearly full.
   - interval: 15s
     input_series:

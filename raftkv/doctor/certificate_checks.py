@@ -5,23 +5,23 @@ from __future__ import annotations
 import os
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv.client.access.layout import CLIENT_CRL, PEER_CRL, PROFILE_CERT
+from raftkv.client.access.layout import CLIENT_CRL, PEER_CRL, PROFILE_CERT, is_from_setup
 from raftkv.client.internal import cluster_of
 from raftkv.doctor.finding_table import CRITICAL, NOTICE, WARNING
 from raftkv.doctor.profiles import admin_folder, other_profiles, why_locked_out
 from raftkv.doctor.report import Finding, some
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
-from raftkv.rpc.tls.der import WARNING_DAYS, parse_pem
+from raftkv.rpc.tls.der import Fields, issuer_of, parse_der, parse_pem
+from raftkv.rpc.tls.expiry import CRITICAL_S, WARNING_S, Expiry, expiry_of, first_expiry, may_be_in_use
 from raftkv.rpc.tls.files import PemFile, TlsError
 from raftkv.rpc.tls.revocation import read_revoked
 
-_DAY_S: Final = 86400
-_OF_CLIENTS: Final = "raftkv_client_certificate_expiry_timestamp_seconds"
-_RENEW: Final = "Renew them (raftkv setup DIR --renew), and copy them to the clients, which need no restart."
+_UNITS: Final = ("day", 86400), ("hour", 3600), ("minute", 60)
 
 
 def check_certificates(view: ExaminedCluster) -> Iterator[Finding]:
@@ -34,58 +34,95 @@ def check_certificates(view: ExaminedCluster) -> Iterator[Finding]:
         yield from _check_list(view, admin / PEER_CRL, "PEER_TLS_CRL")
 
 
-def _days_left(member: ExaminedMember, end: float) -> float:
-    return (end - member.clocks[-1].time) / _DAY_S
+def _now(member: ExaminedMember) -> float:
+    return member.clocks[-1].time
 
 
-def _expires(days: float) -> str:
-    count = round(abs(days))
-    span = "less than a day" if abs(days) < 1 else f"{count} day{'s' * (count > 1)}"
-    return f"expired {span} ago" if days < 0 else f"expires in {span}"
+def _expires(left_s: float) -> str:
+    unit, size = next((each for each in _UNITS if abs(left_s) >= each[1]), _UNITS[-1])
+    count = max(1, round(abs(left_s) / size))
+    span = f"{count} {unit}{'s' * (count > 1)}"
+    return f"expired {span} ago" if left_s < 0 else f"expires in {span}"
+
+
+def _reported_expiry(member: ExaminedMember, name: str, end: float, **labels: str) -> Expiry:
+    """Return the expiry by the metric `name`. A member of 1.8.0 or earlier lacks it, and gets the longest periods."""
+    warning = member.metric(name, end - WARNING_S, level="warning", **labels)
+    return Expiry(warning, member.metric(name, end - CRITICAL_S, level="critical", **labels), end)
+
+
+def _how_to_renew(certificates: Iterable[Fields], option: str = "--renew") -> str:
+    """Return the command of `raftkv setup` in parentheses, if it has issued all these certificates."""
+    if {is_from_setup(issuer_of(each)) for each in certificates} == {True}:
+        return f"(raftkv setup DIR {option})"
+    return '(see "Certificates" in the manual)'
+
+
+def _parsed(encoded: Iterable[bytes]) -> Iterator[Fields]:
+    for der in encoded:
+        with suppress(ValueError, IndexError):
+            yield parse_der(der)
 
 
 def _check_member(member: ExaminedMember) -> Iterator[Finding]:
-    ends = member.labelled("raftkv_certificate_expiry_timestamp_seconds", "certificate")
-    left = sorted((_days_left(member, end), setting) for setting, end in ends.items())
-    if near := [(days, setting) for days, setting in left if days < WARNING_DAYS]:
-        listed = ", ".join(f"{setting} {_expires(days)}" for days, setting in near)
-        level = CRITICAL if near[0][0] < 1 else WARNING
-        option = "--replace-cas trust" if any(setting.endswith("_CA") for _, setting in near) else "--renew"
-        advice = f"Replace the files (raftkv setup DIR {option}); the node reloads them automatically."
-        yield Finding.of("certificate", f"{member.name}: {listed}", advice, [member.id], level=level)
+    now = _now(member)
     report = member.reply.certificates
+    ends = member.labelled("raftkv_certificate_expiry_timestamp_seconds", "certificate")
+    expiries = {
+        setting: _reported_expiry(member, "raftkv_certificate_threshold_timestamp_seconds", end, certificate=setting)
+        for setting, end in sorted(ends.items(), key=lambda each: each[::-1])
+    }
+    if near := {setting: expiry for setting, expiry in expiries.items() if now > expiry.warning}:
+        listed = ", ".join(f"{setting} {_expires(expiry.end - now)}" for setting, expiry in near.items())
+        level = CRITICAL if any(now > expiry.critical for expiry in near.values()) else WARNING
+        option = "--replace-cas trust" if any(setting.endswith("_CA") for setting in near) else "--renew"
+        sides = (report.for_members if setting.startswith("PEER_") else report.for_clients for setting in near)
+        how = _how_to_renew(_parsed(der for side in sides for der in side.chain[:1]), option)
+        advice = f"Replace the files {how}; the node reloads them automatically."
+        yield Finding.of("certificate", f"{member.name}: {listed}", advice, [member.id], level=level)
     for reason in dict.fromkeys([*report.for_clients.refused, *report.for_members.refused]):
         advice = "Correct the files before the node restarts, since it may not start with them."
         yield Finding.of("refused_files", f"{member.name} keeps its old TLS files: {reason}", advice, [member.id])
 
 
 def _check_recent_clients(view: ExaminedCluster) -> Iterator[Finding]:
-    first = [_days_left(member, end) for member in view.responding if (end := member.metric(_OF_CLIENTS))]
-    if not first or (days := min(first)) >= WARNING_DAYS:
+    reported = [
+        (_now(member), _reported_expiry(member, "raftkv_client_certificate_threshold_timestamp_seconds", end))
+        for member in view.responding
+        if (end := member.metric("raftkv_client_certificate_expiry_timestamp_seconds"))
+    ]
+    if not (near := [(now, expiry) for now, expiry in reported if now > expiry.warning]):
         return
-    problem = f"a client's certificate {_expires(days)}"
+    problem = f"a client's certificate {_expires(min(expiry.end - now for now, expiry in near))}"
     advice = "Run DOCTOR as an administrator to see which client uses it."
     if any(member.reply.certificates.clients for member in view.responding):
-        if not (near := _expiring_clients(view)):
+        now = _now(view.newest)
+        if not (clients := _expiring_clients(view, now)):
             return  # the client has since shown its renewed certificate to another member
-        days = near[0][0]
-        problem = f"clients' certificates: {some([f'{client} {_expires(left)}' for left, client in near])}"
+        near = [(now, expiry_of(certificate)) for certificate, _ in clients]
+        problem = f"clients' certificates: {some([f'{who} {_expires(own.not_after - now)}' for own, who in clients])}"
         advice = (
-            f"{_RENEW} A client that is idle or uses another library presents its new certificate only when it "
-            "reconnects."
+            f"{_advice_for_clients(certificate for certificate, _ in clients)} A client that is idle or uses another "
+            "library presents its new certificate only when it reconnects."
         )
-    level = CRITICAL if days < 1 else WARNING
+    level = CRITICAL if any(now > expiry.critical for now, expiry in near) else WARNING
     yield Finding.of("client_certificate", problem, advice, level=level)
 
 
-def _expiring_clients(view: ExaminedCluster) -> list[tuple[float, str]]:
-    from raftkv.doctor.certificates import recent_clients, reported_by  # here, because the import takes 30 ms
+def _advice_for_clients(certificates: Iterable[Fields]) -> str:
+    return f"Renew them {_how_to_renew(certificates)}, and copy them to the clients, which need no restart."
 
-    hosts: defaultdict[tuple[float, str], list[str]] = defaultdict(list)
+
+def _expiring_clients(view: ExaminedCluster, now: float) -> list[tuple[Fields, str]]:
+    """Return the certificates that are about to expire, the earliest first, each with its name and its hosts."""
+    from raftkv.doctor.certificates import der_of, recent_clients, reported_by  # here, because the import takes 30 ms
+
+    hosts: defaultdict[tuple[int, str, Fields], list[str]] = defaultdict(list)
     for seen in recent_clients(map(reported_by, view.responding)):
-        if (days := _days_left(view.newest, seen.certificate.not_valid_after_utc.timestamp())) < WARNING_DAYS:
-            hosts[days, seen.name].append(seen.host or "a Unix socket")
-    return [(days, f"{name!r} (at {some(hosts[days, name])})") for days, name in sorted(hosts)]
+        own = parse_der(der_of(seen.certificate))
+        if now > expiry_of(own).warning and may_be_in_use(own, seen.idle_s, now):
+            hosts[own.not_after, seen.name, own].append(seen.host or "a Unix socket")
+    return [(own, f"{name!r} (at {some(at)})") for (_, name, own), at in sorted(hosts.items())]
 
 
 def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
@@ -96,17 +133,19 @@ def _check_files(view: ExaminedCluster) -> Iterator[Finding]:
     files = [profile / PROFILE_CERT for profile in other_profiles(view)]
     if view.client is not None and not any(member.reply.certificates.clients for member in view.responding):
         files += filter(None, [cluster_of(view.client).access.arguments.get("cert")])
-    soon = time.time() + WARNING_DAYS * _DAY_S
-    ending = []
+    ending = {}
     for file in files:
         try:
-            if min((each.not_after for each in parse_pem(file.read_bytes())), default=0) < soon:
-                ending.append(str(file))
+            chain = parse_pem(file.read_bytes())
         except OSError as error:
             yield Finding.of("not_checked", f"{file}: {error.strerror}", "Give this program permission to read it.")
+            continue
+        if (expiry := first_expiry(chain)) is None or time.time() > expiry.warning:
+            ending[str(file)] = chain[:1]
     if ending:
-        problem = f"clients' certificates will not be valid in {WARNING_DAYS} days: {some(ending)}"
-        yield Finding.of("client_certificate", problem, _RENEW)
+        problem = f"clients' certificates are not valid, or are about to expire: {some([*ending])}"
+        advice = _advice_for_clients(own for chain in ending.values() for own in chain)
+        yield Finding.of("client_certificate", problem, advice)
 
 
 def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Finding]:

@@ -121,4 +121,8 @@ def is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
 
     This checks the signature, since a CA's successor may have the same name.
     """
-    return is_signed_by(certificate.public_bytes(Encoding.DER), ca.public_bytes(Encoding.DER))
+    return is_signed_by(der_of(certificate), der_of(ca))
+
+
+def der_of(certificate: x509.Certificate) -> bytes:
+    return certificate.public_bytes(Encoding.DER)

@@ -103,15 +103,15 @@ GENERAL: Final[Mapping[str, Row]] = {
     "certificate": Row(
         WARNING,
         Exit.FAILS,
-        "A certificate or CA that a member uses expires within 30 days",
-        other_level="critical on the last day",
+        "A certificate or CA that a member uses is [about to expire](certificates.md#warnings-before-an-expiry)",
+        other_level="critical shortly before the expiry",
     ),
     "client_certificate": Row(
         WARNING,
         Exit.FAILS,
-        "The certificate of a recent client, or of a profile beside `DIR/admin`, expires within 30 days. Only an "
+        "The certificate of a recent client, or of a profile beside `DIR/admin`, is about to expire. Only an "
         "administrator sees the client's name and host",
-        other_level="critical on the last day of a recent client's certificate",
+        other_level="critical shortly before a recent client's certificate expires",
     ),
     "refused_files": Row(WARNING, Exit.FAILS, "A member keeps its old TLS files, since it can't use the new ones"),
     "revocation_list": Row(

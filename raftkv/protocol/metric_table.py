@@ -356,6 +356,14 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "raftkv_client_certificate_expiry_timestamp_seconds": Row(
             GAUGE, "The earliest expiry among the certificates of this member's recent clients, as a Unix time."
         ),
+        "raftkv_certificate_threshold_timestamp_seconds": Row(
+            GAUGE,
+            "The Unix time from which DOCTOR reports this setting's certificates at this level: warning or critical.",
+            labels="certificate level",
+        ),
+        "raftkv_client_certificate_threshold_timestamp_seconds": Row(
+            GAUGE, "The same for the certificates of this member's recent clients.", labels="level"
+        ),
     },
     "Process": {
         "raftkv_build_info": Row(GAUGE, "Always 1. The label has the version of raftkv.", labels="version"),

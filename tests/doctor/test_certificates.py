@@ -1,6 +1,7 @@
 """What DOCTOR says about the certificates of a real node, its clients, and the administrator's folder."""
 
 import json
+import re
 import shutil
 from contextlib import ExitStack
 
@@ -19,7 +20,8 @@ from raftkv.doctor.certificates import (
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.doctor.view import look
 from raftkv.node.certificates import new_certificate
-from tests.support.certificates import Authority
+from raftkv.rpc.tls.der import parse_pem
+from tests.support.certificates import LOCAL, Authority
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 
@@ -38,9 +40,9 @@ class Site:
         self.root = self.client(self.admin)
         self.root.get("key")
 
-    def profile(self, place, user, days=50, issuer=None):
+    def profile(self, place, user, days=50, issuer=None, age_days=365):
         (folder := self.folder / place).mkdir(parents=True, exist_ok=True)
-        cert, key = (issuer or self.authority).issue(user, valid_days=days)
+        cert, key = (issuer or self.authority).issue_aged(user, age_days, days)
         for name, file in {"client.pem": cert, "client.key": key, "ca.pem": self.authority.ca}.items():
             shutil.copy(file, folder / name)
         (folder / "addresses").write_text(self.address)
@@ -78,12 +80,28 @@ def test_only_the_administrator_learns_whose_certificate_expires(site):
     assert site.findings() == []
 
 
+@pytest.mark.parametrize(("hours", "level"), [(24, ""), (6.1, ""), (5, "warning"), (0.1, "critical")])
+def test_certificates_of_one_day_are_reported_in_their_last_quarter(site, hours, level):
+    age_days, days = 1 - hours / 24, hours / 24
+    for file, own in zip(site.authority.issue_aged("node", age_days, days, LOCAL), site.own, strict=True):
+        file.replace(own)
+    site.client(site.profile("copy", "shop", days, age_days=age_days)).status()
+    end = parse_pem(site.own.cert.read_bytes())[0].not_after
+    name = "raftkv_certificate_expiry_timestamp_seconds"
+    wait_until(lambda: look(site.root).newest.metric(name, certificate="TLS_CERT") == end, "the node has reloaded")
+    found = [*check_certificates(look(site.root))]
+    expected = [(level, "certificate"), (level, "client_certificate")] if level else []
+    assert [(each.level, each.name) for each in found] == expected
+    assert all(re.search("expires in (5 hours|6 minutes)", each.problem) for each in found)
+    assert not any("raftkv setup" in each.mend for each in found)
+
+
 def test_expired_profile_that_no_member_has_seen_is_named(site):
     files = [site.profile(place, "shop", -1) / "client.pem" for place in ("apps/shop", "kv1/backup")]
     for place in "apps/shop.old", "removed/backup":
         site.profile(place, "shop", -1)
     found = {each.name: each.problem for each in diagnose(site.root).findings}
-    assert found["client_certificate"].endswith(f"30 days: {files[0]}, {files[1]}")
+    assert found["client_certificate"].endswith(f"about to expire: {files[0]}, {files[1]}")
 
 
 def test_refused_file_is_named_and_the_certificate_in_use_is_reported(site):

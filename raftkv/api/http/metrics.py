@@ -16,6 +16,7 @@ from raftkv.protocol.platforms import has_pure_python_protobuf
 from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc.counting.tally import Tally
 from raftkv.rpc.sockets.system import descriptor_limit
+from raftkv.rpc.tls.expiry import Expiry
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.server.failures import go_name
 from raftkv.server.observation.traffic import Traffic
@@ -157,15 +158,29 @@ def _of_operations(traffic: Traffic) -> Iterator[Metric]:
 
 def _of_certificates(tls: ServerTls | None) -> Iterator[Metric]:
     """Yield the metrics of when certificates expire. They name no client, because the metrics need no login."""
+    own = tls.expiry_times() if tls else {}
     yield metric(
         "raftkv_certificate_expiry_timestamp_seconds",
-        {labels(certificate=setting): end for setting, end in (tls.expiry_times() if tls else {}).items()},
+        {labels(certificate=setting): expiry.end for setting, expiry in own.items()},
     )
-    seen = tls.clients.recent.sightings() if tls and tls.clients else []
     yield metric(
-        "raftkv_client_certificate_expiry_timestamp_seconds",
-        min(each.peer.chain[0].not_after for each in seen) if seen else {},
+        "raftkv_certificate_threshold_timestamp_seconds",
+        {
+            labels(certificate=setting, level=level): at
+            for setting, expiry in own.items()
+            for level, at in _thresholds(expiry).items()
+        },
     )
+    of_clients = tls.clients.recent.expiry() if tls and tls.clients else None
+    yield metric("raftkv_client_certificate_expiry_timestamp_seconds", of_clients.end if of_clients else {})
+    yield metric(
+        "raftkv_client_certificate_threshold_timestamp_seconds",
+        {labels(level=level): at for level, at in _thresholds(of_clients).items()} if of_clients else {},
+    )
+
+
+def _thresholds(expiry: Expiry) -> dict[str, int]:
+    return {"warning": int(expiry.warning), "critical": int(expiry.critical)}
 
 
 def _of_process(started_at: float, etcd_version: str) -> Iterator[Metric]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 PROFILE_ADDRESSES: Final = "addresses"
 PROFILE_CA: Final = "ca.pem"
@@ -29,10 +29,37 @@ PEER_CRL: Final = "peer-crl.pem"
 BACKUP_USER: Final = "raftkv.backup"
 
 
+class TlsFiles(NamedTuple):
+    ca: Path
+    cert: Path
+    key: Path
+
+
+def has_layout_of_secret(profile: Path) -> bool:
+    """Whether the profile's files have the names of a TLS Secret in Kubernetes, as cert-manager writes it."""
+    return not is_profile(profile) and os.path.lexists(profile / "tls.crt")
+
+
+def tls_files_of(profile: Path) -> TlsFiles:
+    if has_layout_of_secret(profile):
+        return TlsFiles(profile / "ca.crt", profile / "tls.crt", profile / "tls.key")
+    return TlsFiles(profile / PROFILE_CA, profile / PROFILE_CERT, profile / PROFILE_KEY)
+
+
 def member_holder(id: int) -> str:
     """Return the name in a member's certificates. It has a dot, which no application's name has, so these certificates
     log in as no user."""
     return f"raftkv.member-{id}"
+
+
+def ca_name(kind: str) -> str:
+    """Return a name for a new CA. It is random, since OpenSSL tells CAs apart by their names."""
+    return f"raftkv {kind} {os.urandom(4).hex()}"
+
+
+def is_from_setup(issuer: bytes) -> bool:
+    """Whether a certificate's issuer has a name that `ca_name` has returned."""
+    return re.search(rb"raftkv (peer-)?ca [0-9a-f]{8}", issuer) is not None
 
 
 def is_app_name(name: str) -> bool:

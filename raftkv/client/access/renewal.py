@@ -13,13 +13,15 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
+from raftkv.client.access.layout import is_from_setup
 from raftkv.client.access.profile import addresses_in
 from raftkv.protocol.member_call import CONNECT_S
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.tls.client import ClientTls
-from raftkv.rpc.tls.der import WARNING_DAYS
+from raftkv.rpc.tls.der import issuer_of
+from raftkv.rpc.tls.expiry import first_expiry
 
 _LOG: Final = logging.getLogger("raftkv.client.certificate")
 _DAY_S: Final = 86400
@@ -65,15 +67,18 @@ class Renewal:
     def _warn(self) -> None:
         _, pair = self.tls.files
         now = time.time()
-        end = min((each.not_after for each in self.tls.chain), default=None)
-        if pair is None or end is None or end > now + WARNING_DAYS * _DAY_S:
+        chain = self.tls.chain
+        expiry = first_expiry(chain)
+        if pair is None or expiry is None or now < expiry.warning:
             return
+        end = expiry.end
         path = pair.certificate.path
         text = f"{'expired' if end < now else 'expires'} on {time.strftime('%Y-%m-%d %H:%M', time.gmtime(end))} UTC"
         last, at = _warned.get(path, ("", 0.0))
         if text != last or monotonic() >= at + _DAY_S:
             _warned[path] = text, monotonic()
-            advice = "renew it (raftkv setup DIR --renew) and replace the file; this program needs no restart"
+            command = " (raftkv setup DIR --renew)" if is_from_setup(issuer_of(chain[0])) else ""
+            advice = f"renew it{command} and replace the file; this program needs no restart"
             _LOG.warning(
                 "raftkv: the certificate %s %s, and no new connection works after that: %s", path, text, advice
             )

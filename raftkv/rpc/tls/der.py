@@ -12,11 +12,14 @@ from calendar import timegm
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-WARNING_DAYS: Final = 30
-"""How long before a certificate expires the library and DOCTOR warn. The alert rules have the same figure."""
 _BLOCK: Final = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
 _COMMENT: Final = re.compile(rb"^[ \t]*#.*", re.MULTILINE)
 _VERSION: Final = 0xA0
+_EXTENSIONS: Final = 0xA3
+_EXTENDED_KEY_USAGE: Final = bytes.fromhex("551d25")
+"""The object identifier 2.5.29.37."""
+_SERVER_AUTH: Final = bytes.fromhex("2b06010505070301")
+"""The object identifier 1.3.6.1.5.5.7.3.1."""
 
 
 class Fields(NamedTuple):
@@ -42,11 +45,45 @@ def parse_pem(data: bytes) -> tuple[Fields, ...]:
 
 def parse_der(data: bytes) -> Fields:
     """Raises ValueError or IndexError if the certificate is damaged."""
-    start, end = _bounds(data)  # OpenSSL's trust settings may follow
-    signed = _contents(data[start:end])[0]
-    serial, _, _, validity, _, public_key, *_ = _contents(signed)[signed[0] == _VERSION :]
+    serial, _, _, validity, _, public_key, *_ = _signed_fields(data)
     not_before, not_after = map(_seconds, _contents(validity))
-    return Fields(data[:end], int.from_bytes(serial, "big", signed=True), not_before, not_after, public_key)
+    whole = data[: _bounds(data)[1]]  # OpenSSL's trust settings may follow
+    return Fields(whole, int.from_bytes(serial, "big", signed=True), not_before, not_after, public_key)
+
+
+def issuer_of(certificate: Fields) -> bytes:
+    """Return the issuer's name, still encoded."""
+    return _signed_fields(certificate.der)[2]
+
+
+def is_for_servers(certificate: Fields) -> bool:
+    """Return whether the certificate has the extended key usage `serverAuth`, or is not restricted to any usage."""
+    rest = _signed_part(certificate.der)
+    try:
+        while rest and rest[0] != _EXTENSIONS:
+            rest = rest[_bounds(rest)[1] :]
+        for extension in _contents(_first(_first(rest))) if rest else ():
+            name, *_, value = _contents(extension)
+            if name == _EXTENDED_KEY_USAGE:
+                return _SERVER_AUTH in _contents(_first(value))
+    except (ValueError, IndexError):
+        return False
+    return True
+
+
+def _signed_part(data: bytes) -> bytes:
+    return _first(_first(data))
+
+
+def _signed_fields(data: bytes) -> list[bytes]:
+    """Return the fields of the TBSCertificate, from the serial number on."""
+    signed = _signed_part(data)
+    return _contents(signed)[signed[0] == _VERSION :]
+
+
+def _first(data: bytes) -> bytes:
+    start, end = _bounds(data)
+    return data[start:end]
 
 
 def _bounds(data: bytes) -> tuple[int, int]:

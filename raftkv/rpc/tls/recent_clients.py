@@ -13,11 +13,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
+from raftkv.rpc.tls.expiry import REMEMBERED_S, Expiry, first_expiry, may_be_in_use
 from raftkv.rpc.tls.trust import Peer, Trust
 
 MAX_CLIENTS: Final = 1000
-REMEMBERED_S: Final = 25 * 3600.0
-"""How long an unused certificate is remembered: long enough for a daily job."""
 MAX_REFUSALS: Final = 100
 _REFUSAL_S: Final = 4500.0
 """How long a refusal is remembered: long enough for hourly backups."""
@@ -116,6 +115,11 @@ class RecentClients:
                 Sighting(peer, peer in connected, now - at.seen, now - at.handshake)
                 for peer, at in self._seen_at.items()
             ]
+
+    def expiry(self) -> Expiry | None:
+        """Return the first expiry among the certificates on which clients may still depend."""
+        seen = ((each.peer.chain[0], each.idle_s) for each in self.sightings())
+        return first_expiry(own for own, idle_s in seen if may_be_in_use(own, idle_s, time.time()))
 
     def _connected(self) -> set[Peer]:
         return {peer for _, peer in self._trust.connections()}

@@ -29,6 +29,7 @@ from raftkv.rpc.tls.contexts import (
     why_refused,
 )
 from raftkv.rpc.tls.der import parse_der
+from raftkv.rpc.tls.expiry import Expiry, first_expiry, last_expiry
 from raftkv.rpc.tls.files import Note, Pair, Pem, PemFile, Reloading, TlsError, add_ca_certs
 from raftkv.rpc.tls.members import MEMBER, MEMBER_PROTOCOL, Claimant, Members, MemberTls
 from raftkv.rpc.tls.names import is_for_host
@@ -200,18 +201,18 @@ class ServerTls:
         if self.clients is not None:
             self.clients.recent.tick()
 
-    def expiry_times(self) -> dict[str, int]:
-        """Setting -> when its certificates in use expire, in seconds since 1970. A certificate with its intermediate
-        ones expires when the first of them does, since peers check all. CAs expire when the last of them does."""
+    def expiry_times(self) -> dict[str, Expiry]:
+        """Setting -> when its certificates in use expire. A certificate with its intermediate ones expires when the
+        first of them does, since peers check all. CAs expire when the last of them does."""
         times = {}
         for side in (self.clients, self.members):
             if side is None:
                 continue
             for file, _ in (side.pair, side.client_pair) if isinstance(side, MemberTls) else (side.pair,):
-                times[file.name] = min((each.not_after for each in side.reloading.certificates(file)), default=0)
+                times[file.name] = first_expiry(side.reloading.certificates(file))
             if side.trust.ca_certs is not None:
-                times[side.trust.ca_certs.name] = max((each.not_after for each in side.trust.cas), default=0)
-        return {setting: end for setting, end in times.items() if end}
+                times[side.trust.ca_certs.name] = last_expiry(side.trust.cas)
+        return {setting: expiry for setting, expiry in times.items() if expiry}
 
     def needs_more(self, connected: socket.socket | SecureSocket, beginning: bytes, port: Port) -> bool:
         """Whether `accept` has to wait for the rest of the ClientHello, to see whether it is a member's."""

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import Client, NotApplied, RaftNode
+from raftkv.client.access.layout import ca_name
 from raftkv.client.errors import WrongValue
 from raftkv.client.failures import OTHER_CLUSTER
 from raftkv.client.internal import reopened
@@ -29,8 +30,9 @@ class Site:
         self.renew(5)
         self.point_to(self.old)
 
-    def renew(self, days):
-        for file, name in zip(self.authority.issue("shop", valid_days=days), ("client.pem", "client.key"), strict=True):
+    def renew(self, days, age_days=1):
+        files = self.authority.issue_aged("shop", age_days, days)
+        for file, name in zip(files, ("client.pem", "client.key"), strict=True):
             file.replace(self.profile / name)
 
     def point_to(self, address):
@@ -68,12 +70,27 @@ def warnings(caplog):
 
 def test_process_warns_once_about_each_state_of_its_certificate(site, caplog):
     for days in 31, 29, -1:
-        site.renew(days)
+        site.renew(days, age_days=365)
         site.client()
         site.client()
     soon, past = warnings(caplog)
     assert f"{site.profile / 'client.pem'} expires on " in soon
     assert " expired on " in past
+
+
+def test_short_lived_certificate_causes_a_warning_only_in_its_last_quarter(site, caplog):
+    for hours in 24, 6.1, 5.9:
+        site.renew(hours / 24, age_days=1 - hours / 24)
+        site.client()
+        assert len(warnings(caplog)) == (hours < 6)
+
+
+def test_setup_is_advised_only_for_its_own_certificates(site, caplog):
+    for authority in site.authority, Authority(site.folder, ca_name("ca")):
+        site.authority = authority
+        site.renew(len(warnings(caplog)) + 1, age_days=365)
+        site.client()
+    assert ["raftkv setup DIR --renew" in each for each in warnings(caplog)] == [False, True]
 
 
 def fake_pauses(monkeypatch, key, age_s, sleep):
@@ -165,7 +182,7 @@ def test_connected_client_shows_its_renewed_certificate(site, caplog):
 
         [old] = seen()
         (site.profile / "client.key").write_text("damaged")
-        wait_until(lambda: not failure(client) and "keeps its old TLS" in warnings(caplog)[-1], "the client says so")
+        wait_until(lambda: not failure(client) and "keeps its old TLS" in str(warnings(caplog)), "the client says so")
         site.renew(9)
         wait_until(lambda: [each != old for each in seen()] == [True], "the node knows only the new certificate")
 

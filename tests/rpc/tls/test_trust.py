@@ -19,9 +19,10 @@ from raftkv.rpc.stream import Stream
 from raftkv.rpc.tls import recent_clients
 from raftkv.rpc.tls.client import ClientTls
 from raftkv.rpc.tls.der import Fields, parse_pem
+from raftkv.rpc.tls.expiry import REMEMBERED_S
 from raftkv.rpc.tls.files import Pair, PemFile
 from raftkv.rpc.tls.members import MemberTls
-from raftkv.rpc.tls.recent_clients import REMEMBERED_S, RecentClients
+from raftkv.rpc.tls.recent_clients import RecentClients
 from raftkv.rpc.tls.revocation import REVOKED
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
 from raftkv.rpc.tls.trust import DROPPED, EXPIRED, Peer
@@ -242,7 +243,7 @@ def test_grpcio_refuses_an_expired_certificate_only_on_a_new_connection(site, ex
 
 def test_expiry_times_are_those_of_the_files_in_use(site):
     before, renewed = site.tls.expiry_times(), site.new.issue("node", valid_days=9)
-    assert before["CERT"] == fields(site.own).not_after
+    assert before["CERT"].end == fields(site.own).not_after
     replace(site.own.cert, renewed.cert.read_bytes())
     for _ in range(2):
         site.tls.refresh()
@@ -250,7 +251,7 @@ def test_expiry_times_are_those_of_the_files_in_use(site):
     assert "the key does not belong" in site.clients.reloading.refusal
     replace(site.own.key, renewed.key.read_bytes())
     site.tls.refresh()
-    assert (site.tls.expiry_times()["CERT"], site.clients.reloading.refusal) == (fields(renewed).not_after, "")
+    assert (site.tls.expiry_times()["CERT"].end, site.clients.reloading.refusal) == (fields(renewed).not_after, "")
 
 
 # ---- recent clients --------------------------------------------------------------------------------------------------

@@ -36,7 +36,7 @@ from raftkv.cli.cluster.folder import (
     write_pair,
 )
 from raftkv.cli.program import Failed
-from raftkv.client.access.layout import PROFILE_CA, PROFILE_CERT
+from raftkv.client.access.layout import PROFILE_CA, PROFILE_CERT, ca_name
 from raftkv.doctor.certificates import is_issued_by
 from raftkv.node.certificates import (
     CertifiedKey,
@@ -105,8 +105,7 @@ def _create_if_new(admin: Path, kind: str) -> None:
 
 
 def _new_ca(kind: str, key: PrivateKey | None = None) -> CertifiedKey:
-    """Create a CA with a random name, since OpenSSL tells the old and the new CA apart by their names."""
-    return new_ca(f"raftkv {kind} {os.urandom(4).hex()}", CA_DAYS, key=key)
+    return new_ca(ca_name(kind), CA_DAYS, key=key)
 
 
 def _replace_pair(admin: Path, path: Path, pair: CertifiedKey) -> None:
