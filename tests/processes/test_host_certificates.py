@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from google.protobuf.empty_pb2 import Empty
 
 from raftkv.api.ports import OF_MEMBERS
@@ -147,6 +148,10 @@ def test_only_a_claim_with_the_certificate_of_a_current_host_makes_a_member(clus
     assert denials(ClientTls(authority.ca, *member)) == {NOT_A_MEMBER}
     assert denials(claiming(user)) == {unknown_host}
     assert denials(ClientTls(authority.ca, *user), [(CLAIM_HEADER, "1")]) <= {NOT_A_MEMBER, unknown_host}
+    only_for_clients = authority.issue_aged("ann", 1, 1, (host,), [ExtendedKeyUsageOID.CLIENT_AUTH])
+    refused = "a member's certificate must also be valid for servers" if transport == "grpcio" else ""
+    assert denials(claiming(only_for_clients)) == {refused}
+    assert denials(claiming(authority.issue_aged("node", 1, 1, (host,), usages=[]))) == {""}
     with cluster.client(30) as client:
         client.remove_member(removed.id)
     wait_until(lambda: denials(claiming(former)) == {unknown_host}, "the removed member is refused")

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftkv.rpc.errors import Refusal
 from raftkv.rpc.grpcio.call import GrpcioCall
-from raftkv.rpc.tls.der import parse_pem
+from raftkv.rpc.tls.der import is_for_servers, parse_pem
 from raftkv.rpc.tls.members import CLAIM_HEADER
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
 from raftkv.rpc.tls.trust import Peer, Trust
@@ -32,7 +32,13 @@ class GrpcioPeers:
         if members is None or not call.metadata(CLAIM_HEADER):
             return Refusal(self._refusal_of_client(call))
         call.is_member = True
-        return self._tls.refusal_of_member(call, _peer_of(call, members.trust))
+        peer = _peer_of(call, members.trust)
+        refusal = self._tls.refusal_of_member(call, peer)
+        # On grpcio a member has one certificate for both sides. On the built-in transport it may have a second one
+        # that is only for clients, so this check is not in `MemberTls`.
+        if refusal.reason or all(map(is_for_servers, peer.path or peer.chain)):
+            return refusal
+        return Refusal("a member's certificate must also be valid for servers (serverAuth)")
 
     def _refusal_of_client(self, call: GrpcioCall) -> str:
         connection = call.peer(), call.chain_pem, call.is_resumed
