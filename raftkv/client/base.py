@@ -75,6 +75,9 @@ class BaseClient:
         as those of `raftkv serve` or of a test cluster. So to use the profile with a forwarded local port, pass it as
         an argument.
 
+        A folder with cert-manager's `tls.crt`, `tls.key` and `ca.crt` is a profile too. Give the addresses beside it,
+        as an argument or in RAFTKV_ADDRESSES.
+
         The addresses come from the first of these that is set: `addresses`, `profile`, RAFTKV_ADDRESSES,
         RAFTKV_PROFILE. The client rereads a profile's addresses whenever it finds no leader, but new addresses never
         make it switch to another cluster.
@@ -91,9 +94,10 @@ class BaseClient:
         relative path is resolved when you create the client. `tls=True` without `ca` trusts the system's CAs, or those
         in SSL_CERT_FILE and SSL_CERT_DIR. So does `https://` before an address.
 
-        During the last 30 days before its certificate expires, the client logs a daily warning to the logger
-        `raftkv.client.certificate`. If the certificate has expired and the client has reached its cluster before, the
-        calls that wait through outages, such as `acquire` and `take`, wait until it is renewed.
+        During the last 30 days of its certificate, or the last quarter of its lifetime if that is less, the client logs
+        a daily warning to the logger `raftkv.client.certificate`. If the certificate has expired and the client has
+        reached its cluster before, the calls that wait through outages, such as `acquire` and `take`, wait until it is
+        renewed.
 
         `user` and `password` are the credentials of a user of the cluster. If `password` is a `Path`, the first line of
         that file is the password. The file is read each time the client logs in. The client logs in again when its

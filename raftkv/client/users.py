@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from raftkv.client.arguments import NO_END, as_bytes, check_type, checked_range
 from raftkv.client.base import BaseClient
-from raftkv.client.errors import NOT_READ, NotApplied, WrongValue
+from raftkv.client.errors import NOT_READ, NotApplied, WrongType, WrongValue
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.transactions import Text
 from raftkv.client.runtime.threads import in_thread
@@ -72,9 +72,18 @@ class Users:
         """Whether authentication is enabled."""
         return self._read("AuthStatus", rpc.AuthStatusRequest(), rpc.AuthStatusResponse).enabled
 
-    def add(self, user: str, password: str) -> None:
-        """Add a user, initially without any permissions."""
-        request = rpc.AuthUserAddRequest(name=_name("user", user), password=_name("password", password))
+    def add(self, user: str, password: str | None = None, *, no_password: bool = False) -> None:
+        """Add a user, initially without any permissions. With `no_password`, the user can log in only with a
+        certificate whose common name is `user`, and can never be given a password."""
+        request = rpc.AuthUserAddRequest(name=_name("user", user))
+        if no_password and password is not None:
+            raise WrongValue("give a password or no_password, not both")
+        if no_password:
+            request.options.no_password = True
+        elif password is None:
+            raise WrongType("password must be str; for a user that logs in with a certificate, pass no_password=True")
+        else:
+            request.password = _name("password", password)
         self._change("UserAdd", request)
 
     def remove(self, user: str) -> None:
@@ -189,9 +198,10 @@ class AsyncUsers:
         """Whether authentication is enabled."""
         return await in_thread(self._twin.is_enabled)
 
-    async def add(self, user: str, password: str) -> None:
-        """Add a user, initially without any permissions."""
-        await in_thread(self._twin.add, user, password)
+    async def add(self, user: str, password: str | None = None, *, no_password: bool = False) -> None:
+        """Add a user, initially without any permissions. With `no_password`, the user can log in only with a
+        certificate whose common name is `user`, and can never be given a password."""
+        await in_thread(self._twin.add, user, password, no_password=no_password)
 
     async def remove(self, user: str) -> None:
         """Remove a user."""

@@ -68,7 +68,7 @@ def test_options_may_be_anywhere_and_values_are_not_taken_for_options(line, opti
         "EXPORT --all",
         "BACKUP --stdot",
         "KEYS --endpoints=h:1",
-        "USER ADD --no-password",
+        "USER ADD --no-pasword",
         "DEL --json --prefix",
         "PUT --profile p --ttl 5",
         "--limit 2 RANGE a --json h:1",

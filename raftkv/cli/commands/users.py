@@ -24,9 +24,13 @@ _OTHER_NAMES: Final = {
 """Other names of the actions. All except DEL are etcdctl's."""
 
 
-def user(client: Client, action: bytes = b"", *given: bytes) -> Value:
+def user(client: Client, action: bytes = b"", *given: bytes, no_password: bool = False) -> Value:
     users = client.users
     match _name_of(action), [*map(to_text, given)]:
+        case "ADD", [word] if no_password and ":" not in word:
+            users.add(word, no_password=True)
+        case _ if no_password:
+            raise UsageError("--no-password belongs to USER ADD name, without a password")
         case "ADD", [word]:
             name, _, password = word.partition(":")
             users.add(name, password)
@@ -126,9 +130,9 @@ def has_password(text: str) -> bool:
     return re.search(r"^[^\w\n]*USER\W.*:", text, re.IGNORECASE | re.MULTILINE) is not None
 
 
-def add_password(given: tuple[bytes, ...]) -> tuple[bytes, ...]:
+def add_password(given: tuple[bytes, ...], no_password: bool = False) -> tuple[bytes, ...]:
     """Ask for the password if the words after USER need one and have none. Raises UsageError."""
-    if len(given) != 2 or _name_of(given[0]) not in ("ADD", "PASSWORD") or b":" in given[1]:
+    if no_password or len(given) != 2 or _name_of(given[0]) not in ("ADD", "PASSWORD") or b":" in given[1]:
         return given
     name = to_text(given[1])
     password = ask_password(f"new password of {name}: ")

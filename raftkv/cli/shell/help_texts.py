@@ -332,6 +332,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "USER": [
         {
             "USER ADD name": "add a user, and ask for the password (name:password in a script)",
+            "USER ADD name --no-password": "add a user that logs in only with a certificate of this common name",
             "USER PASSWORD name": "change the password",
             "USER GRANT name role": "give the user a role",
             "USER REVOKE name role": "remove a role from the user",

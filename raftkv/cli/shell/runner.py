@@ -83,7 +83,7 @@ class Shell:
             request = parse(line)
             if request is not None and request.command.name != "EXIT":
                 name = request.command.name
-                words = request.command.complete(request.words)
+                words = request.command.complete(request.words, **request.options)
                 signals = STOP_SIGNALS if request.command.runs_program else (signal.SIGINT,)
                 asked = None if name in _NOT_WAITING else self._client
                 told = partial(self._note, "")

@@ -1,6 +1,7 @@
 """Decides which cluster a client uses, and with which TLS files: by its arguments, a profile and the environment.
 
-A profile is a folder with the files `addresses`, `ca.pem`, `client.pem` and `client.key`.
+A profile is a folder with the files `addresses`, `ca.pem`, `client.pem` and `client.key`. A folder with
+cert-manager's `ca.crt`, `tls.crt` and `tls.key` is one too, and may lack the addresses.
 """
 
 from __future__ import annotations
@@ -12,14 +13,17 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.client import arguments
 from raftkv.client.access.fixtures import FIXTURES
-from raftkv.client.access.layout import PROFILE_ADDRESSES, PROFILE_CA, PROFILE_CERT, PROFILE_KEY
+from raftkv.client.access.layout import PROFILE_ADDRESSES, has_layout_of_secret, tls_files_of
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.protocol.addresses import AddressError, canonical, is_loopback, parse_members
 from raftkv.protocol.paths import parse_path
 from raftkv.protocol.text_file import NotText, read_lines
 
 VARIABLE: Final = "RAFTKV_PROFILE"
-_ADVICE: Final = "name a folder that `raftkv setup` or `raftkv app add` has written, such as DIR/admin or DIR/apps/NAME"
+_ADVICE: Final = (
+    "name a folder that `raftkv setup` or `raftkv app add` has written, such as DIR/admin or DIR/apps/NAME, or one "
+    "with tls.crt, tls.key and ca.crt"
+)
 _NO_CREDENTIALS: Final = {"profile": False, "tls": False, **dict.fromkeys(["ca", "cert", "key", "user", "password"])}
 
 
@@ -62,10 +66,15 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
         folder, members = _read("profile", named)
     if folder is None:
         return Target(addresses or [arguments.DEFAULT_ADDRESS], options, None, is_default)
+    if not (addresses or members):
+        addresses = arguments.addresses_in_environment()[0]
+    if not (addresses or members):
+        raise WrongValue(f"the profile {folder} has no addresses; give them as an argument, or in RAFTKV_ADDRESSES")
+    files = tls_files_of(folder)
     if options["ca"] is None:
-        options["ca"] = folder / PROFILE_CA
+        options["ca"] = files.ca
     if options["cert"] is None and options["key"] is None:
-        options |= {"cert": folder / PROFILE_CERT, "key": folder / PROFILE_KEY}
+        options |= {"cert": files.cert, "key": files.key}
     return Target(addresses or members, options, folder, is_default, not addresses)
 
 
@@ -98,6 +107,8 @@ def _read(source: str, name: object) -> tuple[Path, list[str]]:
     except ValueError as error:
         raise WrongValue(f"{source}: {error}") from None
     path = folder / PROFILE_ADDRESSES
+    if has_layout_of_secret(folder) and not os.path.lexists(path):
+        return folder, []
     try:
         with path.open("rb") as file:
             words = [word for line in read_lines(file) for word in line.partition("#")[0].replace(",", " ").split()]

@@ -43,7 +43,7 @@ def start(function: Callable[..., T], *arguments: Any) -> Future[T]:
     return outcome
 
 
-async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
+async def in_thread(function: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
     """Like `asyncio.to_thread`, but always in a new thread. If the caller is cancelled, the function still runs to its
     end. With `to_thread`, it would occupy a thread of the event loop's pool until then. Raises NotApplied if the system
     cannot start a thread. `to_thread` would fail too, but only after queueing the function, which might run later."""
@@ -56,7 +56,7 @@ async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
 
     if RUNNER.get() is EVENT_LOOP:
         asyncio_loop()  # raises before the function has any effect
-    outcome = start(function, *arguments)
+    outcome = start(lambda: function(*arguments, **options))
     outcome.add_done_callback((ended := Signal()).set)
     await ended.wait()
     return outcome.result()

@@ -13,6 +13,7 @@ from raftkv.contrib.settings import client_settings
 from raftkv.node.certificates import new_ca
 from raftkv.testing import RaftCluster
 from raftkv.testing.plugin import _as_default
+from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.setup_folders import write_profile
 
@@ -64,6 +65,23 @@ def test_variable_spares_only_other_clusters_of_this_machine(monkeypatch):
 def test_addresses_may_be_edited_on_any_system(tmp_path, encoding):
     (tmp_path / "a/addresses").write_bytes("# é\r\n127.0.0.1:4\r\n\r\n [::1]:5 ".encode(encoding))
     assert target()[0] == "https://127.0.0.1:4 https://[::1]:5"
+
+
+def test_secret_of_cert_manager_is_a_profile_with_addresses_beside_it(tmp_path, monkeypatch):
+    authority = Authority(tmp_path)
+    secret = authority.write_secret(tmp_path / "secret", authority.issue("shop", ()))
+    monkeypatch.setenv("RAFTKV_PROFILE", "secret")
+    with pytest.raises(WrongValue, match="has no addresses; give them as an argument, or in RAFTKV_ADDRESSES"):
+        Client()
+    assert target("127.0.0.1:3", profile="secret") == ("https://127.0.0.1:3", "secret")
+    assert target("raftkv://kv.invalid:1?profile=secret") == ("https://kv.invalid:1", "secret")
+    monkeypatch.setenv("RAFTKV_ADDRESSES", "kv.invalid:2")
+    assert target() == target("raftkv://") == target(profile="secret") == ("https://kv.invalid:2", "secret")
+    (secret / "addresses").write_text("kv.invalid:4")
+    assert target(profile="secret") == ("https://kv.invalid:4", "secret")
+    (secret / "ca.crt").unlink()
+    with pytest.raises(WrongValue, match=r"ca\.crt"):
+        Client()
 
 
 def test_broken_profile_is_named_and_never_replaced_by_the_default_address(tmp_path):

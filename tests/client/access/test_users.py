@@ -4,14 +4,12 @@ import asyncio
 
 import pytest
 
-from raftkv import Client, NotApplied, Put
+from raftkv import Client, NotApplied, Put, WrongType, WrongValue
 from raftkv.cli.client import main
 from raftkv.cli.commands.users import has_password
 from raftkv.client.access import login
-from raftkv.client.internal import call_leader
 from raftkv.client.users import Permission
 from raftkv.testing import RaftCluster
-from raftkv.wire.etcd.rpc_pb2 import AuthUserAddRequest
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.programs import run_main
@@ -130,8 +128,7 @@ def test_client_goes_on_after_it_has_changed_its_own_password(cluster):
 
 
 def test_password_for_a_user_who_logs_in_only_by_certificate_is_refused(cluster):
-    request = AuthUserAddRequest(name="robot", options={"no_password": True})
-    call_leader(cluster.client(), "/etcdserverpb.Auth/UserAdd", request)
+    cluster.client().users.add("robot", no_password=True)
     options = "--cacert", cluster.ca, "--user", "root:root"
     done = run_main(main, *cluster.addresses, *options, "-c", "USER PASSWORD robot:secret")
     [line] = done.out.decode().splitlines()
@@ -158,6 +155,10 @@ def test_asyncio_client_manages_users(cluster):
 def test_commands_of_the_program_manage_users(cluster):
     replies = {
         "USER ADD erin:secret": "OK",
+        "USER ADD job --no-password": "OK",
+        "USER ADD job:secret --no-password": "ERROR INVALID_ARGUMENT: --no-password belongs to USER ADD name, "
+        "without a password; nothing was done",
+        "USER REMOVE job": "OK",
         "USER PASSWORD erin": "ERROR INVALID_ARGUMENT: no password is given for user erin: in a script, write "
         "erin:password; nothing was done",
         "ROLE ADD reader": "OK",
@@ -189,6 +190,15 @@ def test_role_command_refuses_two_ends(cluster, action):
     refusal = "ERROR INVALID_ARGUMENT: give only one of end, --prefix and --from-key; nothing was done\n"
     assert done.out.decode() == refusal * 3
     assert cluster.client().users.roles()["everything"] == [Permission("readwrite", b"\0", b"\0")]
+
+
+def test_user_gets_no_password_only_if_that_is_asked_for(cluster):
+    users = cluster.client().users
+    with pytest.raises(WrongType, match="no_password=True"):
+        users.add("nobody", None)  # as from a variable that is not set
+    with pytest.raises(WrongValue, match="not both"):
+        users.add("nobody", "secret", no_password=True)
+    assert "nobody" not in users.all()
 
 
 def test_right_to_a_range_without_an_end_can_be_revoked(cluster):
