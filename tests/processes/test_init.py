@@ -17,6 +17,7 @@ from raftkv.api.admission import KINDS
 from raftkv.api.http.gateway import PATHS
 from raftkv.cli.cluster import init as command
 from raftkv.cli.cluster.folder import read_ca, read_description, write_certificate, write_description
+from raftkv.cli.cluster.members import record
 from raftkv.cli.cluster.members.survey import Surveyor
 from raftkv.config import load_config
 from raftkv.node.joining import RemotePeers
@@ -181,7 +182,7 @@ def test_nodes_wait_and_serve_only_the_administrator_until_an_interrupted_init_i
     cluster.kill()
     cluster.start()
     assert recorded(cluster) is None
-    with interrupted_after(command, "write_description"):
+    with interrupted_after(record, "write_description"):
         init(*through_one, status=130)
     founded = recorded(cluster)
     for step in ("UserAdd", "UserGrantRole"):

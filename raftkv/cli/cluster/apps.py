@@ -14,7 +14,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, add_ssh, path, seconds
+from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, add_ssh, seconds
+from raftkv.cli.cluster.administrator import Administrator, add_administrator, as_administrator
 from raftkv.cli.cluster.editing.inventory import profile_leaf, with_inventory
 from raftkv.cli.cluster.editing.issuing import Issuer
 from raftkv.cli.cluster.folder import (
@@ -23,7 +24,6 @@ from raftkv.cli.cluster.folder import (
     Description,
     app_folder,
     exposed_keys,
-    locked,
     other_owner,
     read_description,
     read_key,
@@ -32,25 +32,26 @@ from raftkv.cli.cluster.folder import (
 from raftkv.cli.cluster.rendering.app_settings import prefixes_of, settings_for
 from raftkv.cli.cluster.ssh.tunnels import through_ssh
 from raftkv.cli.program import Failed, exit_status, print_result
-from raftkv.client.access.layout import ADMIN, PROFILE_KEY, is_app_name
-from raftkv.client.access.profile import VARIABLE
+from raftkv.client.access.layout import PROFILE_KEY, is_app_name
+from raftkv.client.arguments import checked_addresses
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, WrongValue
-from raftkv.client.internal import call_leader, parts_of
+from raftkv.client.internal import parts_of
 from raftkv.client.keys.space import MIN_QUOTA_BYTES, checked_size
 from raftkv.client.users import Permission, applies_under
 from raftkv.protocol.key_ranges import prefix_range, quoted
 from raftkv.protocol.spared_keys import overlaps
 from raftkv.protocol.units import show_bytes
 from raftkv.state.quotas.table import MAX_QUOTAS
-from raftkv.wire.etcd import auth_pb2
-from raftkv.wire.etcd import rpc_pb2 as rpc
 
 PROGRAM: Final = "raftkv app"
 _DESCRIPTION: Final = """\
 Gives an application a user, access to the keys NAME/... and NAME.cache/..., a quota for each of these prefixes, and the
 profile DIR/apps/NAME. It prints the settings for Client, Celery and Django. Repeat it to complete an interrupted run,
-to change a quota, or to see the settings again."""
+to change a quota, or to see the settings again.
+
+With your own CA in place of the folder of `raftkv setup`, it writes no profile, and says which name the application's
+certificate needs. It then never lowers a quota, so a deployment can repeat it each time."""
 _EPILOG: Final = """\
 A repeated run keeps the application's private key, and does not change a quota whose option you omit.
 
@@ -85,19 +86,24 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
         help="size limit of NAME.cache/; beyond it, the oldest keys are evicted (default for a new application: "
         "--quota / 10)",
     )
-    add("--profile", type=path, default=os.environ.get(VARIABLE) or None, metavar="FOLDER", help=f"DIR/{ADMIN}")
     add(
         "--address",
         metavar="HOST:PORT",
-        help="address of any member, such as a forwarded port (default: the profile's addresses)",
+        help="address of any member, such as a forwarded port (default: those of the profile, or RAFTKV_ADDRESSES)",
     )
     add("--timeout", type=seconds, default=10.0, metavar="SECONDS", help="timeout for each step (default: 10)")
+    add_administrator(parser)
     add_ssh(parser)
     arguments = parser.parse_args(argv)
     if not is_app_name(arguments.name):
         raise WrongUsage(f"{arguments.name!r} is no application's name: use 1 to 64 of the characters a-z, 0-9 and -")
-    if arguments.profile is None:
-        raise WrongUsage(f"name the administrator's folder with --profile DIR/{ADMIN}, or in {VARIABLE}")
+    if arguments.name == ADMIN_USER:
+        raise WrongUsage(f"{ADMIN_USER} is the administrator; choose another name")
+    if arguments.address:
+        try:
+            checked_addresses(arguments.address)
+        except WrongValue as error:
+            raise WrongUsage(str(error)) from None
     return arguments
 
 
@@ -109,14 +115,15 @@ def _size(text: str) -> int:
 
 
 def _run(arguments: argparse.Namespace) -> str:
-    admin = arguments.profile
+    with as_administrator(arguments, arguments.address) as root:
+        if root.folder is not None:
+            return _add_with_profile(arguments, root, root.folder)
+        sizes = _add_to_cluster(arguments, root, root.addresses)
+        return settings_for(arguments.name, None, *sizes)
+
+
+def _add_with_profile(arguments: argparse.Namespace, root: Administrator, admin: Path) -> str:
     name = arguments.name
-    read_description(admin)  # fail before taking the lock, which would create the folder
-    with locked(admin):
-        return _add(arguments, admin, name)
-
-
-def _add(arguments: argparse.Namespace, admin: Path, name: str) -> str:
     cluster = with_inventory(admin, read_description(admin))
     folder = app_folder(admin, name)
     if cluster.ca_step in ("drop", AT_ONCE):
@@ -126,29 +133,39 @@ def _add(arguments: argparse.Namespace, admin: Path, name: str) -> str:
     _check_folder(folder, cluster)
     if cluster.cluster_id is None:
         raise Failed(f"{admin} records no cluster yet; {_NEEDS_INIT}")
-    try:
-        client = Client(arguments.address, arguments.timeout, profile=admin.absolute())
-    except WrongValue as error:
-        raise WrongUsage(str(error)) from None
-    with through_ssh(PROGRAM, arguments, cluster.admin_addresses), client:
-        try:
-            application = _Application(client, name, arguments.quota, arguments.cache_quota)
-            application.check()
-            warnings = [*exposed_keys(admin), *application.warnings()]
-            application.create()
-        except Error as error:
-            raise Failed(f"{parts_of(error).reason}; correct that, and repeat the command") from None
+    sizes = _add_to_cluster(arguments, root, cluster.admin_addresses)
     write_description(admin, cluster)
     issuer.write_profile(profile_leaf(folder, name), cluster.client_addresses)
     write_description(admin, with_inventory(admin, cluster))
+    _warn(exposed_keys(admin))
+    return settings_for(name, folder, *sizes)
+
+
+def _add_to_cluster(arguments: argparse.Namespace, root: Administrator, machines: Sequence[str]) -> list[int]:
+    """Create the user, the role and the quotas. Returns the sizes of the quotas for data and for the cache."""
+    try:
+        client = Client(root.addresses, **{"timeout": arguments.timeout, **root.options}, profile=False)
+    except WrongValue as error:
+        raise WrongUsage(str(error)) from None
+    with through_ssh(PROGRAM, arguments, machines), client:
+        try:
+            may_lower = root.folder is not None
+            application = _Application(client, arguments.name, arguments.quota, arguments.cache_quota, may_lower)
+            application.check()
+            warnings = [*application.warnings()]
+            application.create()
+        except Error as error:
+            raise Failed(f"{parts_of(error).reason}; correct that, and repeat the command") from None
+    _warn(warnings)
+    return [*application.sizes.values()]
+
+
+def _warn(warnings: Sequence[str]) -> None:
     for warning in warnings:
         print(f"{PROGRAM}: warning: {warning}", file=sys.stderr)
-    return settings_for(name, folder, *application.sizes.values())
 
 
 def _check_name(name: str, cluster: Description) -> None:
-    if name == ADMIN_USER:
-        raise WrongUsage(f"{name} is the administrator; choose another name")
     if any(name in (each.name.lower(), each.host.lower()) for each in (*cluster.members, *cluster.removed)):
         raise WrongUsage(f"{name} is the name of a member; choose another name")
 
@@ -168,7 +185,8 @@ class _Application:
     Methods raise Failed, WrongUsage, and the client's errors.
     """
 
-    def __init__(self, client: Client, name: str, size: int | None, cache_size: int | None) -> None:
+    def __init__(self, client: Client, name: str, size: int | None, cache_size: int | None, may_lower: bool) -> None:
+        """Without `may_lower`, a larger quota stays, so that a deployment does not undo what an operator has raised."""
         self._client = client
         self._name = name
         self._role = f"raftkv.app.{name}"
@@ -180,7 +198,9 @@ class _Application:
         if not (size := size or before.get(self._data)):
             raise WrongUsage(f"say how much {name} may store, as in --quota 1GiB")
         cache_size = cache_size or before.get(self._cache) or max(size // 10, MIN_QUOTA_BYTES)
-        self.sizes = {self._data: size, self._cache: cache_size}
+        self._wanted = {self._data: size, self._cache: cache_size}
+        least = {} if may_lower else before
+        self.sizes = {prefix: max(wanted, least.get(prefix, 0)) for prefix, wanted in self._wanted.items()}
         self._all_sizes = before | self.sizes
         self._rights = {Permission("readwrite", *prefix_range(prefix)) for prefix in self.sizes}
         self._has_role = self._role in self._users.get(name, ())
@@ -216,6 +236,12 @@ class _Application:
         return bool(self._client.range(prefix=prefix, limit=1))
 
     def warnings(self) -> Iterator[str]:
+        for prefix, wanted in self._wanted.items():
+            if wanted < self.sizes[prefix]:
+                yield (
+                    f"{quoted(prefix)} keeps its larger quota of {show_bytes(self.sizes[prefix])}; to lower it, run: "
+                    f"QUOTA {prefix.decode()} {wanted}"
+                )
         if self._role not in self._roles and self._has_keys(self._data):
             yield f"{quoted(self._data)} has keys already, which {self._name} may now read and write"
         for role, rights in self._roles.items():
@@ -234,12 +260,12 @@ class _Application:
         if self._role not in self._roles:
             users.add_role(self._role)
         if self._name not in self._users:
-            options = auth_pb2.UserAddOptions(no_password=True)
-            request = rpc.AuthUserAddRequest(name=self._name, options=options)
-            call_leader(self._client, "/etcdserverpb.Auth/UserAdd", request)
+            users.add(self._name, no_password=True)
         if not self._has_role:
             users.grant(self._name, self._role)
         for prefix, size in self.sizes.items():
-            self._client.set_quota(prefix, size, evict=prefix == self._cache)
+            evict, quota = prefix == self._cache, self._quotas.get(prefix)
+            if quota is None or (quota.max_bytes, quota.evict) != (size, evict):
+                self._client.set_quota(prefix, size, evict=evict)
         for each in self._rights.difference(self._roles.get(self._role, ())):
             users.allow(self._role, each.rights, each.key, each.end)

@@ -1,35 +1,32 @@
 """The command `raftkv init`, which founds a cluster of nodes with FOUNDING = init, and enables authentication.
 
-It asks the members, takes the next missing step, and asks again, so it can continue after any interruption. It records
-the cluster's id before it enables authentication. So no application can write to a cluster that is not recorded.
+It asks the members, takes the next missing step, and asks again, so it can continue after any interruption. If there
+is a folder of `raftkv setup`, it records the cluster's id there before it enables authentication. So no application can
+write to a cluster that is not recorded.
 """
 
 from __future__ import annotations
 
 import argparse
 import math
-import os
 import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from dataclasses import asdict, replace
-from pathlib import Path
 from typing import Final
 
 from google.protobuf.message import Message
 
-from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, add_ssh, path, seconds
-from raftkv.cli.cluster.folder import ADMIN_USER, exposed_keys, locked, read_description, write_description
+from raftkv.cli.arguments import Paragraphs, Parser, WrongUsage, add_ssh, seconds
+from raftkv.cli.cluster.administrator import add_administrator, as_administrator
+from raftkv.cli.cluster.folder import ADMIN_USER
+from raftkv.cli.cluster.members.record import RECOVER, FolderRecord, NotYet, Record
 from raftkv.cli.cluster.members.survey import NoResponse, Survey, Surveyor
 from raftkv.cli.cluster.ssh.tunnels import through_ssh
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.access import make_access
-from raftkv.client.access.layout import ADMIN, BACKUP_USER, DESCRIPTION
-from raftkv.client.access.profile import VARIABLE, choose_target
+from raftkv.client.access.layout import BACKUP_USER
 from raftkv.client.errors import WrongValue
-from raftkv.doctor.folder_checks import differences
 from raftkv.protocol.addresses import check_address
-from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
 from raftkv.protocol.errors import USER_EXISTS, USER_NOT_FOUND
 from raftkv.rpc.errors import RpcError
 from raftkv.wire import raft_pb2 as wire
@@ -38,9 +35,11 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 PROGRAM: Final = "raftkv init"
 _DESCRIPTION: Final = """\
-Founds the cluster that `raftkv setup` has described, and enables authentication. All founding members must be
-running, and none may have data. The command records the cluster's id in the administrator's folder. It is safe to
-repeat: a later run only completes the setup of the recorded cluster."""
+Founds a cluster of nodes with FOUNDING = init, and enables authentication. All founding members must be running, and
+none may have data. A repeated run only completes the setup of the cluster that exists.
+
+With the folder of `raftkv setup`, the command records the cluster's id there, and never founds a second cluster. With
+your own CA, it cannot tell a new cluster from one that has lost all its disks, so do not run it automatically."""
 _EPILOG: Final = """\
 It adds the users root and raftkv.backup. Both log in with their certificates, have no password, and have the role
 root, which BACKUP needs.
@@ -50,19 +49,10 @@ the host that you give.
 
 --abandon deletes nothing, so the members must be empty already. It is valid only for the id that you name, so
 repeating the command cannot abandon the new cluster too."""
-_RECOVER: Final = 'see "Loss of a majority" in the manual'
 _PAUSE_S: Final = 0.2
 _FOLLOWERS_S: Final = 2.0
 """How long to wait for the followers to learn that authentication is enabled. Until then they refuse applications."""
-_SHORT_ID: Final = 8
 _NO_PASSWORD: Final = auth_pb2.UserAddOptions(no_password=True)
-
-
-class _NotYet(Exception):
-    """The next step is not possible yet, and is retried.
-
-    If that lasts until the timeout, the text becomes the error.
-    """
 
 
 def main(argv: Sequence[str]) -> int:
@@ -80,10 +70,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
         "addresses",
         nargs="*",
         metavar="ADDRESS",
-        help="address of any member, such as a forwarded port (default: all members)",
-    )
-    add(
-        "--profile", type=path, metavar="FOLDER", help=f"the administrator's folder, DIR/{ADMIN} (default: ${VARIABLE})"
+        help="address of any member, such as a forwarded port (default: those of the profile, or RAFTKV_ADDRESSES)",
     )
     add(
         "--timeout",
@@ -93,11 +80,9 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
         help="how long to wait for the members (default: 30)",
     )
     add("--abandon", default="", metavar="ID", help="abandon the recorded cluster with this id, and all its data")
+    add_administrator(parser)
     add_ssh(parser)
     arguments = parser.parse_intermixed_args(argv)
-    arguments.profile = arguments.profile or os.environ.get(VARIABLE)
-    if not arguments.profile:
-        raise WrongUsage(f"name the administrator's folder with --profile DIR/{ADMIN}, or in {VARIABLE}")
     if not 0 < arguments.timeout < math.inf:
         raise WrongUsage("--timeout must be a positive number of seconds")
     for address in arguments.addresses:
@@ -107,45 +92,42 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
 
 def _run(argv: Sequence[str]) -> list[str]:
     arguments = _parse(argv)
-    admin = Path(arguments.profile)
-    read_description(admin)  # fail before taking the lock, which would create the folder
-    try:
-        target = choose_target(None, {"profile": admin, "ca": None, "cert": None, "key": None})
-        addresses = arguments.addresses or target.addresses
-        access = make_access(**target.options)
-    except WrongValue as error:
-        raise Failed(str(error)) from None
-    with locked(admin), through_ssh(PROGRAM, arguments, addresses), closing(Surveyor(addresses, access)) as surveyor:
-        founding = _Founding(admin, surveyor, arguments.abandon, bool(arguments.ssh or arguments.ssh_user))
-        deadline = time.monotonic() + arguments.timeout
-        while True:
-            try:
-                return [*founding.advance(), *(f"warning: {each}" for each in exposed_keys(admin))]
-            except _NotYet as reason:
-                if time.monotonic() >= deadline:
-                    raise Failed(f"{reason} (gave up after {arguments.timeout:g} s)") from None
-                time.sleep(_PAUSE_S)
+    with as_administrator(arguments, arguments.addresses) as root:
+        if arguments.abandon and root.folder is None:
+            raise WrongUsage("--abandon needs the folder of `raftkv setup`, since only that records a cluster")
+        record = Record() if root.folder is None else FolderRecord(root.folder, arguments.abandon)
+        try:
+            access = make_access(**root.options)
+        except WrongValue as error:
+            raise Failed(str(error)) from None
+        with through_ssh(PROGRAM, arguments, root.addresses), closing(Surveyor(root.addresses, access)) as surveyor:
+            founding = _Founding(record, surveyor, bool(arguments.ssh or arguments.ssh_user))
+            return _complete(founding, arguments.timeout)
+
+
+def _complete(founding: _Founding, timeout: float) -> list[str]:
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            return founding.advance()
+        except NotYet as reason:
+            if time.monotonic() >= deadline:
+                raise Failed(f"{reason} (gave up after {timeout:g} s)") from None
+            time.sleep(_PAUSE_S)
 
 
 class _Founding:
-    def __init__(self, admin: Path, surveyor: Surveyor, abandoned: str, uses_ssh: bool) -> None:
-        self._admin = admin
+    def __init__(self, record: Record, surveyor: Surveyor, uses_ssh: bool) -> None:
+        self._record = record
+        self._name = record.name
         self._surveyor = surveyor
-        self._abandoned = abandoned.lower()
         self._uses_ssh = uses_ssh
-        self._description = read_description(admin)
         self._has_permitted = False
         self._adds_backup_user = False
         self._done: list[str] = []
 
-    @property
-    def _recorded(self) -> str:
-        """The id of the only cluster that may be completed; empty if a new one may be founded."""
-        id = self._description.cluster_id or ""
-        return "" if len(self._abandoned) >= _SHORT_ID and id.startswith(self._abandoned) else id
-
     def advance(self) -> list[str]:
-        """Take the steps that are possible now. Returns the report, or raises _NotYet or Failed."""
+        """Take the steps that are possible now. Returns the report, or raises NotYet or Failed."""
         try:
             found = self._survey()
         except NoResponse as error:
@@ -154,12 +136,12 @@ class _Founding:
             fix = "start the nodes"
             if not self._uses_ssh:
                 fix += "; if this computer cannot reach their port, add --ssh or give a forwarded port"
-            raise _NotYet(f"no member responds at {error}; {fix}") from None
+            raise NotYet(f"no member responds at {error}; {fix}") from None
         leader = self._leader(found)
         if leader is None:
             self._permit(found)
-            raise _NotYet("the members have elected no leader; look at their logs, and repeat the command")
-        self._record(leader.status.cluster_id)
+            raise NotYet("the members have elected no leader; look at their logs, and repeat the command")
+        self._done += self._record.note(leader.status.cluster_id, self._has_permitted)
         address = self._address_in(found, leader.status)
         self._provide_backup_user(address)
         if not leader.has_users:
@@ -171,13 +153,11 @@ class _Founding:
         return [
             *(self._done or [f"cluster {leader.status.cluster_id.hex()} serves with users; there is nothing to do"]),
             *(f"warning: {self._name(member)} does not respond: {found.errors[member]}" for member in silent),
-            *(f"warning: {each.problem}. {each.mend}" for each in differences(asdict(self._description), members)),
+            *(f"warning: {each}" for each in self._record.warnings(members)),
         ]
 
     def _survey(self) -> Survey:
-        members = self._description.members
-        removed = self._description.removed
-        return self._surveyor.survey((each.id for each in members), {each.id for each in removed})
+        return self._surveyor.survey(*self._record.members_and_removed())
 
     def _leader(self, found: Survey) -> wire.FoundReply | None:
         leaders = [reply for reply in found.replies.values() if reply.status.serving and reply.status.cluster_id]
@@ -188,86 +168,46 @@ class _Founding:
 
     def _permit(self, found: Survey) -> None:
         if holders := [member for member, reply in sorted(found.replies.items()) if _has_data(reply.status)]:
-            raise _NotYet(
+            raise NotYet(
                 f"founds no cluster, since {self._name(holders[0])} has data, but no member leads; start all members "
-                f"and repeat the command, or {_RECOVER}"
+                f"and repeat the command, or {RECOVER}"
             )
-        founders = [each.id for each in self._description.founders]
-        if id := self._recorded[:_SHORT_ID]:
-            problem = f"founds no second cluster: {self._admin / DESCRIPTION} records cluster {id}"
-            if found.errors:
-                name = self._name(min(found.errors))
-                raise _NotYet(f"{problem}, and {name}, which may have its data, is silent; start it, or {_RECOVER}")
-            raise Failed(
-                f"{problem}, of which no member has data; check their volumes, or recover from a backup ({_RECOVER}); "
-                f"only to begin again with an empty store, add --abandon {id}"
-            )
-        if removed := [each.id for each in self._description.removed if each.is_founder]:
-            raise Failed(
-                f"founds no cluster, since the founder {self._name(removed[0])} was removed; to begin again, write a "
-                "new folder with `raftkv setup`"
-            )
-        if self._description.has_moved:
-            raise Failed(
-                "founds no cluster, since members were moved; to begin again, write a new folder with `raftkv setup`"
-            )
+        founders = self._record.founders(found)
         for member in founders:
             if member not in found.replies:
-                raise _NotYet(
+                raise NotYet(
                     f"founds no cluster, since {self._name(member)} does not respond "
                     f"({found.errors.get(member, 'no member lists it')}); start it, and repeat the command"
                 )
         for member in founders:
             self._require_ready(found.replies[member], found.replies[founders[0]].status)
-        if not os.access(self._admin, os.W_OK):
-            raise Failed(f"{self._admin}: the cluster's id can't be recorded; give a folder that can be written")
+        self._record.require_writable()
         self._has_permitted = True
         self._surveyor.permit(found, founders)
 
     def _require_ready(self, reply: wire.FoundReply, first: wire.StatusReply) -> None:
         problem = f"founds no cluster, since {self._name(reply.status.id)}"
         if reply.obstacle:
-            raise _NotYet(f"{problem} {reply.obstacle}; look at its log, and repeat the command")
+            raise NotYet(f"{problem} {reply.obstacle}; look at its log, and repeat the command")
         if reply.status.members_digest != first.members_digest:
             raise Failed(f"{problem} has another list of members than {self._name(first.id)}; install both again")
-
-    def _record(self, cluster_id: bytes) -> None:
-        id = cluster_id.hex()
-        before = self._recorded[:_SHORT_ID]
-        file = self._admin / DESCRIPTION
-        if id == self._description.cluster_id:
-            if not before:
-                raise Failed(f"cluster {id[:_SHORT_ID]} still serves, so it is not abandoned; leave out --abandon")
-            return
-        if before and not _is_successor(cluster_id, bytes.fromhex(self._recorded)):
-            raise Failed(
-                f"the members run cluster {id[:_SHORT_ID]}, but {file} records cluster {before}; check the addresses, "
-                f"or add --abandon {before} if the running one has taken its place for good"
-            )
-        self._description = replace(self._description, cluster_id=id)
-        write_description(self._admin, self._description)
-        verb = "founded" if self._has_permitted else "reached"
-        origin = f", the successor of {before}" if before else ""
-        self._done.append(f"{verb} cluster {id}{origin}, and recorded it in {file}: keep a copy of that folder")
 
     def _address_in(self, found: Survey, leader: wire.StatusReply) -> str:
         ours = [each for each in found.direct if found.replies[each].status.cluster_id == leader.cluster_id]
         if not ours:
-            raise _NotYet(f"no member of the cluster responds directly; give the address of {self._name(leader.id)}")
+            raise NotYet(f"no member of the cluster responds directly; give the address of {self._name(leader.id)}")
         return found.direct[leader.id if leader.id in ours else ours[0]]
 
     def _provide_backup_user(self, address: str) -> None:
         """Create the user for the hourly backups with the role root, which BACKUP needs.
 
         Recovered data may have a user of that name whose password someone knows. So only a user that this command has
-        added gets the role. A marker file lets the next run recognize that user after an interruption.
+        added gets the role. A mark in the record lets the next run recognize that user after an interruption.
         """
-        mark = self._admin / f".adding-backup-user-{self._description.cluster_id}"
         roles = self._roles(address, BACKUP_USER)
-        if roles is None or (not roles and (self._adds_backup_user or mark.exists())):
+        if roles is None or (not roles and (self._adds_backup_user or self._record.adds_backup_user())):
             self._adds_backup_user = True
-            with suppress(OSError):  # the folder may be read-only
-                mark.touch()
+            self._record.mark_backup_user(True)
             self._add_as_root(address, BACKUP_USER)
         elif ADMIN_USER not in roles:
             raise Failed(
@@ -275,8 +215,7 @@ class _Founding:
                 f"`USER REMOVE {BACKUP_USER}` in the client, or `USER GRANT {BACKUP_USER} {ADMIN_USER}` if all who can "
                 "log in as that user may have every right, and repeat the command"
             )
-        with suppress(OSError):
-            mark.unlink()
+        self._record.mark_backup_user(False)
 
     def _roles(self, address: str, user: str) -> Sequence[str] | None:
         """Return the user's roles, or None if there is no such user."""
@@ -285,7 +224,7 @@ class _Founding:
         except RpcError as error:
             if error.details == USER_NOT_FOUND.details:
                 return None
-            raise _NotYet(f"the user {user} can't be checked: {address}: {error.details}; repeat the command") from None
+            raise NotYet(f"the user {user} can't be checked: {address}: {error.details}; repeat the command") from None
         return rpc.AuthUserGetResponse.FromString(response).roles
 
     def _add_as_root(self, address: str, user: str) -> None:
@@ -307,11 +246,7 @@ class _Founding:
             self._surveyor.call(address, f"/etcdserverpb.Auth/{method}", request)
         except RpcError as error:
             if error.details != USER_EXISTS.details:  # etcd's errors are defined by their texts
-                raise _NotYet(f"the users are not set up: {address}: {error.details}; repeat the command") from None
-
-    def _name(self, member: int) -> str:
-        machines = (*self._description.members, *self._description.removed)
-        return f"member {member}" + next((f" ({each.name})" for each in machines if each.id == member), "")
+                raise NotYet(f"the users are not set up: {address}: {error.details}; repeat the command") from None
 
 
 def _has_data(status: wire.StatusReply) -> bool:
@@ -321,12 +256,3 @@ def _has_data(status: wire.StatusReply) -> bool:
     not block `init`: it may have no vote, and the other members then need a new permission to found the cluster.
     """
     return bool(status.last_log_index and status.cluster_id)
-
-
-def _is_successor(cluster_id: bytes, recorded: bytes) -> bool:
-    """Return whether the cluster was made by a recovery, and its data go back to the same founded cluster as those of
-    the cluster `recorded`.
-
-    `recorded` need not be an ancestor of the cluster: a second recovery may have used a backup of the founded cluster.
-    """
-    return share_origin(cluster_id, recorded) and is_derived(cluster_id) and not is_marked_as_copy(cluster_id)

@@ -13,7 +13,7 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, Delete, NotApplied, OutcomeUnknown, Put
 from raftkv.__main__ import main
-from raftkv.cli.cluster import apps, folder
+from raftkv.cli.cluster import folder
 from raftkv.cli.cluster.editing import issuing
 from raftkv.client.users import Permission, Users
 from tests.contrib.conftest import start  # noqa: F401
@@ -116,7 +116,6 @@ def test_command_completes_after_an_interruption_at_each_step(cluster, root, add
         with monkeypatch.context() as patch:
             for owner, step in (
                 (Users, "_change"),
-                (apps, "call_leader"),
                 (Client, "set_quota"),
                 (folder, "write_file"),
                 (issuing, "write_file"),

@@ -1,1 +1,1 @@
-"""Asks the running members, with the administrator's profile."""
+"""Asks the running members as the administrator, and compares their answers with what is recorded."""

@@ -4,9 +4,18 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Final
 from urllib.parse import quote
 
 from raftkv.protocol.units import show_bytes
+
+_FOR_PROFILE: Final = """\
+# Its profile is a secret. Copy that folder to the application's machines, and adapt the path below.
+# The variable RAFTKV_URL overrides that path."""
+_FOR_OWN_CA: Final = """\
+# It needs a certificate from your CA with the common name {name}, for clients (clientAuth), and without host names.
+# Put it into a folder as tls.crt, with tls.key and ca.crt. Name that folder in RAFTKV_PROFILE, and the members in
+# RAFTKV_ADDRESSES."""
 
 
 def prefixes_of(name: str) -> tuple[str, str]:
@@ -17,17 +26,17 @@ def prefixes_of(name: str) -> tuple[str, str]:
     return f"{name}/", f"{name}.cache/"
 
 
-def settings_for(name: str, profile: Path, size: int, cache_size: int) -> str:
-    """Return an application's settings for Client, Celery and Django."""
+def settings_for(name: str, profile: Path | None, size: int, cache_size: int) -> str:
+    """Return an application's settings for Client, Celery and Django. `profile` is None if another CA issues it."""
     data, cache = prefixes_of(name)
-    url = f"raftkv://?profile={quote(os.fsencode(profile))}"
+    url = "raftkv://" if profile is None else f"raftkv://?profile={quote(os.fsencode(profile))}"
+    advice = _FOR_OWN_CA.format(name=name) if profile is None else _FOR_PROFILE
     # pytest's fixtures redirect a location only if it is the variable's value.
     set_url = f'RAFTKV_URL = os.environ.setdefault("RAFTKV_URL", "{url}")'
     return f"""\
 # {name} may use two prefixes: {data} refuses writes at {show_bytes(size)}, and {cache} evicts at \
 {show_bytes(cache_size)}.
-# Its profile is a secret. Copy that folder to the application's machines, and adapt the path below.
-# The variable RAFTKV_URL overrides that path.
+{advice}
 # To keep tests away from this cluster, set raftkv_isolated = true in pytest's configuration.
 
 # ---- Client ----
