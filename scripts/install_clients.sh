@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs the programs with which tests/clients and tests/etcd call a node as others do: gRPC's clients for Go and Node,
 # nghttp and h2load, etcd with its clients and its unit, kubeadm, Prometheus' promtool, three proxies, and for
-# tests/browser Chromium and the accessibility checker axe. Compose and systemd-analyze check the files of `raftkv setup`.
+# tests/browser Chromium and the accessibility checker axe. Compose and systemd-analyze check the files of `raftkv setup`,
+# and Helm renders the chart.
 # They go to .venv-clients, except for the system's packages.
 # Prints one line that names what could not be installed; the tests that need it are skipped. Later runs install only
 # what is missing.
@@ -135,6 +136,7 @@ if [ "${RAFTKV_LONG_TESTS:-0}" = 1 ]; then
     packaged_program nginx nginx sbin
     packaged_program haproxy haproxy sbin
 fi
+conda_program helm helm kubernetes-helm=4
 conda_program compose docker-compose docker-compose
 python_client etcd3 'etcd3==0.12.0' 'protobuf==3.20.3' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'

@@ -23,10 +23,11 @@ jobs:
         with:
           persist-credentials: false
       - run: pipx run build
-      - name: The package and the changelog have the tag's version
+      - run: helm package deploy/helm --destination dist
+      - name: The package, the chart and the changelog have the tag's version
         if: github.ref_type == 'tag'
         run: |
-          ls "dist/raftkv-${GITHUB_REF_NAME#v}.tar.gz"
+          ls "dist/raftkv-${GITHUB_REF_NAME#v}".{tar.gz,tgz}
           grep --fixed-strings --line-regexp "## ${GITHUB_REF_NAME#v}" CHANGELOG.md
       - uses: actions/upload-artifact@v7
         with:

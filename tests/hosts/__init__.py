@@ -13,4 +13,6 @@ The tests follow the manual under systemd, Compose and Kubernetes, while a clien
                           last release
     Kubernetes            They upgrade a cluster of 1.6.0, roll out a change while a pod is down, and renew the Secret
                           of an application's pod
+    Helm                  They install the chart, renew its certificates, upgrade it, add a member, and recover after
+                          the loss of all volumes
 """

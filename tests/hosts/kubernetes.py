@@ -73,9 +73,9 @@ class Kubernetes(Computer):
     def show_pods(self):
         self.attempt(f"{KUBECTL} get pods,jobs,pvc; {KUBECTL} logs --selector app=raftkv --prefix --tail 15")
 
-    def writer(self):
+    def writer(self, profile="cluster/apps/shop"):
         command = self._command('exec /opt/raftkv/bin/python /mnt/share/writing.py "$0" "$@"')
-        return Writer(self.network, command=shlex.join(command))
+        return Writer(self.network, profile, command=shlex.join(command))
 
     def _command(self, script):
         return self.network.command("on", 1, "nsenter", "--net=/run/node", "bash", "-ec", f"cd; {script}")

@@ -27,11 +27,17 @@ def run_last_script(job, directory, **variables):
 
 
 @pytest.mark.parametrize(
-    ("version", "heading", "is_accepted"),
-    [("1.2.3", "1.2.3", True), ("1.2.2", "1.2.3", False), ("1.2.3", "Unreleased", False)],
+    ("version", "chart", "heading", "is_accepted"),
+    [
+        ("1.2.3", "1.2.3", "1.2.3", True),
+        ("1.2.2", "1.2.3", "1.2.3", False),
+        ("1.2.3", "1.2.2", "1.2.3", False),
+        ("1.2.3", "1.2.3", "Unreleased", False),
+    ],
 )
-def test_the_package_and_the_changelog_must_have_the_version_of_the_tag(tmp_path, version, heading, is_accepted):
+def test_the_packages_and_the_changelog_must_have_the_tags_version(tmp_path, version, chart, heading, is_accepted):
     (tmp_path / "dist").mkdir()
+    (tmp_path / f"dist/raftkv-{chart}.tgz").touch()
     (tmp_path / f"dist/raftkv-{version}.tar.gz").touch()
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## {heading}\n")
     assert (run_last_script("source", tmp_path).status == 0) == is_accepted

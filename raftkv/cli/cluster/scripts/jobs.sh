@@ -147,7 +147,11 @@ recover() {
         volumes=', "volumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "kv-backup"}}]'
         ;;
     esac
-    template=$(sed "s/THE_POD/$pod/" "$(dirname -- "$0")/$manifest")
+    # The Helm chart keeps a Job with its pods' image and settings. A folder of `raftkv setup` has its own.
+    template=
+    [ "$namespace" ] || template=$(kube get configmap kv-recover --ignore-not-found --output 'jsonpath={.data.job}')
+    [ "$template" ] || template=$(cat -- "$(dirname -- "$0")/$manifest")
+    template=$(printf '%s\n' "$template" | sed "s/THE_POD/$pod/")
     start_job kv-recover "$template" '{"containers": [{"name": "recover", "args": ['"${arguments#,}]$mounts}]$volumes}"
     exit_as_job
 }

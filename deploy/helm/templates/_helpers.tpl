@@ -1,0 +1,97 @@
+{{- define "raftkv.domain" -}}
+kv.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "raftkv.members" -}}
+kv-{0..{{ sub .Values.founders 1 }}}.{{ include "raftkv.domain" . }}:2380
+{{- end }}
+
+{{/* The founders' addresses for clients. A client finds added members through them. */}}
+{{- define "raftkv.addresses" -}}
+{{- range $number := until (int .Values.founders) -}}
+{{ if $number }},{{ end }}kv-{{ $number }}.{{ include "raftkv.domain" $ }}:2379
+{{- end }}
+{{- end }}
+
+{{- define "raftkv.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{- define "raftkv.container" -}}
+image: {{ required "set image to your registry's name of raftkv's image" .Values.image | quote }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* Takes the chart's context, followed by keys of tls.secrets. */}}
+{{- define "raftkv.secretVolumes" -}}
+{{- $secrets := (first .).Values.tls.secrets }}
+{{- range rest . }}
+- { name: {{ . }}, secret: { secretName: {{ get $secrets . | quote }}, defaultMode: 288 } } # 0440, for the fsGroup
+{{- end }}
+{{- end }}
+
+{{- define "raftkv.secretMounts" -}}
+{{- range . }}
+- { name: {{ . }}, mountPath: /etc/raftkv/{{ . }}, readOnly: true }
+{{- end }}
+{{- end }}
+
+{{/* Takes the chart's context and a key of tls.secrets. */}}
+{{- define "raftkv.clientVariables" -}}
+- { name: RAFTKV_ADDRESSES, value: {{ include "raftkv.addresses" (first .) | quote }} }
+- { name: RAFTKV_PROFILE, value: /etc/raftkv/{{ last . }} }
+{{- end }}
+
+{{- define "raftkv.nodeVariables" -}}
+{{- $own := dict
+  "MEMBERS" (include "raftkv.members" .)
+  "FOUNDING" "init"
+  "LISTEN" ":2380"
+  "CLIENT_LISTEN" ":2379"
+  "MONITORING_LISTEN" ":2381"
+  "CLIENT_CERTS" "required"
+  "TLS_CERT" "/etc/raftkv/server/tls.crt"
+  "TLS_KEY" "/etc/raftkv/server/tls.key"
+  "TLS_CA" "/etc/raftkv/server/ca.crt"
+  "PEER_TLS_CERT" "/etc/raftkv/peer/tls.crt"
+  "PEER_TLS_KEY" "/etc/raftkv/peer/tls.key"
+  "PEER_TLS_CA" "/etc/raftkv/peer/ca.crt"
+}}
+{{- $reserved := list "ID" "JOIN" "DATA_DIR" "ADDRESSES" "PROFILE" "PLAIN" "CERT_LOGIN" "PEER_TLS" "PEER_TLS_VERIFY" }}
+{{- range $key, $value := .Values.settings }}
+  {{- if hasPrefix "RAFTKV_" $key }}
+    {{- fail (printf "settings.%s: write the key without RAFTKV_" $key) }}
+  {{- else if or (hasKey $own $key) (has $key $reserved) }}
+    {{- fail (printf "settings.%s: the chart decides this setting; remove it" $key) }}
+  {{- end }}
+{{- end }}
+{{- range $key, $value := merge $own (.Values.settings | default dict) }}
+- { name: RAFTKV_{{ $key }}, value: {{ replace "$" "$$" $value | quote }} }
+{{- end }}
+{{- end }}
+
+{{- define "raftkv.nodeResources" -}}
+requests: { cpu: {{ .Values.cpu | quote }}, memory: {{ .Values.memory }} }
+limits: { memory: {{ .Values.memory }} }
+{{- end }}
+
+{{/* Takes the chart's context and a size. */}}
+{{- define "raftkv.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with (first .).Values.storageClassName }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests: { storage: {{ last . }} }
+{{- end }}

@@ -1,0 +1,37 @@
+# Only the text of a Job. deploy/kubernetes-jobs.sh starts it when an operator recovers the cluster.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: kv-recover
+  namespace: {{ quote .Release.Namespace }}
+data:
+  job: |
+    apiVersion: batch/v1
+    kind: Job
+    metadata:
+      name: kv-recover
+      namespace: {{ quote .Release.Namespace }}
+    spec:
+      backoffLimit: 0
+      template:
+        metadata:
+          labels: { app: raftkv-recover }
+        spec:
+          hostname: THE_POD
+          restartPolicy: Never
+          {{- include "raftkv.pod" . | nindent 10 }}
+          containers:
+            - name: recover
+              {{- include "raftkv.container" . | nindent 14 }}
+              command: [raftkv, recover]
+              args: [THE_OPTIONS]
+              env:
+                {{- include "raftkv.nodeVariables" . | trim | nindent 16 }}
+              resources:
+                requests: { cpu: {{ .Values.cpu | quote }}, memory: {{ .Values.memory }} }
+              volumeMounts:
+                - { name: data, mountPath: /data }
+                {{- include "raftkv.secretMounts" (list "server" "peer") | trim | nindent 16 }}
+          volumes:
+            - { name: data, persistentVolumeClaim: { claimName: data-THE_POD } }
+            {{- include "raftkv.secretVolumes" (list . "server" "peer") | trim | nindent 12 }}
