@@ -6,7 +6,6 @@ small keys. A store whose contents change would take the memory of both.
 
 from __future__ import annotations
 
-import gc
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,10 +19,6 @@ _LEAST_BYTES: Final = 16 << 20
 _DELAYS_S: Final = (1.0, 5.0, 30.0)
 """Memory is released after each of these delays, counted from when the state has shrunk. Other threads free the dropped
 history and the index of the deleted keys meanwhile, which takes longer on a busy node."""
-_FEW_KEYS: Final = 100_000
-"""With at most this many keys left, a release begins with a garbage collection. Python frees an arena of 1 MiB only
-when it is empty, so a little garbage can keep many arenas. With more keys, the collection would stop all threads for
-long, and the remaining keys would keep most arenas anyway."""
 _NEAR_LIMIT: Final = 0.6
 _GROWTH: Final = 0.03
 """Once a process uses more than `_NEAR_LIMIT` of its limit, it releases memory whenever it has grown by `_GROWTH` of
@@ -83,8 +78,6 @@ class MemoryRelease:
         elif self._due_times and now >= self._due_times[0]:
             del self._due_times[0]
             self._with_lock(self._shrink)
-            if len(machine) <= _FEW_KEYS:
-                gc.collect()
             _trim_heap()
 
     def _shrink(self, machine: StateMachine) -> None:
