@@ -1,6 +1,7 @@
 """When a node releases memory after its state has shrunk."""
 
 import itertools
+import sys
 
 import pytest
 
@@ -43,6 +44,11 @@ class Store:
         self.machine.thaw()
         self.machine.merge(len(KEYS))
 
+    def table_bytes(self):
+        size = sum(map(sys.getsizeof, self.machine.freeze().records.parts))
+        self.end_snapshot()
+        return size
+
 
 @pytest.mark.parametrize(
     "steps",
@@ -68,3 +74,16 @@ def test_memory_is_not_released_while_a_snapshot_needs_the_deleted_values():
     store.shrink()
     store.tick(60)
     assert not store.releases
+
+
+def test_release_shrinks_the_tables_of_the_deleted_keys():
+    store = Store()
+    keys = [b"small/%d" % number for number in range(30_000)]
+    store.driver.batch(*(set_(key, b"") for key in keys))
+    store.driver.batch(*map(delete, keys))
+    store.grow()
+    store.shrink()
+    store.tick(2)
+    before = store.table_bytes()
+    store.releases[0](store.machine)
+    assert store.table_bytes() < before / 2

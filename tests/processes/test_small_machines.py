@@ -411,17 +411,38 @@ def test_a_directory_that_has_outgrown_its_memory_recovers_by_the_steps_in_the_w
         machines.check()
 
 
-@pytest.mark.parametrize(("count", "size"), [(2000, 100_000), (500_000, 100)], ids=["large values", "small keys"])
-def test_a_node_returns_the_memory_of_deleted_keys(make_cluster, count, size):
+def test_a_node_returns_the_memory_of_deleted_large_values(make_cluster):
     cluster = make_cluster(size=1, settings={"MAX_HISTORY_BYTES": "1 MiB"})
     cluster.start()
     client = cluster.client(timeout=60)
     empty = memory_of(cluster[1])
-    pipelined((client.set_async(f"data/{n}", bytes(size)) for n in range(count)), 100 if size > 1000 else 1000)
+    pipelined((client.set_async(f"data/{n}", bytes(100_000)) for n in range(2000)), 100)
     client.set("last", bytes(100_000))  # it keeps the end of the heap in use
     full = memory_of(cluster[1])
     client.delete_prefix("data/")
     wait_until(lambda: memory_of(cluster[1]) < empty + (full - empty) / 3, "the memory falls")
+
+
+def test_a_node_keeps_only_some_tens_of_mib_of_deleted_small_keys_and_reuses_them(make_cluster):
+    """This is the promise of sizing.md. A few live objects keep Python's arenas, and chance decides how many: the same
+    objects keep between 30 and 80 MiB."""
+
+    def fill():
+        pipelined((client.set_async(f"data/{n}", bytes(100)) for n in range(500_000)), 1000)
+        client.set("last", bytes(100_000))  # it keeps the end of the heap in use
+
+    # A forked node would begin with the free memory of its parent.
+    cluster = make_cluster(size=1, settings={"MAX_HISTORY_BYTES": "1 MiB"}, is_forked=False)
+    cluster.start()
+    node, client = cluster[1], cluster.client(timeout=60)
+    empty = memory_of(node)
+    fill()
+    full = memory_of(node)
+    assert full > empty + 120
+    client.delete_prefix("data/")
+    wait_until(lambda: memory_of(node) < empty + 100, "the memory falls")
+    fill()
+    wait_until(lambda: memory_of(node) < full + 15, "the same keys take no more memory than before")
 
 
 def test_a_node_returns_the_memory_of_a_deletion_that_it_has_replayed(make_cluster):
