@@ -47,7 +47,7 @@ _HANDLERS: Final = {
 }
 _FOLLOW_UPS: Final = ("on_apply", "on_log_full")
 """The handlers whose effects add to those of the handler before them."""
-_REPLIES: Final[dict[str, type[part2.Reply]]] = {"on_request_vote": VoteReply, "on_append_entries": AppendReply}
+_REPLIES: Final[dict[str, Any]] = {"on_request_vote": VoteReply, "on_append_entries": AppendReply}
 _PART2_REPLIES: Final = _REPLIES | {"on_request_vote": part2.VoteReply, "on_install_snapshot": part2.SnapshotReply}
 _WRONG_INIT: Final = (
     "Node.__init__ has to take (self, id, peers, saved), and first call super().__init__(id, peers, saved). "
@@ -135,6 +135,8 @@ class Program:
         self._loads = 0
         self._lines = source.split("\n")
         self.on_run = on_run
+        self.host: part2.Host | None = None
+        """The host of a node that is given none. `lab run` sets it for a solution of the second part."""
         self.iterations = 0
         self.printed: list[str] | None = None
         """Collects the learner's `print` while a story is told."""
@@ -152,7 +154,7 @@ class Program:
                 raise NameError("the file has no `class Node(Server)`")
             if issubclass(kind, part2.Server) != self.is_part2:
                 raise ImportError(_WRONG_IMPORT, name=part2.__name__)
-            node = _construct(kind, id, peers, saved, host)
+            node = _construct(kind, id, peers, saved, host or self.host)
             node.start()
             _check_types(node)
         except BaseException as error:

@@ -41,7 +41,7 @@ class VoteReply(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    index: int = 0
+    index: int = 0  # type: ignore[assignment]
     """The last entry that `state` includes."""
     term: int = 0
     """The term of that entry."""
@@ -112,7 +112,8 @@ class Server(first.Server):
 
         This version knows no sessions, and responds to nobody. Stage 6 replaces it.
         """
-        if isinstance(command := entry.command, Command):
+        command: object = entry.command
+        if isinstance(command, Command):
             _, version = self.data.get(command.key, ("", 0))
             self.data[command.key] = command.value, version + 1
 

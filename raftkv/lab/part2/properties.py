@@ -43,7 +43,8 @@ class Properties(first.Properties):
 
     def _record_commit(self, id: int, index: int, entry: Entry) -> None:
         data = self._data[-1]
-        if isinstance(command := entry.command, Command):
+        command: object = entry.command
+        if isinstance(command, Command):
             self._check_is_known(id, command)
             if command not in self._results:
                 _, version = data.get(command.key, ("", 0))
@@ -84,7 +85,8 @@ class Properties(first.Properties):
         text = f"After entry {index}, the data of S{id} is {show_value(node.data)}, and not {self._data[index]}."
         if not has_just_applied:
             raise Violation("Snapshots" if node.snapshot.index else "State machine", text)
-        if isinstance(command := self.log[index].command, Command) and self.writes[command.value] < index:
+        command: object = self.log[index].command
+        if isinstance(command, Command) and self.writes[command.value] < index:
             raise Violation("Sessions", f"S{id} applies the write {command} a second time. {text}")
         raise Violation("State machine", text)
 

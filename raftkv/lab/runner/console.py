@@ -10,8 +10,9 @@ from typing import Any, Final, NoReturn
 
 import grpc
 
-from raftkv.lab.interface import AppendEntries, Entry, Reply, Request, Server
+from raftkv.lab.interface import AppendEntries, Entry, RequestVote, Server
 from raftkv.lab.notation import show_reply, show_request
+from raftkv.lab.part2.interface import Command, Reply, Request
 from raftkv.lab.program import Program, explain
 from raftkv.storage.interface import StorageError
 
@@ -39,7 +40,7 @@ class Console:
     def report_step(self, raft: Server, arguments: tuple[Any, ...], result: Reply | None) -> None:
         """Log the RPC that a handler was called for, if any, and a new role or term."""
         match arguments:
-            case (peer, request):
+            case (peer, request) if not isinstance(request, Entry):  # on_apply has two arguments too
                 self._report_rpc(f"from S{peer}", request, result)
             case (peer, request, reply):
                 self._last_failures.pop(peer, None)
@@ -54,9 +55,11 @@ class Console:
         log.log(level, "%s: %s -> %s", direction, _one_line(show_request(request)), show_reply(reply))
 
     def report_failed_rpc(self, peer: int, request: Request, error: grpc.RpcError) -> None:
-        is_repeated = isinstance(request, AppendEntries) and self._last_failures.get(peer) == error.code()
+        is_repeated = not isinstance(request, RequestVote) and self._last_failures.get(peer) == error.code()
         self._last_failures[peer] = error.code()
         reason = _FAILURES.get(error.code(), f"{error.code().name}: {error.details()}")
+        if error.code() is grpc.StatusCode.FAILED_PRECONDITION and self._program.is_part2:
+            reason += ", another LEASE_DURATION or CLOCK_DRIFT, or a solution of the first part"
         level = logging.DEBUG if is_repeated else logging.WARNING
         log.log(level, "to S%d: %s -> %s", peer, _one_line(show_request(request)), reason)
 
@@ -64,7 +67,9 @@ class Console:
         log.info("from a client: ServeClient(%s)", _one_line(text))
 
     def report_applied(self, index: int, entry: Entry) -> None:
-        log.info("applies entry %d: %s", index, _one_line(entry.command or "no-op"))
+        command: object = entry.command or "no-op"
+        text = f"SET {command.key} {command.value}" if isinstance(command, Command) else str(command)
+        log.info("applies entry %d: %s", index, _one_line(text))
 
     @contextmanager
     def exit_on_error(self) -> Iterator[None]:

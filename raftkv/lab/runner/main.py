@@ -15,11 +15,14 @@ from typing import Final, NoReturn
 from raftkv.cli.arguments import LIKE_AN_ADDRESS, Parser, WrongUsage, check_is_member, member_id, path
 from raftkv.cli.program import Failed, print_result
 from raftkv.cli.startup import handle_stop_signals
-from raftkv.config import load_config
+from raftkv.config import NodeConfig, load_config
 from raftkv.lab.files import read_text
+from raftkv.lab.part2.interface import Host
 from raftkv.lab.program import Program, SolutionError, check_log
 from raftkv.lab.runner.console import Console
 from raftkv.lab.runner.node import RaftNode, Storage
+from raftkv.lab.runner.part2_node import LOG_LIMIT, Part2Node, Part2Storage
+from raftkv.protocol import clock
 from raftkv.protocol.addresses import canonical, check_address, check_reachable, parse_members
 from raftkv.rpc.sockets.listening import CannotListen, bind
 from raftkv.storage.data_directory import enclosing_data_directory, make_directories, without_system_files
@@ -33,6 +36,7 @@ _HEARTBEAT_INTERVAL_S: Final = 0.1
 _FILE_PREFIX: Final = "lab-"
 """The prefix of a lab node's files. A real node refuses a directory with such files, and a lab node refuses one with
 any other files."""
+_OF_PART2: Final = " in the second part"
 
 
 def run(command: str, argv: Sequence[str]) -> NoReturn:
@@ -42,9 +46,11 @@ def run(command: str, argv: Sequence[str]) -> NoReturn:
     config = options.config and load_config(options.config)
     try:
         program = Program(read_text(options.file), is_simulated=False)
+        if program.is_part2:
+            program.host = _host(config or load_config())
         address = _free_address(options.listen or members[options.id])
-        directory = options.data_dir or Path("data", f"lab-node-{options.id}")
-        storage = _open_storage(directory.absolute(), options.id, members)
+        directory = options.data_dir or Path("data", f"lab{'2' if program.is_part2 else ''}-node-{options.id}")
+        storage = _open_storage(directory.absolute(), options.id, members, program.host)
     except SolutionError as error:
         raise Failed(f"{options.file}: {error}") from None
     except (CannotListen, StorageError) as error:
@@ -59,7 +65,8 @@ def run(command: str, argv: Sequence[str]) -> NoReturn:
     threading.excepthook = lambda failure: console.exit(failure.exc_value or failure.exc_type())
     handle_stop_signals(lambda *_: os._exit(0))  # all that the node has promised is on the disk already
     with console.exit_on_error():
-        node = RaftNode(program, options.id, members, storage, console)
+        kind = Part2Node if program.is_part2 else RaftNode
+        node = kind(program, options.id, members, storage, console)
         server = node.start(
             address,
             config.election_timeout if config else _ELECTION_TIMEOUT_S,
@@ -68,6 +75,11 @@ def run(command: str, argv: Sequence[str]) -> NoReturn:
     print_result(f"node {options.id} ready on {members[options.id]}", command)
     while True:
         server.wait_for_termination()
+
+
+def _host(config: NodeConfig) -> Host:
+    lease_ms = round(1000 * config.lease_duration)
+    return Host(lambda: 1 + int(1000 * clock.now()), lease_ms, config.clock_drift, LOG_LIMIT)
 
 
 def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
@@ -82,7 +94,8 @@ def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--data-dir",
         type=path,
-        help="where this node keeps its term, vote and log, as JSON (default: data/lab-node-<id>)",
+        help="where this node keeps its term, vote and log, as JSON (default: data/lab-node-<id>, and "
+        "data/lab2-node-<id> in the second part)",
     )
     parser.add_argument(
         "--listen", metavar="ADDRESS", help="where this node listens, if others reach it at another address"
@@ -91,7 +104,8 @@ def _parse_arguments(command: str, argv: Sequence[str]) -> argparse.Namespace:
         "--config",
         type=path,
         help="take ELECTION_TIMEOUT and HEARTBEAT_INTERVAL from this settings file "
-        f"(without it: {_ELECTION_TIMEOUT_S} s and {_HEARTBEAT_INTERVAL_S} s)",
+        f"(without it: {_ELECTION_TIMEOUT_S} s and {_HEARTBEAT_INTERVAL_S} s). The second part also takes "
+        "LEASE_DURATION and CLOCK_DRIFT from it, or else from config.ini",
     )
     parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
     parser.add_argument(
@@ -132,7 +146,7 @@ def _free_address(address: str) -> str:
     return f"[::]{address}" if address.startswith(":") else address
 
 
-def _open_storage(directory: Path, id: int, members: dict[int, str]) -> Storage:
+def _open_storage(directory: Path, id: int, members: dict[int, str], host: Host | None) -> Storage:
     """Lock the directory until the process ends, and read it. Raises StorageError unless it is new or this node's."""
     elsewhere = "give this node another --data-dir"
     with disk_errors(str(directory)):
@@ -146,21 +160,25 @@ def _open_storage(directory: Path, id: int, members: dict[int, str]) -> Storage:
             OS_DISK.lock(str(directory / f"{_FILE_PREFIX}lock"))
         except BlockingIOError:
             raise StorageError(f"{directory}: in use by another process", f"stop that one, or {elsewhere}") from None
-        _check_owner(directory / f"{_FILE_PREFIX}identity", id, members)
+        _check_owner(directory / f"{_FILE_PREFIX}identity", id, members, is_part2=host is not None)
         OS_DISK.sync_directory(str(directory))  # the last process may have been killed between a rename and its sync
         file = directory / f"{_FILE_PREFIX}state.json"
         try:
-            storage = Storage(file)
-            check_log(list(storage.saved[2]))
+            storage = Part2Storage(file, host) if host else Storage(file)
+            check_log(list(storage.saved[2]), may_be_compacted=host is not None)
         except (ValueError, KeyError, TypeError):
             raise StorageError(f"{file}: is damaged", "to start afresh, give each node another --data-dir") from None
         return storage
 
 
-def _check_owner(file: Path, id: int, members: dict[int, str]) -> None:
+def _check_owner(file: Path, id: int, members: dict[int, str], is_part2: bool) -> None:
     owner = f"node {id} of " + " ".join(f"{each}={canonical(members[each])}" for each in sorted(members))
+    if is_part2:
+        owner += _OF_PART2
     if not file.exists():
         replace_file(OS_DISK, str(file), owner.encode()).close()
     elif (stored := file.read_text("utf-8", "replace").strip()) != owner:
         advice = "start it with those arguments; or, to start afresh, give each node another --data-dir"
+        if stored.endswith(_OF_PART2) != is_part2:
+            raise StorageError(f"{file.parent}: belongs to the lab's other part", "give each node another --data-dir")
         raise StorageError(f"{file.parent}: belongs to {stored}", advice)

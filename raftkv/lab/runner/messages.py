@@ -8,6 +8,7 @@ from typing import Any
 import grpc
 
 from raftkv.lab.interface import AppendEntries, AppendReply, Entry, Reply, Request, RequestVote, Server, VoteReply
+from raftkv.lab.part2 import interface as part2
 from raftkv.peers.membership import digest_of
 from raftkv.protocol.lab import LAB_PROTOCOL, LAB_VERSION
 from raftkv.wire import raft_pb2 as wire
@@ -49,14 +50,14 @@ def encode_request(request: Request, header: wire.Identity) -> Any:
         prev_log_term=request.prev_log_term,
         entries=map(_encode_entry, request.entries),
         leader_commit=request.leader_commit,
-        round=_encode_note(request.note),
+        round=encode_note(request.note),
     )
 
 
 def encode_reply(reply: Reply) -> WireReply:
     if isinstance(reply, VoteReply):
         return wire.RequestVoteReply(term=reply.term, vote_granted=bool(reply.granted))
-    return wire.AppendEntriesReply(term=reply.term, success=bool(reply.success), round=_encode_note(reply.note))
+    return wire.AppendEntriesReply(term=reply.term, success=bool(reply.success), round=encode_note(reply.note))
 
 
 def decode(message: WireRequest | WireReply) -> Request | Reply:
@@ -64,7 +65,7 @@ def decode(message: WireRequest | WireReply) -> Request | Reply:
         return RequestVote(message.term, message.last_log_index, message.last_log_term)
     if isinstance(message, wire.RequestVoteReply):
         return VoteReply(message.term, message.vote_granted)
-    note = message.round if message.round < 2**63 else message.round - 2**64
+    note = decode_note(message.round)
     if isinstance(message, wire.AppendEntriesReply):
         return AppendReply(message.term, message.success, note)
     entries = tuple(Entry(entry.term, None if entry.payload else entry.operation) for entry in message.entries)
@@ -83,7 +84,7 @@ def status(raft: Server, leader: int, applied: int, keys: int, members: Mapping[
         leader_id=leader,
         commit_index=raft.commit_index,
         applied_index=applied,
-        last_log_index=len(raft.log) - 1,
+        last_log_index=len(raft.log) - 1 + (raft.log_offset if isinstance(raft, part2.Server) else 0),
         keys=keys,
         members=[wire.Member(id=id, address=address) for id, address in members.items()],
     ).SerializeToString()
@@ -97,8 +98,12 @@ def _encode_entry(entry: Entry) -> wire.LogEntry:
     return wire.LogEntry(term=entry.term, operation=entry.command)
 
 
-def _encode_note(note: object) -> int:
-    """Encode a note for the field `round`. That field is unsigned, so a negative note is in two's complement."""
+def encode_note(note: object) -> int:
+    """Encode a note for an unsigned field, such as `round`. A negative note is in two's complement."""
     if not (isinstance(note, int) and -(2**63) <= note < 2**63):
         raise TypeError(f"gRPC can carry a note only if it is an int of 64 bits, not {note!r}")
     return note % 2**64
+
+
+def decode_note(number: int) -> int:
+    return number if number < 2**63 else number - 2**64

@@ -87,12 +87,13 @@ class RaftNode:
         self.waiting: set[str | int] = set()
         """The commands of the writes, and the numbers of the reads, for which clients wait."""
         self.read_numbers = itertools.count(time.time_ns() // 1000)  # a restart must not reuse numbers
+        self.services = [messages.service(self.request_vote, self.append_entries, self.serve_client)]
 
     def start(self, address: str, election_timeout_s: float, heartbeat_interval_s: float) -> grpc.Server:
         """Start the threads, and serve the three RPCs at this address."""
         # With SO_REUSEPORT, which is gRPC's default, a second node could bind the same port and get half of the calls.
         server = grpc.server(ThreadPoolExecutor(2 * MAX_WAITING_CLIENTS), options=[("grpc.so_reuseport", 0)])
-        server.add_generic_rpc_handlers([messages.service(self.request_vote, self.append_entries, self.serve_client)])
+        server.add_generic_rpc_handlers(self.services)
         server.add_insecure_port(address)
         server.start()
         threading.Thread(target=self.run_election_timer, args=[election_timeout_s], daemon=True).start()
@@ -169,7 +170,6 @@ class RaftNode:
                 self.console.report_failed_rpc(peer, request, error)
 
     def request_vote(self, request: wire.RequestVoteRequest, context: grpc.ServicerContext) -> Any:
-        """Serve the RPC RequestVote."""
         return self.serve_peer("on_request_vote", request.candidate_id, request, context)
 
     def append_entries(self, request: wire.AppendEntriesRequest, context: grpc.ServicerContext) -> Any:
@@ -193,8 +193,7 @@ class RaftNode:
 
     def serve_client(self, request: wire.ServeClientRequest, context: grpc.ServicerContext) -> wire.ServeClientReply:
         """Serve `SET key value` or `GET key`. A reply without `success` promises that nothing was done."""
-        text = request.request
-        if len(text.encode()) > MAX_REQUEST_BYTES:
+        if len((text := request.request).encode()) > MAX_REQUEST_BYTES:
             context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"a request may have at most {MAX_REQUEST_BYTES} bytes")
         with self.lock:
             leader = self.raft.id if self.raft.role == LEADER else self.leaders.get(self.raft.current_term, 0)
