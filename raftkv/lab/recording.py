@@ -26,10 +26,17 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
     frames: list[Any] = []
     entries = {}
     shown: dict[int, State] = {}
-    for number, (step, text, _, states, message, *_) in enumerate(scenes, 1):
-        changes = {id: _record(state) for id, state in states.items() if state != shown.get(id)}
+    stopped: set[int] = set()
+    shown_details: dict[int, str] = {}
+    for number, (step, text, _, states, message, *_, details) in enumerate(scenes, 1):
+        changes = {
+            id: _record(state, details.get(id))
+            for id, state in states.items()
+            if id not in stopped and (state != shown.get(id) or details.get(id) != shown_details.get(id))
+        }
         if step.kind == "stop":
-            changes[step.node] = _record(states[step.node], "stopped")
+            stopped.add(step.node)
+            changes[step.node] = _record(states[step.node], details.get(step.node), "stopped")
         for state in states.values():
             for index, (term, command) in enumerate(state.log):
                 entries[f"{index}/{term}"] = f"{index} of term {term}: {command or 'no-op'}"
@@ -42,6 +49,7 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
                 events.append([id, "leader" if state.role == LEADER else "step down", state.term, 0, {}])
         frames.append([number, number, changes, events, [_traffic(message)] if message else []])
         shown = states
+        shown_details = details
     if violation:
         frames[-1][3].append([0, "violation", 0, 0, {"text": conclusion(violation)}])
     title = f"A story of the lab, stage {story.stage}: {story.stage_name()}"
@@ -62,7 +70,7 @@ def _traffic(message: Message) -> list[object]:
     return [message.sender, message.recipient, _TRAFFIC[message.kind], entries, is_refusal]
 
 
-def _record(node: State, state: str = "up") -> dict[str, Any]:
+def _record(node: State, detail: str | None, state: str = "up") -> dict[str, Any]:
     log = node.log
     last = len(node.log) - 1
     commit = node.commit
@@ -79,4 +87,7 @@ def _record(node: State, state: str = "up") -> dict[str, Any]:
         },
     }  # fmt: skip
     memory = {"role": node.role, "current_term": node.term, "voted_for": vote or "None", "commit_index": commit}
+    if detail:
+        name, _, value = detail.partition(" ")
+        memory[name] = value
     return {"member": member, "algorithm": memory}

@@ -96,7 +96,7 @@ class Scene(NamedTuple):
     attributes: dict[str, str]
     """The solution's own attributes on the step's node, after the step."""
     details: dict[int, str]
-    """What the stage shows of each node besides its state."""
+    """What the stage shows of each node besides its state: a name, a space and a value."""
 
 
 class Paragraph(NamedTuple):

@@ -9,7 +9,7 @@ from html import escape
 from io import BytesIO
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
-from raftkv.lab.cluster import STAGES
+from raftkv.lab.part2.cluster import STAGES
 from raftkv.view.document import document
 from scripts.website.playground_site import ROOT, VERSION, npm_package
 
@@ -36,10 +36,16 @@ def lab_files() -> dict[str, bytes]:
         "pyodide": f"../playground/pyodide-{VERSION}/pyodide.mjs",
         "stages": "".join(STAGE.format(number, name.capitalize()) for number, name in STAGES.items()),
         "skeleton": escape((LAB / "skeleton.txt").read_text("utf-8")),
-        "interface": escape((LAB / "interface.py").read_text("utf-8").partition("\n\n# ----")[0]),
+        "interface": _interface("interface.py"),
+        "interface2": _interface("part2/interface.py"),
     }
     page = re.sub(r"\{\{(\w+)\}\}", lambda place: places[place[1]], (LAB / "page/index.html").read_text("utf-8"))
     return {"index.html": page.encode()} | {f"{build}/{name}": data for name, data in files.items()}
+
+
+def _interface(name: str) -> str:
+    """Return the part of this file that concerns a learner, as HTML."""
+    return escape((LAB / name).read_text("utf-8").partition("\n\n# ----")[0])
 
 
 def _editor() -> dict[str, bytes]:

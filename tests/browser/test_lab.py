@@ -6,15 +6,18 @@ import shutil
 
 import pytest
 
+from raftkv.lab.part2.skeleton import extended
 from raftkv.lab.verdict import check
 from tests.browser.controls import click, wait_for_text
 from tests.browser.lab import EDITOR, build, verdict, write
 from tests.browser.playground import static_server
-from tests.lab.samples import ONE_PAGE, WRONG, before, edited
+from tests.lab.part2 import samples as part2
+from tests.lab.samples import ONE_PAGE, WRONG, at_start, before, edited
 from tests.support.long_tests import long_test
 
 pytestmark = [long_test, pytest.mark.timeout(900)]
 TIMEOUT = "self.role = CANDIDATE"
+MARKS = "#stages button:not([hidden]) .progress"
 CONTROL, SHIFT = 2, 8
 
 
@@ -52,7 +55,7 @@ def test_skeleton_is_highlighted_and_checked_from_the_keyboard(page):
 
 def test_correct_solution_passes_all_stages(page):
     assert verdict(page, ONE_PAGE, 4).endswith("3 (crashes), 4 (reads).")
-    assert each(page, ".progress", "title") == ["passed"] * 4
+    assert each(page, MARKS, "title") == ["passed"] * 4
     wait_for_text(page, "#finished:not([hidden])", "lab run mine.py")
 
 
@@ -64,7 +67,7 @@ def test_pass_leads_to_the_next_task_and_the_marks_survive_a_reload(page, site):
     page.open("about:blank")
     page.open(site + "whole/lab/")
     wait_for_text(page, "#tasks", "Replicate and commit")
-    assert each(page, ".progress", "title") == ["passed", "failed", "not checked", "not checked"]
+    assert each(page, MARKS, "title") == ["passed", "failed", "not checked", "not checked"]
 
 
 def test_each_step_has_the_logs_beside_it(page):
@@ -84,13 +87,19 @@ def test_story_is_that_of_the_command_and_can_be_replayed(page):
     assert "These steps break nothing now" in verdict(page, ONE_PAGE, button="Replay")
 
 
-def test_story_is_downloaded_as_the_simulators_page(page, new_page, tmp_path):
-    verdict(page, WRONG["needs_all_votes"])
+def downloaded_story(page, new_page, tmp_path):
+    page.run("window.saved = null")
     page.run("URL.createObjectURL = (blob) => (window.saved = blob); HTMLAnchorElement.prototype.click = () => {}")
     click(page, "Download it", "button")
-    (tmp_path / "story.html").write_text(page.wait_for("saved.text()"), "utf-8")
+    (tmp_path / "story.html").write_text(page.wait_for("saved?.text()"), "utf-8")
     story = new_page()
     story.open((tmp_path / "story.html").as_uri())
+    return story
+
+
+def test_story_is_downloaded_as_the_simulators_page(page, new_page, tmp_path):
+    verdict(page, WRONG["needs_all_votes"])
+    story = downloaded_story(page, new_page, tmp_path)
     wait_for_text(story, ".violation", "none is elected")
     assert not re.search("Seed|real time|leader's lease|000 s, step", story.run("document.body.innerText"))
     click(story, "‹ Step", "button")  # noqa: RUF001
@@ -129,6 +138,40 @@ def test_text_survives_a_reload_and_no_link_carries_code(page, site):
     assert page.run("location.search + location.hash") == ""
     page.open(site + "whole/lab/?source=1#source=2")
     page.wait_for(f"location.hash && document.body.dataset.state && {EDITOR}.getValue() === {json.dumps(text)}")
+
+
+def test_second_part_begins_with_the_learners_code_and_can_be_undone(page):
+    assert "Your code defines data" in verdict(
+        page, clashing := edited(*at_start("self.data = 1")), button="Begin part"
+    )
+    assert page.run(f"{EDITOR}.getValue()") == clashing
+    verdict(page, ONE_PAGE, button="Begin part")
+    assert page.run(f"{EDITOR}.getValue()") == extended(ONE_PAGE)
+    assert len(each(page, MARKS)) == 7
+    assert each(page, "#tasks > :not([hidden]) b") == ["Serve reads from a lease."]
+    page.run(f"{EDITOR}.undo()")
+    assert each(page, "#tasks > :not([hidden]) b") == ["Serve reads that are never stale."]
+
+
+def test_later_stage_gets_its_own_mark(page):
+    assert verdict(page, part2.SOLUTION, 6).endswith("4 (reads), 6 (sessions).")
+    assert each(page, MARKS, "title") == [*["passed"] * 4, "not checked", "passed", "not checked"]
+
+
+@pytest.mark.parametrize(("name", "detail"), [("no_margin", "clock"), ("acknowledged_suffix_is_dropped", "data")])
+def test_story_of_the_second_part_shows_clocks_and_snapshots(page, new_page, tmp_path, name, detail):
+    stage, _ = part2.EXPECTED[name]
+    expected = check(part2.WRONG[name], stage)
+    assert verdict(page, part2.WRONG[name], stage).startswith(expected.mistake)
+    assert each(page, ".story div > p:first-child") == [step["text"] for step in expected.steps]
+    nodes = [node for step in expected.steps for node in step["nodes"]]
+    assert each(page, ".node-detail") == [node["detail"] for node in nodes]
+    assert len(each(page, ".story .discarded")) == sum("offset" in node for node in nodes)
+    story = downloaded_story(page, new_page, tmp_path)
+    wait_for_text(story, ".violation", expected.mistake)
+    click(story, "‹ Step", "button")  # noqa: RUF001
+    wait_for_text(story, "#memory", detail)
+    assert story.errors == []
 
 
 def test_failed_download_is_explained(browser, site):

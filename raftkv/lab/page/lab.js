@@ -11,14 +11,24 @@ const editor = makeEditor(part("source"));
 // ---- the learner's text and progress ---------------------------------------------------------------------------------
 
 const MARKS = { passed: "✓", failed: "✕", "not checked": "" };
+const FIRST_PART = 4; // its stages build on each other, and each later stage only on these
+const NO_PROGRESS = { passed: 0, later: [], failed: 0, source: "" };
 let stage = 1;
-let progress = { passed: 0, failed: 0, source: "" }; // the stages' results, and the text that got them
+let progress = NO_PROGRESS; // the stages' results, and the text that got them
 let isRestoring = false;
 
+const isPart2 = () => /^ *(from|import) +raftkv\.lab\.part2\b/m.test(editor.text()); // as in part2/skeleton.py
+const lastStage = () => (isPart2() ? stageButtons.length : FIRST_PART);
+
 const drawStages = () => {
+  stage = Math.min(stage, lastStage());
+  part("extend").hidden = part("go-on").hidden = isPart2();
+  part("interface2").hidden = !isPart2();
   stageButtons.forEach((button, position) => {
     const number = position + 1;
-    const result = number <= progress.passed ? "passed" : number === progress.failed ? "failed" : "not checked";
+    const hasPassed = number <= progress.passed || progress.later.includes(number);
+    const result = hasPassed ? "passed" : number === progress.failed ? "failed" : "not checked";
+    button.hidden = number > lastStage();
     button.dataset.result = result;
     button.ariaPressed = `${number === stage}`;
     Object.assign(button.querySelector(".progress"), { textContent: MARKS[result], title: result });
@@ -46,7 +56,7 @@ const restore = (storage) => {
   if (text !== null && text !== editor.text()) editor.load(text);
   isRestoring = false;
   stage = Number(storage.getItem("raftkv-lab-stage") ?? stage);
-  progress = JSON.parse(storage.getItem("raftkv-lab-progress")) ?? progress;
+  progress = { ...progress, ...JSON.parse(storage.getItem("raftkv-lab-progress")) };
   drawStages();
 };
 
@@ -57,8 +67,10 @@ const chooseStage = (number) => {
 };
 
 const recordProgress = (source, { passed_stages, failed_stage }) => {
-  if (source === progress.source && !failed_stage && passed_stages <= progress.passed) return; // keeps later marks
-  progress = { passed: passed_stages, failed: failed_stage, source };
+  const known = source === progress.source ? progress : NO_PROGRESS; // the same text keeps its other marks
+  const passed = Math.max(known.passed, Math.min(passed_stages, FIRST_PART));
+  const later = passed_stages > FIRST_PART ? [...new Set([...known.later, passed_stages])] : known.later;
+  progress = { passed, later, failed: failed_stage || known.failed, source };
   store("progress", JSON.stringify(progress));
 };
 
@@ -107,10 +119,10 @@ let latest = {};
 const show = (state, status, verdict) => {
   document.body.dataset.state = state;
   part("status").textContent = status;
-  part("check").disabled = part("again").disabled = state === "busy";
+  part("check").disabled = part("again").disabled = part("extend").disabled = state === "busy";
   part("again").hidden = part("page").hidden = !latest.recording;
-  part("next").hidden = verdict?.passed_stages !== stage || stage === stageButtons.length;
-  part("finished").hidden = verdict?.passed_stages !== stageButtons.length;
+  part("next").hidden = verdict?.passed_stages !== stage || stage === lastStage();
+  part("finished").hidden = !(verdict?.has_passed && verdict.passed_stages >= FIRST_PART);
   if (!verdict) return;
   part("verdict").replaceChildren(...drawVerdict(verdict));
   part("output").scrollTop = 0;
@@ -125,7 +137,7 @@ const check = async (story) => {
     show("busy", "Loading Python …");
     const worker = await (starting ??= start());
     show("busy", "Checking …");
-    const request = { source: editor.text(), stage, story };
+    const request = { action: "check", source: editor.text(), stage, story };
     const verdict = await ask(worker, request, RUN_TIMEOUT_MS);
     if (verdict.recording || !story) latest = verdict; // a typo in a replay must not lose the story
     if (!story) recordProgress(request.source, verdict);
@@ -133,6 +145,20 @@ const check = async (story) => {
     show("failed", `A mistake in stage ${verdict.failed_stage}`, verdict);
     const line = verdict.mistake.match(/^Line (\d+):/);
     if (line && editor.text() === request.source) editor.markLine(Number(line[1]));
+  } catch (error) {
+    showFailure(error);
+  }
+};
+
+const extend = async () => {
+  try {
+    show("busy", "Loading Python …");
+    const worker = await (starting ??= start());
+    const { source, refusal } = await ask(worker, { action: "extend", source: editor.text() }, RUN_TIMEOUT_MS);
+    if (refusal) return show("failed", "Your code is unchanged", { mistake: refusal });
+    editor.replace(source);
+    chooseStage(FIRST_PART + 1);
+    show("ready", "Part 2", { text: "Your code has the new import, and the empty handlers at the end of its class." });
   } catch (error) {
     showFailure(error);
   }
@@ -146,6 +172,7 @@ const download = (name, text) => {
 part("check").onclick = () => check();
 part("next").onclick = () => chooseStage(stage + 1);
 part("again").onclick = () => check(latest.story);
+part("extend").onclick = extend;
 part("download").onclick = () => download("mine.py", editor.text());
 part("reset").onclick = () => confirm("Replace your text with the skeleton?") && editor.replace(skeleton);
 part("page").onclick = async () => {

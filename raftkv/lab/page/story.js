@@ -16,7 +16,14 @@ const drawEntry = ([term, command], index, commit) => {
   return entry;
 };
 
-const drawNode = ({ id, role, term, vote, commit, log }, isActing, isStopped) =>
+const drawDiscarded = (log, offset) => {
+  const [term] = log[offset - 1];
+  const slot = element("span", `slot discarded term-${term % TERM_COLOURS}`, `snapshot ${offset}:${term}`);
+  slot.title = `The entries up to index ${offset}, term ${term} are discarded`;
+  return slot;
+};
+
+const drawNode = ({ id, role, term, vote, commit, log, offset = 0, detail }, isActing, isStopped) =>
   element(
     "div",
     `node-row ${isActing ? "acting" : ""} ${isStopped ? "is-stopped" : `is-${role}`}`,
@@ -27,8 +34,10 @@ const drawNode = ({ id, role, term, vote, commit, log }, isActing, isStopped) =>
     element(
       "span",
       "slots",
-      log.map((entry, position) => drawEntry(entry, position + 1, commit)),
+      offset && drawDiscarded(log, offset),
+      log.map((entry, position) => drawEntry(entry, position + 1, commit)).slice(offset),
       commit > log.length && element("span", "bad-commit", `commit ${commit}`),
+      detail && element("span", "node-detail", detail),
     ),
   );
 

@@ -15,17 +15,27 @@ const load = async (pyodide) => {
   return python.runPython(`
 import json, sys
 sys.path.insert(0, "/lab.zip")
+from raftkv.lab.part2.skeleton import extended
 from raftkv.lab.verdict import check, parse_story
-lambda source, stage, story, on_run: json.dumps(check(source, stage, story and parse_story(story), on_run)._asdict())`);
+
+def serve(action, source, stage, story, on_run):
+    if action == "check":
+        return json.dumps(check(source, stage, story and parse_story(story), on_run)._asdict())
+    try:
+        return json.dumps({"source": extended(source)})
+    except ValueError as error:
+        return json.dumps({"refusal": f"Your code {error}."})
+serve`);
 };
 
 const fail = (error) => postMessage({ error: `${error}` });
-let check;
+let serve;
 
 onmessage = async ({ data }) => {
   try {
-    if (check) return postMessage(JSON.parse(check(data.source, data.stage, data.story, () => postMessage(null))));
-    check = await load(data);
+    const { action, source, stage, story } = data;
+    if (serve) return postMessage(JSON.parse(serve(action, source, stage, story, () => postMessage(null))));
+    serve = await load(data);
     postMessage({});
   } catch (error) {
     fail(error);
