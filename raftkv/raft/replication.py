@@ -307,7 +307,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         progress.rewound_in_round = leader.rounds.current
         conflict = reply.conflicting_term, reply.conflicting_index
         progress.probe(member.log.next_index_after(reply.rejected_index, *conflict))
-        progress.delivery.rewound(progress.next_index)
+        if progress.next_index > progress.match_index + 1:
+            progress.delivery.restart()  # a step in the search for where the logs agree, and no sign of lost entries
         # If `next_index` has not decreased, another probe at once would get the same reply, in an endless loop. So the
         # next heartbeat is the next probe.
         progress.probe_sent = progress.next_index > reply.rejected_index

@@ -21,21 +21,12 @@ class Delivery:
     """`AppendEntriesReply.earlier_stalls` of the follower's last successful reply."""
     _awaited_index: int = 0
     """The first entry that the follower lacked at the last review; 0: none."""
-    _lowest_probe: int = 0
-    """The lowest `next_index` that a rejection has caused; 0: there has been none."""
 
     def restart(self) -> None:
         """Record progress: measure the time anew."""
         self.waited = 0.0
         self.allowance = 0.0
         self._awaited_index = 0
-
-    def rewound(self, next_index: int) -> None:
-        """Record that a rejection has lowered `next_index`. A new minimum is progress in the search for the place where
-        the logs agree. But lost entries cause the same rejection again and again."""
-        if not self._lowest_probe or next_index < self._lowest_probe:
-            self._lowest_probe = next_index
-            self.restart()
 
     def review(self, awaited_index: int, seconds: float) -> None:
         """Record the first entry that the follower lacks now (0: none), and for how long it has responded since the
