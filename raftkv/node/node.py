@@ -69,6 +69,7 @@ from raftkv.protocol.versions import cluster_supports, version_of_operations
 from raftkv.raft.log import Diverged
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
+from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import Configuration, SnapshotMeta
 from raftkv.replica.inputs import (
     Housekeeping,
@@ -118,6 +119,10 @@ pause. The round makes progress, unlike one that waits for a disk, and its calle
 
 
 def _show_nothing(done: int, total: int) -> None: ...
+
+
+def _log_note(note: str) -> None:
+    log.log(logging.WARNING if isinstance(note, WarningNote) else logging.INFO, note)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -177,7 +182,7 @@ class NodeRuntime:
             rng=random.Random(os.urandom(16)),
             now=self.now(),
             send=self._send,
-            note=log.info,
+            note=_log_note,
             policy=snapshot_policy(self._config),
             saver=self._snapshot_thread,
             index_reached=lambda: self._checks.comparison.index_reached(),

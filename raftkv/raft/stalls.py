@@ -43,6 +43,13 @@ PROBLEMS: Final = {
 }
 """What a member says about a stall that affects it."""
 
+
+class WarningNote(str):
+    """A note that the node logs as a warning."""
+
+    __slots__ = ()
+
+
 # ---- the leader ------------------------------------------------------------------------------------------------------
 
 
@@ -60,7 +67,7 @@ def review_stalls(member: Member, leader: Leader) -> None:
         _resign(member, leader)
     elif is_stalled != leader.is_stalled:
         leader.is_stalled = is_stalled
-        member.note(PROBLEMS[Stall.QUORUM] if is_stalled else "replication to a majority is no longer stalled")
+        _note_stall(member, Stall.QUORUM if is_stalled else Stall.NONE)
 
 
 def _review_commit(member: Member, leader: Leader) -> None:
@@ -86,7 +93,8 @@ def _review_followers(member: Member, leader: Leader, timeout: float, report_aft
         delivery.review(progress.match_index + 1 if is_present and lacks_entries else 0, seconds)
         is_stalled = delivery.waited > 0 and (delivery.is_stalled or delivery.exceeds(report_after))
         if is_stalled and not delivery.is_stalled:
-            member.note(f"its entries do not arrive at node {peer}, although its heartbeats do; {LIKELY_CAUSE}")
+            problem = f"its entries do not arrive at node {peer}, although its heartbeats do"
+            member.note(WarningNote(f"{problem}; {LIKELY_CAUSE}"))
         elif delivery.is_stalled and not is_stalled and is_present:
             member.note(f"its entries arrive at node {peer} again")
         delivery.is_stalled = is_stalled
@@ -139,7 +147,11 @@ def earlier_stalls(member: Member) -> int:
 def learn_of_stall(member: Member, follower: Follower, stall: Stall) -> None:
     """Record that the leader's heartbeats have begun or ceased to report a stall."""
     follower.stall = stall
-    member.note(PROBLEMS.get(stall, "replication is no longer stalled"))
+    _note_stall(member, stall)
+
+
+def _note_stall(member: Member, stall: Stall) -> None:
+    member.note(WarningNote(PROBLEMS[stall]) if stall else "replication is no longer stalled")
 
 
 def known_stall(member: Member) -> Stall:

@@ -27,6 +27,7 @@ from tests.support.releases import LAST_RELEASE, has_commit
         "leader_with_a_mebibyte grpcio",
         "leader_without_successor",
         "leader_without_successor grpcio",
+        "writes_through_the_former_leader",
         "all_links",
         "follower tls",
         "snapshot",

@@ -6,6 +6,7 @@ client runs on the router, whose own packets always pass.
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import ssl
@@ -83,13 +84,13 @@ class RoutedCluster(Cluster):
             return True
         return False
 
-    def get(self, id, path):
+    def get(self, id, path, body=None):
         """The status and the text of a page."""
         context = self.ca and ssl.create_default_context(cafile=self.ca)
         handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         url = f"{'https' if self.ca else 'http'}://{host(id)}:{self._http_port}{path}"
         try:
-            with urllib.request.build_opener(*handlers).open(url, timeout=20) as response:
+            with urllib.request.build_opener(*handlers).open(url, body, timeout=20) as response:
                 return response.status, response.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -157,8 +158,20 @@ def leader(cluster, value=LARGE):
     assert cluster.writes(value, timeout=30)
     print(f"writes have resumed after {time.monotonic() - began:.1f} s")
     assert not cluster.has_kept_its_leader()
-    assert "MTU" in cluster[1].log
+    assert "WARNING its entries do not arrive" in cluster[1].log
     assert cluster.stall_levels() == ["warning"]
+
+
+def writes_through_the_former_leader(cluster):
+    """It forwards those of etcd's clients. A large one is lost, but must not block the small ones for good."""
+
+    def puts(value):
+        body = json.dumps({"key": "a2V5", "value": base64.b64encode(value.encode()).decode()})
+        return cluster.get(1, "/v3/kv/put", body.encode())[0] == 200
+
+    leader(cluster)
+    assert not puts(LARGE)
+    wait_until(lambda: puts("small"), "a small write succeeds", 15)
 
 
 def leader_with_a_mebibyte(cluster):
