@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from tests.simulation import founding
 from tests.simulation.calls import READ_INDEX, WITH_LOCK, WITHOUT_LOCK
 from tests.simulation.disk import Boundary
-from tests.simulation.plan import Fault
+from tests.simulation.plan import WRONG_MTU_FROM, Fault
 from tests.simulation.simulation import Report
 
 ENOUGH_SEEDS = 1_000
@@ -43,8 +43,7 @@ _TABLES = (
 EXPECTED: dict[str, tuple[str, ...]] = {
     "small machines": ("changes of the limits", "rounds with delayed writes", "snapshots installed by a restart"),
     "crashes at": tuple(boundary.value for boundary in Boundary),
-    # Only high seeds have a wrong MTU. test_wrong_mtu.py runs some of them.
-    "faults": tuple(fault.value for fault in Fault if fault is not Fault.WRONG_MTU),
+    "faults": tuple(fault.value for fault in Fault),
     "crashes": (
         *("process", "power lost", "power lost after a process that left data unsynced"),
         "while a sync was deferred",
@@ -138,6 +137,8 @@ class Summary:
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)
     violations: list[Report] = field(default_factory=list)
     is_liveness: bool = False
+    high_runs: int = 0
+    """The runs with seeds that are high enough to have a wrong MTU."""
 
     @property
     def _expected(self) -> Mapping[str, Iterable[str]]:
@@ -146,6 +147,7 @@ class Summary:
     def add(self, report: Report) -> None:
         """Add the counts of a run."""
         self.runs += 1
+        self.high_runs += report.seed >= WRONG_MTU_FROM
         self.events += report.events
         self.virtual_seconds += report.seconds
         self.cpu_seconds += report.cpu_seconds
@@ -157,9 +159,9 @@ class Summary:
         """What never happened, though it should have in so many runs."""
         if self.runs < ENOUGH_SEEDS:
             return []
-        return [
-            f"{table}: {row}" for table, rows in self._expected.items() for row in rows if not self.counts[table, row]
-        ]
+        expected = [(table, row) for table, rows in self._expected.items() for row in rows]
+        excused = ("faults", Fault.WRONG_MTU.value) if self.high_runs < ENOUGH_SEEDS else None
+        return [": ".join(each) for each in expected if not self.counts[each] and each != excused]
 
     @property
     def is_well(self) -> bool:

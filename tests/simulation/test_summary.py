@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation import cli
 from tests.simulation.disk import Boundary
-from tests.simulation.plan import Fault
+from tests.simulation.plan import WRONG_MTU_FROM, Fault
 from tests.simulation.simulation import Report
 from tests.simulation.summary import ENOUGH_SEEDS, EXPECTED, Summary, summarize
 from tests.support.long_tests import slow_variants
@@ -18,10 +18,10 @@ EVERYTHING = Counter({(table, row): 1 for table, rows in EXPECTED.items() for ro
 WELL = Report(seed=1, violation="", events=10, seconds=1.0, counts=EVERYTHING, cpu_seconds=0.1)
 
 
-def summary_without(table: str, row: str, runs: int) -> Summary:
+def summary_without(table: str, row: str, runs: int, first: int = WRONG_MTU_FROM) -> Summary:
     """Of so many runs in which only this never happened."""
     counts = Counter({what: times for what, times in EVERYTHING.items() if what != (table, row)})
-    return summarize(replace(WELL, seed=seed, counts=counts) for seed in range(1, runs + 1))
+    return summarize(replace(WELL, seed=seed, counts=counts) for seed in range(first, first + runs))
 
 
 def test_a_thousand_runs_with_every_kind_of_fault_succeed() -> None:
@@ -40,6 +40,11 @@ def test_a_thousand_runs_without_a_crash_at_some_boundary_fail(boundary: Boundar
 @slow_variants
 def test_a_thousand_runs_without_some_fault_fail(fault: Fault) -> None:
     assert not summary_without("faults", fault.value, runs=ENOUGH_SEEDS).is_well
+
+
+def test_low_seeds_need_no_wrong_mtu() -> None:
+    assert summary_without("faults", Fault.WRONG_MTU.value, runs=ENOUGH_SEEDS, first=1).is_well
+    assert not summary_without("faults", Fault.DROP.value, runs=ENOUGH_SEEDS, first=1).is_well
 
 
 def test_fewer_runs_may_lack_some_faults() -> None:
