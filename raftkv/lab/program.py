@@ -48,7 +48,11 @@ _HANDLERS: Final = {
 _FOLLOW_UPS: Final = ("on_apply", "on_log_full")
 """The handlers whose effects add to those of the handler before them."""
 _REPLIES: Final[dict[str, Any]] = {"on_request_vote": VoteReply, "on_append_entries": AppendReply}
-_PART2_REPLIES: Final = _REPLIES | {"on_request_vote": part2.VoteReply, "on_install_snapshot": part2.SnapshotReply}
+_PART2_REPLIES: Final[dict[str, Any]] = {
+    **_REPLIES,
+    "on_request_vote": part2.VoteReply,
+    "on_install_snapshot": part2.SnapshotReply,
+}
 _WRONG_INIT: Final = (
     "Node.__init__ has to take (self, id, peers, saved), and first call super().__init__(id, peers, saved). "
     "It is simpler to remove it, and to make your attributes in start(self)"

@@ -9,7 +9,7 @@ from html import escape
 from io import BytesIO
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
-from raftkv.lab.part2.cluster import STAGES
+from raftkv.lab.part2.cluster import LEASES, STAGES
 from raftkv.view.document import document
 from scripts.website.playground_site import ROOT, VERSION, npm_package
 
@@ -31,10 +31,11 @@ def lab_files() -> dict[str, bytes]:
     # Not .html, to which `mkdocs serve` would add a script.
     files["story.txt"] = document("recording", "@recording@", title="raftkv lab").encode()
     build = hashlib.sha256(b"".join(files.values())).hexdigest()[:12]
+    labels = STAGES | {LEASES: "leases"}  # the whole name does not fit on a button
     places = {
         "build": build,
         "pyodide": f"../playground/pyodide-{VERSION}/pyodide.mjs",
-        "stages": "".join(STAGE.format(number, name.capitalize()) for number, name in STAGES.items()),
+        "stages": "".join(STAGE.format(number, name.capitalize()) for number, name in labels.items()),
         "skeleton": escape((LAB / "skeleton.txt").read_text("utf-8")),
         "interface": _interface("interface.py"),
         "interface2": _interface("part2/interface.py"),
