@@ -24,7 +24,7 @@ from tests.support.releases import LAST_RELEASE, has_commit
         "leader grpcio",
         "leader mixed",
         "leader_with_a_mebibyte",
-        "leader_with_a_mebibyte grpcio",
+        "leader_with_half_a_mebibyte grpcio",
         "leader_without_successor",
         "leader_without_successor grpcio",
         "writes_through_the_former_leader",

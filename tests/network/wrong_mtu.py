@@ -70,13 +70,21 @@ class RoutedCluster(Cluster):
         for node in self.nodes:
             node.wait_ready(120)
         wait_until(lambda: self.writes("ready"), "the first write")
-        wait_until(self._hand_to_first, "node 1 leads")
+        wait_until(self._have_votes, "all nodes have their votes")
+        self.lead()
         self.wait_caught_up()
+
+    def lead(self):
+        wait_until(self._hand_to_first, "node 1 leads")
         self.term = self[1].status(10).term
+
+    def _have_votes(self):
+        with suppress(Error), self.client() as client:
+            return not any(row.lacks_vote for row in client.status())
 
     def _hand_to_first(self):
         with suppress(Error), self.client() as client:
-            return not any(row.lacks_vote for row in client.status()) and client.transfer_leadership(1) == 1
+            return client.transfer_leadership(1) == 1
 
     def writes(self, value, timeout=3.0):
         with suppress(Error), self.client(timeout) as client:
@@ -178,6 +186,10 @@ def leader_with_a_mebibyte(cluster):
     leader(cluster, os.urandom(1 << 20))
 
 
+def leader_with_half_a_mebibyte(cluster):
+    leader(cluster, os.urandom(1 << 19))
+
+
 def leader_without_successor(cluster):
     cluster.kill([cluster[3]])
     drop_large_packets([1])
@@ -213,12 +225,22 @@ def follower(cluster):
 
 
 def snapshot(cluster):
-    cluster.kill([cluster[3]])
-    wait_until(lambda: cluster.writes(os.urandom(1 << 19)) and cluster[1].status(10).first_log_index > 20, "compaction")
+    _leave_3_behind(cluster)
     drop_large_packets(IDS, [3])
     cluster.start_node(3)
     _expect_stall_at_3(cluster)
     assert "a snapshot" in cluster[1].log
+
+
+def _leave_3_behind(cluster):
+    """Stop node 3, and write until it needs a snapshot."""
+    cluster.kill([cluster[3]])
+
+    def is_compacted():
+        return cluster.writes(os.urandom(1 << 19)) and cluster[1].status(10).first_log_index > 20
+
+    wait_until(is_compacted, "compaction")
+    cluster.lead()
 
 
 def _expect_stall_at_3(cluster):
@@ -254,8 +276,7 @@ def very_thin_link(cluster):
 
 
 def snapshot_on_a_thin_link(cluster):
-    cluster.kill([cluster[3]])
-    wait_until(lambda: cluster.writes(os.urandom(1 << 19)) and cluster[1].status(10).first_log_index > 20, "compaction")
+    _leave_3_behind(cluster)
     limit_links_to([3], 600)
     cluster.start_node(3)
     began = time.monotonic()
