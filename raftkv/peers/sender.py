@@ -37,6 +37,7 @@ from raftkv.peers.old_peers import OLD_REPLY, is_old_vote, shows_old_peer
 from raftkv.peers.wall_clock import PeerClock
 from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD
 from raftkv.raft.messages import AppendEntries, RequestVote, TimeoutNow
+from raftkv.raft.types import EntryKind, payload_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.frames import DEFAULT_FRAME
@@ -68,6 +69,11 @@ _FIRST_BACKOFF: Final = 0.05
 
 _LACKS_OPERATIONS: Final = f"its version lacks operations that the cluster may use: upgrade it to raftkv {__version__}"
 _UNREACHABLE: Final = "can't be reached"
+
+_SMALL_PAYLOAD: Final = 512
+"""A request with so few bytes of entries fits into one packet on any network."""
+_THIN_LINK_FACTOR: Final = 8
+"""If a retry gets bytes through, the link is slow and loses no large packets. Its bytes get this much more time."""
 
 _MAX_CALLS: Final = 8
 """Limit on the single calls in flight."""
@@ -205,6 +211,8 @@ class PeerSender:
         self._has_delivered = False
         """Whether the peer has replied to a large request since the last call of `measure_delivery`. Guarded by the
         lock."""
+        self._is_thin = False
+        """Whether bytes of entries have arrived since requests with entries began to fail."""
         self._control = ControlStream(
             self._connect,
             limits.timeout,
@@ -288,8 +296,10 @@ class PeerSender:
                 return has_progress, 0.0
             before = appends.delivered_frames
             appends.delivered_frames = appends.stream.delivered_frames
+            has_arrivals = appends.delivered_frames > before
+            self._is_thin = bool(self._entries.failure) and (self._is_thin or has_arrivals)
             allowance = appends.stream.unseen_s(appends.pending[0].size) if appends.pending else 0.0
-            return has_progress or appends.delivered_frames > before, allowance
+            return has_progress or has_arrivals, allowance * (_THIN_LINK_FACTOR if self._is_thin else 1)
 
     def close(self) -> None:
         """Cancel all requests. Call this after the last `send`."""
@@ -326,6 +336,8 @@ class PeerSender:
 
     def _send_append(self, request: AppendEntries) -> None:
         path = self._entries if request.entries else self._heartbeats
+        if self._entries.failure and self._may_go_with_heartbeats(request):
+            path = self._heartbeats
         now = self._clock()
         own_path = path
         self._abandon_entries_before(request.term)
@@ -373,6 +385,21 @@ class PeerSender:
             appends.stream.send(data)
         else:
             self._interrupted(path, ended, interruption)
+
+    def _may_go_with_heartbeats(self, request: AppendEntries) -> bool:
+        """Whether the request has only a leader's NO-OP, and the stream for heartbeats is in use and works.
+
+        If large packets are lost, the TLS handshake of a new stream for entries fails too. But a leader that cannot
+        commit its NO-OP serves no reads."""
+        heartbeats = self._heartbeats.appends
+        return (
+            heartbeats is not None
+            and heartbeats.term > 0
+            and not (self._heartbeats.failure or self._entries.is_refused)
+            and len(request.entries) == 1
+            and request.entries[0].kind is EntryKind.NO_OP
+            and payload_bytes(request.entries) <= _SMALL_PAYLOAD
+        )
 
     def _open_stream(self, path: _Path) -> _AppendStream:
         appends = path.appends = _AppendStream(path=path)

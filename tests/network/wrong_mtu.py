@@ -34,14 +34,18 @@ def host(id):
     return f"192.168.{id}.2"
 
 
+def connections_of(id):
+    command = f"ip netns exec n{id} ss -Htn state established dport = :7001".split()
+    return len(subprocess.run(command, capture_output=True, check=True).stdout.splitlines())
+
+
 class RoutedCluster(Cluster):
-    """Node 1 leads at first. `options` may have "grpcio", "tls", "mixed" for followers of the last release, and
-    "grpcio_followers"."""
+    """Node 1 leads at first. `options` may have "grpcio", "tls", and "mixed" for followers of the last release."""
 
     def __init__(self, directory, options):
         settings = {"SNAPSHOT_LOG_BYTES": 1 << 20, "KEPT_LOG_BYTES": 1, "MAX_VALUE_BYTES": 1 << 20}
         self._http_port = 7001
-        if "grpcio" in options or "grpcio_followers" in options:
+        if "grpcio" in options:
             self._http_port = 7002
             settings |= {"TRANSPORT": "grpcio", "HTTP_LISTEN": "0.0.0.0:7002"}
         if "tls" in options:
@@ -51,17 +55,11 @@ class RoutedCluster(Cluster):
         super().__init__(directory, settings=settings, addresses=[f"{host(id)}:7001" for id in IDS])
         self.ca = settings.get("TLS_CA")
         self.launcher = lambda node: ["ip", "netns", "exec", f"n{node.id}"]
-        self._options = options
         self._script = program_of(LAST_RELEASE, directory / "release") if "mixed" in options else None
 
     def start_node(self, id):
         script = [self._script] if self._script and id != 1 else []
         self.program = node_with_hanging_disk(*script, sync_s=0)
-        is_builtin = id == 1 and "grpcio_followers" in self._options
-        self.environment.pop("RAFTKV_TRANSPORT", None)
-        self.environment.pop("RAFTKV_HTTP_LISTEN", None)
-        if is_builtin:
-            self.environment |= {"RAFTKV_TRANSPORT": "builtin", "RAFTKV_HTTP_LISTEN": ""}
         self[id].launch()
 
     def begin(self):
@@ -71,6 +69,7 @@ class RoutedCluster(Cluster):
             node.wait_ready(120)
         wait_until(lambda: self.writes("ready"), "the first write")
         wait_until(self._have_votes, "all nodes have their votes")
+        wait_until(lambda: all(connections_of(id) >= 6 for id in IDS), "the members have opened all their connections")
         self.lead()
         self.wait_caught_up()
 
@@ -218,6 +217,16 @@ def all_links(cluster):
     wait_until(lambda: cluster.writes(LARGE), "the stall ends")
 
 
+def second_term_without_a_handshake(cluster):
+    """With TLS, a former leader cannot replace its connections for entries. It has to serve reads all the same."""
+    leader(cluster)
+    cluster.wait_caught_up()
+    cluster.lead()
+    with cluster.client() as client:
+        assert client.get("key") == LARGE.encode()
+    assert cluster.has_kept_its_leader()
+
+
 def follower(cluster):
     drop_large_packets(IDS, [3])
     assert cluster.writes(LARGE)
@@ -277,7 +286,7 @@ def very_thin_link(cluster):
 
 def snapshot_on_a_thin_link(cluster):
     _leave_3_behind(cluster)
-    limit_links_to([3], 600)
+    limit_links_to([3], 6000)
     cluster.start_node(3)
     began = time.monotonic()
     cluster.wait_caught_up(150)

@@ -41,6 +41,19 @@ def test_request_to_a_peer_on_grpcio_gets_its_time_on_the_slowest_link(bench):
         assert bench.sender.measure_delivery() == (False, pytest.approx(16, abs=0.1))
 
 
+def test_no_op_goes_with_the_heartbeats_while_the_stream_for_entries_fails(bench):
+    no_op = replace(BULK, term=2, entries=(Entry(1, 2, EntryKind.NO_OP),), round=7)
+    with peer_at(bench.address) as peer:
+        peer.takes_another = lambda: len(peer.requests) != 2
+        bench.sender.send(HEARTBEAT)
+        wait_until(lambda: bench.replies, "the reply")
+        bench.sender.send(BULK)
+        bench.wait_for_failures(1)
+        bench.sender.send(no_op)
+        wait_until(lambda: bench.response_count(no_op), "the reply to the NO-OP")
+        assert peer.connections["entries"] == peer.connections["heartbeat"]
+
+
 def test_entries_that_an_old_peer_must_not_get_are_no_stall(bench):
     bench.needed_version = 10
     bench.sender.state_version = 9
