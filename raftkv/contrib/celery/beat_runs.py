@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta, tzinfo
 from typing import Final, NamedTuple
 
-from raftkv import Absent, Client, Put, Unchanged
+from raftkv import Absent, Client, NotApplied, Put, Unchanged
 from raftkv.contrib.celery.calls import CONTROL_RESERVE
 from raftkv.contrib.common import fitting
 
@@ -78,8 +78,17 @@ class RunStore:
         key = self._key("runs", name)
         offset = 0 if run.utc_offset is None else run.utc_offset + _DAY
         details = f"{run.time:016x}{offset:016x}{run.other:016x}"
-        puts = Put(key, f"{run.time:x}"), Put(self._key("details", name), details)
-        while not ((old := self._client.entry(key)) and run.time < int(old.value, 16) <= now + _MAX_AHEAD):
+        put = Put(key, f"{run.time:x}")
+        try:
+            self._write_unless_later(key, run.time, now, [put, Put(self._key("details", name), details)])
+        except NotApplied as error:
+            if error.code != "RESOURCE_EXHAUSTED":
+                raise
+            # A store whose reserve is full too refuses a new key for the details, but lets beat replace the last run.
+            self._write_unless_later(key, run.time, now, [put])
+
+    def _write_unless_later(self, key: bytes, time: int, now: int, puts: list[Put]) -> None:
+        while not ((old := self._client.entry(key)) and time < int(old.value, 16) <= now + _MAX_AHEAD):
             is_as_read = Unchanged(old) if old else Absent(key)
             if self._client.transaction(is_as_read, puts, reserve=CONTROL_RESERVE):
                 return

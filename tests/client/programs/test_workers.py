@@ -58,7 +58,7 @@ def test_service_limits_the_rate_does_its_jobs_and_stops_in_order(place, start, 
     wait_until(lambda: sorted(output().splitlines()) == expected, "all is done", 60)
     worker.terminate()
     assert worker.wait(30) == 0
-    assert (client.keys("mails/"), client.keys("report/")) == ([], [b"report/tick"])
+    assert (client.keys("mails/"), client.keys("report/")) == ([], [b"report/.schedule", b"report/tick"])
 
 
 @slow_test

@@ -6,9 +6,10 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta, timezone
 from functools import partial
+from uuid import uuid4
 
 import pytest
 from celery import Celery
@@ -16,15 +17,15 @@ from celery.schedules import crontab, schedule
 from kombu import Connection
 from kombu.exceptions import OperationalError
 
-from raftkv import Election, NotApplied
+from raftkv import Election, NotApplied, Put
 from raftkv.contrib.celery import Scheduler, beat_standby, beat_watchdog
-from raftkv.contrib.celery.calls import StoreFull
+from raftkv.contrib.celery.calls import CONTROL_RESERVE, StoreFull
 from raftkv.protocol.schedule_records import decode_record
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.programs.celery_app import make_app
 from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
-from tests.support.processes import ROOT, wait_until
+from tests.support.processes import ROOT, Cluster, wait_until
 
 DUE = datetime(2027, 1, 5, 2, tzinfo=timezone.utc)
 """03:00 in Berlin."""
@@ -209,6 +210,30 @@ def test_run_that_an_earlier_release_has_recorded_overrules_the_details(schedule
     client.set(f"{prefix}beat/runs/report/tick", f"{int(DUE.timestamp() * 1e6):x}")
     lead_and_close(scheduler(DUE + HOUR))
     assert jobs(client, prefix).count() == 0
+
+
+@slow_test
+def test_store_without_space_for_the_details_does_not_stop_beat(scheduler, tmp_path, monkeypatch):
+    sent = []
+    monkeypatch.setattr(Celery, "send_task", lambda *_, **__: sent.append(1))
+    with Cluster(tmp_path, 1, {"MAX_STATE_BYTES": 1 << 20}, is_forked=True) as cluster:
+        cluster.start()
+        monkeypatch.setenv("RAFTKV_URL", f"raftkv://{cluster.nodes[0].address}")
+        with cluster.client() as client, Celery(broker="memory://", set_as_current=False) as other:
+            other.conf.update(timezone="Europe/Berlin", result_expires=None)
+            client.set("celery/beat/runs/report/tick", f"{int((DUE - HOUR).timestamp() * 1e6):x}")
+            beat = scheduler(DUE - SECOND, on=other, task="elsewhere")
+            with monkeypatch.context() as patch:  # be elected first: this test is not about the space for locks
+                patch.setattr(beat, "_adjust", lambda entry: False)
+                lead(beat)
+            for size in 100_000, 1000, 0:
+                with suppress(NotApplied):
+                    while True:
+                        client.transaction(then=Put(uuid4().hex, bytes(size)), reserve=CONTROL_RESERVE)
+            lead_and_close(beat, DUE)
+            assert sent == [1]
+            assert client.keys("celery/beat/details/") == []
+            assert int(client.get("celery/beat/runs/report/tick"), 16) == DUE.timestamp() * 1e6
 
 
 def test_standby_warns_once_of_a_leader_of_another_application(scheduler, other_app, caplog):
