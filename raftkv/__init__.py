@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from raftkv.client.coordination.locks import AsyncLock, Lock
     from raftkv.client.coordination.queue_groups import AsyncQueueGroup, QueueGroup
     from raftkv.client.coordination.queues import AsyncJob, AsyncQueue, Job, Queue, QueueStats
+    from raftkv.client.coordination.schedule_status import ScheduleRun, ScheduleStatus
     from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore
     from raftkv.client.errors import Compacted, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
     from raftkv.client.keys.entries import Entries, Entry
@@ -83,6 +84,8 @@ __all__ = [
     "QueueGroup",
     "QueueStats",
     "Quota",
+    "ScheduleRun",
+    "ScheduleStatus",
     "Semaphore",
     "Unchanged",
     "Usage",
@@ -107,6 +110,7 @@ _NAMES = {
     "coordination.locks": "AsyncLock Lock",
     "coordination.queue_groups": "AsyncQueueGroup QueueGroup",
     "coordination.queues": "AsyncJob AsyncQueue Job Queue QueueStats",
+    "coordination.schedule_status": "ScheduleRun ScheduleStatus",
     "coordination.semaphores": "AsyncSemaphore Semaphore",
     "keys.entries": "Entries Entry",
     "keys.space": "Quota Usage UsagePart",

@@ -76,6 +76,7 @@ _SMALL: Final[dict[str, Call]] = {
     "LOCK": _lines("LOCK shop/lock -- true"),
     "LOCKS, RELEASE": _release,
     "ELECT": _lines("ELECT shop/election a -- true"),
+    "SCHEDULES": _lines("SCHEDULES"),
     "QUEUES": _lines("QUEUES", "QUEUES shop/backlog"),
     "ENQUEUE, CANCEL": _lines("ENQUEUE shop/backlog 1 --id a", "CANCEL shop/backlog a"),
     "CANCEL: by force": lambda shop: _run(shop, f"CANCEL shop/backlog {shop.backlog.put(1)} --force"),

@@ -169,6 +169,7 @@ _SMALL: Final[dict[str, Call]] = {
     "run_once": lambda shop: shop.client.run_once(f"shop/once/{next(shop.numbers)}", int),
     "every": _schedule,
     "cron": _cron,
+    "schedules": lambda shop: shop.client.schedules(),
     "queue, Queue.put, Queue.take, Job.ack": lambda shop: (shop.backlog.put(1), shop.backlog.take().ack()),
     "Queue.work": lambda shop: _work(shop, shop.backlog),
     "QueueGroup.work": lambda shop: _work(shop, shop.client.queue_group(["shop/mails", "shop/backlog"])),

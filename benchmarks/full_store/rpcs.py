@@ -158,10 +158,11 @@ def _fetch(path: str, **fields: object) -> Call:
     return fetch
 
 
-_OF_PAGE: Final = "/", "/raft.json", "/doctor.json", "/queues.json"
+_OF_PAGE: Final = "/", "/raft.json", "/doctor.json", "/queues.json", "/schedules.json"
 _OF_MONITORING: Final = "/metrics", "/health", "/livez", "/readyz", "/version", "/debug/vars"
 _SMALL_PAGES: Final[dict[str, Call]] = {
     **{path: _fetch(path) for path in (*_OF_PAGE, *_OF_MONITORING)},
+    "/lock.json": _fetch("/lock.json?name=shop/lock"),
     "/usage.json: three keys": _fetch("/usage.json?prefix=shop/flags/"),
     "/v3/kv/range: count of all events": _fetch("/v3/kv/range", **_EVENTS, count_only=True, serializable=True),
     "/v3/kv/range: ten keys": _fetch("/v3/kv/range", **_EVENTS, keys_only=True, limit=10, serializable=True),

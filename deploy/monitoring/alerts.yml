@@ -460,6 +460,26 @@ groups:
           description: >-
             The command DOCTOR names the lock and its holder, and says what to do if that process hangs.
 
+      # The alert ends when a run succeeds, or when the schedule's record is deleted.
+      - alert: RaftkvScheduleFailed
+        expr: max by (job, schedule) (raftkv_schedule_last_run_failed{job=~"raftkv.*"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the last run of the schedule {{ $labels.schedule }} has failed or was lost"
+          description: >-
+            The command SCHEDULES shows the exception, and the process whose log has the details.
+
+      - alert: RaftkvScheduleOverdue
+        expr: max by (job, schedule) (raftkv_schedule_overdue_seconds{job=~"raftkv.*"}) > 300
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the schedule {{ $labels.schedule }} is {{ $value | humanizeDuration }} late"
+          description: >-
+            No process runs the schedule, or its last run has not ended. `raftkv doctor` says which, and prints the
+            command that forgets a retired schedule.
+
       # A few denials are a person's typing errors.
       - alert: RaftkvCallsDenied
         expr: sum by (job) (increase(raftkv_denied_operations_total{job=~"raftkv.*"}[10m])) >= 10

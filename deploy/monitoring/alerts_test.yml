@@ -746,6 +746,26 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvLockHeldLong"}', value: 1 }
 
+  # A run fails, and the next one succeeds. Later, no process runs the schedule.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_schedule_last_run_failed{job="raftkv",schedule="report"}'
+        values: '0x4 1x9 0x20'
+      - series: 'raftkv_schedule_overdue_seconds{job="raftkv",schedule="report"}'
+        values: '0x19 120+60x15'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RaftkvScheduleFailed"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 27m
+        exp_samples:
+          - { labels: '{alertname="RaftkvScheduleOverdue"}', value: 1 }
+
   # Somebody mistypes a key three times, and later a program has a wrong prefix.
   - interval: 1m
     input_series:

@@ -69,7 +69,7 @@ _CALLS: Final[Mapping[str, Mapping[Kind, str]]] = {
     "/debug/": {Kind.PROBE: "vars"},
     "": {
         Kind.PROBE: "/ /version /metrics /health /livez /readyz",
-        Kind.LOCAL_READ: "/raft.json /doctor.json /queues.json /usage.json",
+        Kind.LOCAL_READ: "/raft.json /doctor.json /lock.json /queues.json /schedules.json /usage.json",
     },
 }
 KINDS: Final[Mapping[str, Kind]] = {

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from datetime import datetime
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple, TextIO
 
@@ -20,14 +21,17 @@ from raftkv.cli.streams import is_terminal
 from raftkv.cli.top.live import text_of
 from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
+from raftkv.client.coordination.schedule_status import ScheduleRun, ScheduleStatus
 from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage
 from raftkv.client.watches.feed import Event
 from raftkv.doctor.applications import show_age, show_hold
 from raftkv.doctor.client_load import ClientRow, ProgramRow
 from raftkv.doctor.report import Report, lease_wait_text
+from raftkv.doctor.schedule_checks import show_run, show_time
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.protocol.packages import falls_back
+from raftkv.protocol.schedule_records import BEAT, EVERY, OVERDUE, UNKNOWN
 from raftkv.protocol.units import show_bytes
 from raftkv.view.moment import Moment
 
@@ -140,7 +144,7 @@ class Results(NamedTuple):
     revision: int
 
 
-Row = bytes | None | Entry | HeldLock | QueueRow | Quota | NodeStatus | ClusterMember
+Row = bytes | None | Entry | HeldLock | QueueRow | Quota | ScheduleStatus | NodeStatus | ClusterMember
 Value = str | bytes | None | int | Event | LockHolder | Results | Report | Usage | ClientList | Moment | Sequence[Row]
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
@@ -161,6 +165,7 @@ class TextPrinter:
                 self._write(b"".join(line + b"\n" for line in lines if isinstance(line, bytes)))
                 self._write(b"".join(_words(row.key, row.value) for row in value if isinstance(row, Entry)))
                 self._write(b"".join(_named(row) for row in value if isinstance(row, HeldLock | QueueRow | Quota)))
+                self._write(b"".join(_schedule_lines(row) for row in value if isinstance(row, ScheduleStatus)))
                 self._status([row for row in value if isinstance(row, NodeStatus)])
                 self._members([row for row in value if isinstance(row, ClusterMember)])
             case Event(key=key, value=None):
@@ -397,11 +402,33 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     return _words(row[0]).removesuffix(b"\n") + text.encode() + b"\n"
 
 
+def _schedule_lines(schedule: ScheduleStatus) -> bytes:
+    if schedule.kind == EVERY:
+        when = f"every {schedule.interval or 0:.10g} s"
+    elif schedule.kind == BEAT:
+        when = f"Celery beat in {schedule.timezone}"
+    else:
+        when = f'{schedule.kind} "{schedule.expression}" in {schedule.timezone}'
+    process = "no process" if schedule.process is None else schedule.process or "an unknown process"
+    lines = [f" {when}, run by {process}"]
+    if schedule.state == UNKNOWN:
+        lines.append("  state unknown: its latest runs are not recorded")
+    else:
+        lines.append(f"  last run {show_run(schedule.last_run)}" if schedule.last_run else "  no recorded run")
+    if schedule.running_since:
+        lines.append(f"  running since {show_time(schedule.running_since)}")
+    if schedule.next_due:
+        label = "overdue since" if schedule.state == OVERDUE else "next run due at"
+        lines.append(f"  {label} {show_time(schedule.next_due)}")
+    text = "".join(printable(line.encode()) + "\n" for line in lines)
+    return _words(schedule.name).removesuffix(b"\n") + to_bytes(text)
+
+
 _JSON_NAMES: Final = {"is_lower_bound": "is_at_least", "is_election_or_schedule": "is_lasting"}
 """Fields whose JSON names differ, since programs rely on the names with which they were released."""
 
 
-def _as_json(value: Value | Row) -> Any:
+def _as_json(value: Value | Row | ScheduleRun | datetime) -> Any:
     match value:
         case tuple() if hasattr(value, "_asdict") and not isinstance(value, Report):
             return {_JSON_NAMES.get(name, name): _as_json(item) for name, item in value._asdict().items()}
@@ -415,6 +442,10 @@ def _as_json(value: Value | Row) -> Any:
             return [asdict(finding) for finding in value.findings]
         case NodeStatus() | ClusterMember():
             return asdict(value)
+        case ScheduleStatus() | ScheduleRun():
+            return {name: _as_json(item) for name, item in vars(value).items()}
+        case datetime():
+            return value.isoformat(timespec="milliseconds")
     return value
 
 

@@ -42,6 +42,7 @@ from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.queue_groups import AsyncQueueGroup, checked_names
 from raftkv.client.coordination.queues import AsyncQueue, Jobs, QueueStats, stats_of
 from raftkv.client.coordination.schedule import IntervalSchedule, Schedule
+from raftkv.client.coordination.schedule_status import ScheduleStatus, list_schedules
 from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
 from raftkv.client.copies import State, restore_async_copy
@@ -621,6 +622,12 @@ class AsyncClient(BaseClient):
         finally:
             with suppress(Error):  # the lock is not held or is lost, or the client is closed
                 await self._run(schedule.end())
+
+    async def schedules(self, prefix: str | bytes = b"") -> list[ScheduleStatus]:
+        """Return the schedules of `cron`, `every` and Celery beat with their last runs, sorted by name. The list has
+        those whose names begin with `prefix`, and whose keys the user may read. A schedule stays in it until you delete
+        the key `<name>/.schedule`."""
+        return await self._run(list_schedules(self._store, as_bytes("prefix", prefix)))
 
     async def run_once(
         self,

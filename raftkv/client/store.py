@@ -415,6 +415,10 @@ class RemoteStore:
         """Ask who holds locks."""
         return wire.LocksResponse.FromString(await self._call("Locks", request, NOT_READ))
 
+    async def schedules(self, request: wire.SchedulesRequest) -> wire.SchedulesResponse:
+        """Read a page of the schedules."""
+        return wire.SchedulesResponse.FromString(await self._call("Schedules", request, NOT_READ))
+
     async def old_keys(self, request: wire.OldKeysRequest) -> wire.OldKeysResponse:
         """Read a page of the keys as they were at an earlier revision."""
         return wire.OldKeysResponse.FromString(await self._call("OldKeys", request, NOT_READ))

@@ -200,6 +200,10 @@ GENERAL: Final[Mapping[str, Row]] = {
     "job_returns": Row(NOTICE, Exit.PASSES, "A job has had five attempts or more"),
     "long_hold": Row(NOTICE, Exit.PASSES, "A job or a lock has been held for over a minute"),
     "jobs_failed": Row(NOTICE, Exit.PASSES, "A queue has failed jobs"),
+    "schedule_failed": Row(
+        NOTICE, Exit.PASSES, "The last run of a [schedule](../programming/schedules.md) has failed, or was lost"
+    ),
+    "schedule_overdue": Row(NOTICE, Exit.PASSES, "A run of a schedule is more than a minute late"),
     "denied": Row(NOTICE, Exit.PASSES, "A client was denied access in the last 15 minutes"),
     "short_lease": Row(
         NOTICE,

@@ -33,13 +33,15 @@ def commands_with_route(options: Sequence[str]) -> Iterator[None]:
 def with_command(advice: str, client: Client | None, command: str, *names: bytes) -> str:
     """End the advice with a line that runs `command` on the client's cluster, with its login but without a password.
 
-    Applications choose the `names`, so these follow `--`, where they cannot become options."""
+    Applications choose the `names`, so these follow `--`, where they cannot become options. DEL has no options, and
+    would take `--` for its key."""
     if not all(map(can_pass, names)):  # a shell would alter the name, and the command would hit another object
         obstacle = "zero byte" if any(b"\0" in name for name in names) else "characters"
         return f"{advice}. Pipe `{command}` and the name into raftkv, since a shell cannot pass the name's {obstacle}."
     connection = [] if client is None else [quote_bytes(os.fsencode(word)) for word in _connection_arguments(client)]
+    separator = ["--"] if names and command != "del" else []
     return f"{advice}:\n    " + " ".join(
-        ["raftkv", *connection, *_route_options, command, *(["--"] if names else []), *map(quote_bytes, names)]
+        ["raftkv", *connection, *_route_options, command, *separator, *map(quote_bytes, names)]
     )
 
 

@@ -12,15 +12,48 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 QUEUE, HOLDERS = b"/queue", b"/holders"
 READER, WRITER, PERMIT = b"read", b"write", b""
 SCHEDULE_MARK: Final = b"/tick"
 """The suffix, after a lock's name, of the marker by which a schedule claims a run."""
+SCHEDULE_START: Final = b"/.start" + SCHEDULE_MARK
+"""The suffix of the key with the start and the progress of a schedule of `cron`."""
+SCHEDULE_RECORD: Final = b"/.schedule"
+"""The suffix of a schedule's record (schedule_records.py). It contains `IN_QUEUES`, so the store updates its indexes
+for such a key without a further test on each write."""
 DONE_MARK: Final = b"/done"
 """The suffix, after a lock's name, of the key by which `run_once` records that its function has returned."""
 _CLAIM: Final = re.compile(rb"(read|write|) ([1-9][0-9]{0,18})")
+_DUE_TIME: Final = re.compile(rb"[0-9]{8}T[0-9]{6}Z")
+
+
+class KeyKind(Enum):
+    """What a key under `<name>/` is for."""
+
+    TICKET = auto()
+    RUN_CLAIM = auto()
+    """The marker of `every`, or the claim of a due time of `cron`."""
+    SCHEDULE_START = auto()
+    SCHEDULE_RECORD = auto()
+    OTHER = auto()
+
+
+def kind_of_key(key: bytes, lease: int = 0) -> tuple[KeyKind, bytes]:
+    """Return what a key with this lease is for, and the name of the lock or schedule to which it belongs."""
+    name = name_of(key)
+    if lease and key == key_of(name, lease):
+        return KeyKind.TICKET, name
+    if key.endswith(SCHEDULE_RECORD):
+        return KeyKind.SCHEDULE_RECORD, name
+    if key.endswith(SCHEDULE_START):
+        return KeyKind.SCHEDULE_START, name_of(name)
+    if key.endswith(SCHEDULE_MARK):
+        outer, _, segment = name.rpartition(b"/")
+        return KeyKind.RUN_CLAIM, outer if outer and _DUE_TIME.fullmatch(segment) else name
+    return KeyKind.OTHER, name
 
 
 class Claim(NamedTuple):

@@ -329,6 +329,30 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             "On the leader: the longest time that a lock with waiting clients has been held. Elections do not count.",
         ),
     },
+    "Schedules": {
+        "raftkv_schedules": Row(
+            GAUGE,
+            "On the leader: the number of schedules that are waiting, running, overdue or unknown.",
+            labels="state",
+        ),
+        "raftkv_schedule_last_run_failed": Row(
+            GAUGE,
+            "On the leader: 1 if the last run has failed or was lost. For (others), the number of such schedules.",
+            labels="schedule",
+        ),
+        "raftkv_schedule_overdue_seconds": Row(
+            GAUGE, "On the leader: how late the next run is, if it is over a minute late; else 0.", labels="schedule"
+        ),
+        "raftkv_schedule_last_run_timestamp_seconds": Row(
+            GAUGE, "On the leader: when the last run began, in seconds since the epoch.", labels="schedule"
+        ),
+        "raftkv_schedule_last_run_duration_seconds": Row(
+            GAUGE, "On the leader: how long the last run took. Absent for a lost run.", labels="schedule"
+        ),
+        "raftkv_schedule_next_due_timestamp_seconds": Row(
+            GAUGE, "On the leader: when the next run is due, in seconds since the epoch.", labels="schedule"
+        ),
+    },
     "Quotas and limits": {
         "raftkv_quotas": Row(GAUGE, "The number of quotas. Only the fullest quotas have metrics of their own."),
         "raftkv_quota_limit_bytes": Row(GAUGE, "The quota of a prefix.", labels="prefix"),

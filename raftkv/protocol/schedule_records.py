@@ -13,15 +13,15 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from raftkv.protocol.json_fields import MALFORMED, bounded, number, text
-from raftkv.protocol.lock_keys import SCHEDULE_MARK
+from raftkv.protocol.lock_keys import SCHEDULE_MARK, SCHEDULE_START
 
-RECORD: Final = b"/.schedule"
-"""The suffix of a record's key, after the schedule's name. It contains `IN_QUEUES`, so the store updates its indexes
-for such a key without a further test on each write."""
-PROGRESS: Final = b".start" + SCHEDULE_MARK
-"""The key, after `<name>/`, with the start and the progress of a schedule of `cron`."""
+PROGRESS: Final = SCHEDULE_START[1:]
+"""The key of `SCHEDULE_START`, after `<name>/`."""
 CRON, EVERY, BEAT = "cron", "every", "beat"
 SUCCEEDED, FAILED, LOST = "succeeded", "failed", "lost"
+WAITING, RUNNING, OVERDUE, UNKNOWN = "waiting", "running", "overdue", "unknown"
+STATES: Final = WAITING, RUNNING, OVERDUE, UNKNOWN
+"""The states that a node derives from a record."""
 HOLD_BACK_S: Final = 5
 """A schedule that runs more often writes its record only at this interval, unless the outcome changes."""
 MAX_NAME_BYTES: Final = 200
@@ -30,8 +30,8 @@ _PADDED_BYTES: Final = 640
 """A shorter record is padded with spaces. A full store refuses only writes that grow, so it then still accepts the
 outcome of a run whose beginning is recorded."""
 _MAX_BYTES: Final = 32 << 10
-_MAX_SECONDS: Final = 250e9
-"""A time in the year 9892. `datetime` supports no year after 9999."""
+_MAX_SECONDS: Final = 32e9
+"""A time in the year 2984. On Windows, `gmtime` supports no year after 3000."""
 
 
 class Run(NamedTuple):
@@ -118,7 +118,7 @@ def claim_suffix(due: float) -> bytes:
 def claim_keys(name: bytes, record: ScheduleRecord) -> list[bytes]:
     """Return the keys that `has_later_run` needs."""
     if record.kind == CRON:
-        return [name + b"/" + claim_suffix(record.next_due), name + b"/" + PROGRESS]
+        return [name + b"/" + claim_suffix(record.next_due), name + SCHEDULE_START]
     return [name + SCHEDULE_MARK] if record.kind == EVERY else []
 
 
@@ -131,7 +131,7 @@ def has_later_run(name: bytes, record: ScheduleRecord, claims: Mapping[bytes, St
     if record.kind != CRON:
         return any(claim.is_newer for claim in claims.values())
     handled = record.next_due if name + b"/" + claim_suffix(record.next_due) in claims else 0.0
-    if progress := claims.get(name + b"/" + PROGRESS):
+    if progress := claims.get(name + SCHEDULE_START):
         with suppress(ValueError):
             handled = max(handled, int(progress.value[16:32], 16))
     return handled >= record.next_due and handled > record.written + 2 * HOLD_BACK_S

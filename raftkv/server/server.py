@@ -37,6 +37,7 @@ from raftkv.server.many_keys import ManyKeys
 from raftkv.server.member_calls import member_streams
 from raftkv.server.member_changes import MemberChanges
 from raftkv.server.observation.holders import Holders
+from raftkv.server.observation.schedules import Schedules
 from raftkv.server.observation.traffic import Traffic
 from raftkv.server.pacer import Pacer
 from raftkv.server.queues import Queues
@@ -132,6 +133,7 @@ class Server:
         self.waits = Waits(self.backend)
         self.traffic = Traffic(machine, limits.slow_request)
         self.holders = Holders(self.backend, self.traffic.clients)
+        self.schedules = Schedules(self.backend, self.traffic.clients)
         self.queues = Queues(self.backend, self.traffic.clients)
         self.many_keys = ManyKeys(self.backend, run_in_background, limits.max_batch_operations, limits.max_read_bytes)
         self.space = Space(self.backend, self.sorter, self.read_locally, fitted, limits.default_state_bytes)

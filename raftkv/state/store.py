@@ -14,12 +14,14 @@ from typing import Final, NamedTuple
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
+from raftkv.protocol.lock_keys import SCHEDULE_RECORD, name_of
 from raftkv.protocol.operations import DONE, MAX_TTL_S, Code, Fields, Operation, Result, Status
 from raftkv.protocol.queue_keys import IN_QUEUES, PRIORITY, TAKEN
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.activity import Activity
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.coordination.job_index import JobIndex
+from raftkv.state.coordination.schedule_index import ScheduleIndex
 from raftkv.state.coordination.ticket_index import TicketIndex
 from raftkv.state.copy_on_write_dict import CopyOnWriteDict, ShardedDict
 from raftkv.state.deadlines.clock import NEW_CLOCK
@@ -64,6 +66,8 @@ _FIRST_LEASE: Final = 1 << 62
 
 _SCANS_PER_REMOVAL: Final = 10
 """Removing one deadline by its id takes at least as long as a pass over this many deadlines."""
+
+_RECORD_BYTES: Final = len(SCHEDULE_RECORD)
 
 Alarm = tuple[int, int]
 """(id of the member that has raised the alarm, kind of the alarm: etcd's AlarmType)"""
@@ -148,7 +152,8 @@ class Store:
         """The sorted keys. Not part of the replicated state."""
         self.jobs = JobIndex(self.find, self.pause, self.process_of)
         self.tickets = TicketIndex()
-        """`jobs` and `tickets` are derived from the keys, and current after each write."""
+        self.schedules = ScheduleIndex()
+        """`jobs`, `tickets` and `schedules` are derived from the keys, and current after each write."""
         self.delays = DeadlineIndex()
         """The deadlines in `leases.deadlines` that delay a job. Only the leader's proposals depend on this index."""
         self.quotas = Quotas()
@@ -261,6 +266,7 @@ class Store:
         self.forget_all_keys()
         self.jobs = JobIndex(self.find, self.pause, self.process_of)
         self.tickets = TicketIndex()
+        self.schedules = ScheduleIndex()
         self.delays = DeadlineIndex()
         for part in records.parts:
             if leases or count_index_bytes(part.values()) or IN_QUEUES in b"".join(part):
@@ -272,14 +278,16 @@ class Store:
                             leases.deadlines.add(lease_of(record), key)
 
     def _update_indexes(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        """Update the indexes of jobs, delays and tickets. Call this after each change of a key, with its records before
-        and after."""
+        """Update the indexes of jobs, delays, schedules and tickets. Call this after each change of a key, with its
+        records before and after."""
         if key.find(IN_QUEUES) >= 0:  # `in` takes twice as long
             self.jobs.update(key, old, new, self.time_ms)
             if old is not None and old[FLAGS_AT] >= TIMED_FLAGS and self.delays.count:
                 self.delays.remove(lease_of(old))
             if new is not None and new[FLAGS_AT] >= TIMED_FLAGS:
                 self._index_if_delay(key, new)
+            if key[-_RECORD_BYTES:] == SCHEDULE_RECORD:
+                self.schedules.update(name_of(key), new is not None)
         if old is not None and old[FLAGS_AT] == 0x80:
             self.tickets.remove(key, old, new, self.time_ms)
         if new is not None and new[FLAGS_AT] == 0x80:

@@ -43,6 +43,7 @@ _FURTHER: Final = {
         "keys.js",
         "locks.js",
         "queues.js",
+        "schedules.js",
         "usage.js",
         "health.js",
     ),

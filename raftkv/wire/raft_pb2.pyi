@@ -497,6 +497,65 @@ class LocksResponse(_message.Message):
     next: bytes
     def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., locks: _Optional[_Iterable[_Union[LocksResponse.Lock, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
 
+class SchedulesRequest(_message.Message):
+    __slots__ = ("prefix", "start")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    start: bytes
+    def __init__(self, prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ...) -> None: ...
+
+class SchedulesResponse(_message.Message):
+    __slots__ = ("schedules", "next")
+    SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    schedules: _containers.RepeatedCompositeFieldContainer[Schedule]
+    next: bytes
+    def __init__(self, schedules: _Optional[_Iterable[_Union[Schedule, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
+
+class Schedule(_message.Message):
+    __slots__ = ("name", "kind", "expression", "timezone", "interval", "holder", "state", "last_run", "running_since", "next_due", "overdue")
+    class Run(_message.Message):
+        __slots__ = ("began", "outcome", "process", "duration", "exception", "message", "task")
+        BEGAN_FIELD_NUMBER: _ClassVar[int]
+        OUTCOME_FIELD_NUMBER: _ClassVar[int]
+        PROCESS_FIELD_NUMBER: _ClassVar[int]
+        DURATION_FIELD_NUMBER: _ClassVar[int]
+        EXCEPTION_FIELD_NUMBER: _ClassVar[int]
+        MESSAGE_FIELD_NUMBER: _ClassVar[int]
+        TASK_FIELD_NUMBER: _ClassVar[int]
+        began: float
+        outcome: str
+        process: str
+        duration: float
+        exception: str
+        message: str
+        task: str
+        def __init__(self, began: _Optional[float] = ..., outcome: _Optional[str] = ..., process: _Optional[str] = ..., duration: _Optional[float] = ..., exception: _Optional[str] = ..., message: _Optional[str] = ..., task: _Optional[str] = ...) -> None: ...
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    EXPRESSION_FIELD_NUMBER: _ClassVar[int]
+    TIMEZONE_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_FIELD_NUMBER: _ClassVar[int]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    LAST_RUN_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_SINCE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_DUE_FIELD_NUMBER: _ClassVar[int]
+    OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    kind: str
+    expression: str
+    timezone: str
+    interval: float
+    holder: Hold
+    state: str
+    last_run: Schedule.Run
+    running_since: float
+    next_due: float
+    overdue: float
+    def __init__(self, name: _Optional[bytes] = ..., kind: _Optional[str] = ..., expression: _Optional[str] = ..., timezone: _Optional[str] = ..., interval: _Optional[float] = ..., holder: _Optional[_Union[Hold, _Mapping]] = ..., state: _Optional[str] = ..., last_run: _Optional[_Union[Schedule.Run, _Mapping]] = ..., running_since: _Optional[float] = ..., next_due: _Optional[float] = ..., overdue: _Optional[float] = ...) -> None: ...
+
 class UsageRequest(_message.Message):
     __slots__ = ("prefix", "only_quotas")
     PREFIX_FIELD_NUMBER: _ClassVar[int]

@@ -270,6 +270,27 @@ def test_locks_show_who_holds_who_waits_and_how_long_is_left(visit, client, clus
         wait_for_text(page, ".value h3", key)
 
 
+@long_test
+def test_schedule_shows_its_failed_run_as_text_and_its_other_keys_are_no_waiting_clients(visit, client):
+    def fail():
+        raise ValueError("<b>no mailbox</b>")
+
+    stop = threading.Event()
+    thread = threading.Thread(target=client.cron, args=("report", "* * * * * *", fail), kwargs={"stop": stop})
+    thread.start()
+    try:
+        page = visit()
+        click(page, "Schedules")
+        wait_for_text(page, ".schedules .failed", "ValueError: <b>no mailbox</b>")
+        wait_for_text(page, ".schedules", "* * * * * * (UTC)")
+        click(page, "Locks")
+        wait_for_text(page, ".locks", "report schedule")
+        assert [(row[0], row[2]) for row in table(page, 0)] == [("report schedule", "holds")]
+    finally:
+        stop.set()
+        thread.join()
+
+
 @slow_test
 def test_queues_show_their_jobs_by_state_and_odd_names_stay_text(visit, client):
     rows = "[...document.querySelector('.queues tbody').rows].map((row) => [...row.cells].map((c) => c.textContent))"
@@ -407,11 +428,13 @@ def test_stored_data_pass_the_checks_of_axe_and_fit_a_telephone(visit, client):
     for value in ("1", "2"):
         client.set("long" * 100, value)
     client.queue("mail" * 100).put(1)
+    stop = threading.Event()
+    client.every("poll" * 100, 600, stop.set, stop=stop)
     with client.lock("nightly"):
         page = visit()
         page.run(AXE.read_text(encoding="utf-8") + "; 0")
         tabs = ("long", ".history", "revision"), ("Locks", ".locks", "holds"), ("Queues", ".queues", "mail")
-        for control, selector, text in tabs:
+        for control, selector, text in (*tabs, ("Schedules", ".schedules", "succeeded")):
             click(page, control)
             wait_for_text(page, selector, text)
             for width, is_dark in (1366, False), (360, True):

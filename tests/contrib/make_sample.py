@@ -15,7 +15,7 @@ from unittest.mock import patch
 from celery import Celery
 from celery.schedules import crontab
 
-from raftkv.client.coordination import cron, failure_records
+from raftkv.client.coordination import cron, failure_records, schedule, schedule_recorder
 from raftkv.contrib.celery import Scheduler
 from raftkv.contrib.common import close_clients
 from raftkv.protocol.client_identity import process_name
@@ -72,13 +72,27 @@ def run_beat(url):
     close_clients()
 
 
+def run_every(client):
+    def fail():
+        stop.set()
+        raise ValueError("no mailbox for Zoë")
+
+    stop = threading.Event()
+    with patch.object(schedule, "time", **{"time.return_value": DUE.timestamp()}):
+        client.every("poll", 60, fail, stop=stop)
+
+
 def main(version):
-    with RaftCluster(1) as cluster, cluster.client() as client:
+    with (
+        RaftCluster(1) as cluster,
+        cluster.client() as client,
+        patch.object(schedule_recorder, "this_process", return_value=process_name("worker.example", 4242).encode()),
+        patch.object(schedule_recorder, "time", **{"time.return_value": DUE.timestamp()}),
+    ):
         fail_job(client)
         run_cron(client)
         run_beat(f"raftkv://{cluster.nodes[0].address}")
-        stop = threading.Event()
-        client.every("poll", 60, stop.set, stop=stop)
+        run_every(client)
         sample = {
             each.key.decode(): {"value": each.value.decode(), "created_revision": each.created_revision}
             for each in client.range()

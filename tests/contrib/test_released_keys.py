@@ -19,7 +19,7 @@ from tests.contrib.make_sample import DUE, MINUTE, SAMPLES
 DAY = timedelta(days=1)
 
 
-@pytest.fixture(params=["1.8.0"])
+@pytest.fixture(params=["1.8.0", "1.9.0"])
 def sample(request):
     return json.loads((SAMPLES / f"keys-{request.param}.json").read_text())
 
@@ -76,3 +76,19 @@ def test_failed_job_has_its_record(client):
     time = DUE + timedelta(seconds=0.25)
     expected = JobFailure(time, "worker.example, process 4242", 1, "ValueError", "no mailbox for Zoë")
     assert client.queue("mail").failure("welcome") == expected
+
+
+@pytest.mark.parametrize("sample", ["1.9.0"], indirect=True)
+def test_schedules_have_their_records(client):
+    beat, nightly, poll = client.schedules()
+    assert (beat.name, beat.kind, beat.timezone, beat.last_run.task) == (
+        b"celery/beat",
+        "beat",
+        "Europe/Berlin",
+        "report",
+    )
+    assert (nightly.expression, nightly.timezone, nightly.next_due) == ("0 3 * * *", "Europe/Berlin", DUE + DAY)
+    assert (nightly.last_run.began, nightly.last_run.outcome) == (DUE, "succeeded")
+    assert (poll.interval, poll.next_due, poll.last_run.process) == (60, DUE + MINUTE, "worker.example, process 4242")
+    assert (poll.last_run.outcome, poll.last_run.exception) == ("failed", "ValueError")
+    assert poll.last_run.message == "no mailbox for Zoë"

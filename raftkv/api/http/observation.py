@@ -1,4 +1,4 @@
-"""Shows Raft at work: the page / and its data, /raft.json, /doctor.json, /queues.json and /usage.json.
+"""Shows Raft at work: the page / and its data, such as /raft.json and /doctor.json.
 
 The data are a `Moment`: what can be seen of the cluster at one time (raftkv/view/moment.py). A member that gets a
 request for /raft.json asks the other members for their state. The page reads keys through the JSON gateway.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import cache, partial
 from typing import Any, Final
@@ -20,10 +20,12 @@ from urllib.parse import parse_qs
 
 from raftkv.api.http.session import HttpCaller, HttpRequest, Response
 from raftkv.protocol.member_call import Done
+from raftkv.protocol.schedule_records import Run
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.member_calls import call_member
+from raftkv.server.observation.holders import LockClients
 from raftkv.server.server import Server
 from raftkv.state.pauses import join_slowly
 from raftkv.view.observer import Observer, parse_query
@@ -42,6 +44,8 @@ class Observation:
         self._callers = server.callers
         self._run_in_background = server.run_in_background
         self._queues = server.queues
+        self._holders = server.holders
+        self._schedules = server.schedules
         self._space = server.space
         self._diagnose = diagnose
         self._observer = Observer(server.directory.client_addresses, self._ask)
@@ -50,7 +54,9 @@ class Observation:
             "/": self._show_page,
             "/raft.json": self._show_moment,
             "/doctor.json": self._show_findings,
+            "/lock.json": self._show_lock,
             "/queues.json": self._show_queues,
+            "/schedules.json": self._show_schedules,
             "/usage.json": self._show_usage,
         }
 
@@ -115,9 +121,18 @@ class Observation:
 
     def _show_usage(self, request: HttpRequest, response: Response) -> None:
         if caller := self._admit(request, response):
-            prefix = parse_qs(request.query, encoding="latin-1").get("prefix", [""])[0].encode("latin-1", "replace")
+            prefix = _parameter(request, "prefix")
             respond = partial(self._respond_with, response, lambda usage: _as_json(_describe_usage(usage)))
             self._space.usage(wire.UsageRequest(prefix=prefix), caller, respond, serializable=True)
+
+    def _show_lock(self, request: HttpRequest, response: Response) -> None:
+        if caller := self._admit(request, response):
+            respond = partial(self._respond_with, response, _encode_lock)
+            self._holders.of_own_copy(_parameter(request, "name"), caller, respond)
+
+    def _show_schedules(self, request: HttpRequest, response: Response) -> None:
+        if caller := self._admit(request, response):
+            self._schedules.read_own_copy(caller, partial(self._respond_with, response, _encode_schedules))
 
     def _show_queues(self, request: HttpRequest, response: Response) -> None:
         if (caller := self._admit(request, response)) is None:
@@ -149,17 +164,47 @@ def _as_json(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode()
 
 
-def _encode_queues(parts: list[bytes]) -> bytes:
-    """Convert the result of `Queues.count_own_copy` part by part, so that only a few queues are objects at a time."""
+def _parameter(request: HttpRequest, name: str) -> bytes:
+    return parse_qs(request.query, encoding="latin-1").get(name, [""])[0].encode("latin-1", "replace")
+
+
+def _encode_list(name: bytes, parts: Iterable[list[dict[str, Any]]]) -> bytes:
+    """Encode an object with one list part by part, so that only a few of its items are objects at a time."""
 
     def pieces() -> Iterator[bytes]:
-        yield b'{"queues":['
+        yield b'{"%s":[' % name
         for number, part in enumerate(filter(None, parts)):
-            items = _as_json([*map(_describe_queue, wire.QueuesResponse.FromString(part).queues)])[1:-1]
+            items = _as_json(part)[1:-1]
             yield b"," + items if number else items
         yield b"]}"
 
     return join_slowly(pieces())
+
+
+def _encode_queues(parts: list[bytes]) -> bytes:
+    responses = map(wire.QueuesResponse.FromString, parts)
+    return _encode_list(b"queues", ([*map(_describe_queue, each.queues)] for each in responses))
+
+
+def _encode_schedules(pages: list[wire.SchedulesResponse]) -> bytes:
+    return _encode_list(b"schedules", ([*map(_describe_schedule, page.schedules)] for page in pages))
+
+
+def _encode_lock(lock: LockClients) -> bytes:
+    # The page shows only the beginning of a value.
+    clients = [{"lease": str(lease), "value": b64encode(value[:100]).decode()} for lease, value in lock.first]
+    return _as_json({"kind": lock.kind.value, "clients": clients, "count": lock.total})
+
+
+def _describe_schedule(schedule: wire.Schedule) -> dict[str, Any]:
+    plain = "kind", "expression", "timezone", "interval", "state", "running_since", "next_due"
+    run = {field: getattr(schedule.last_run, field) for field in Run._fields}
+    return {
+        "name": b64encode(schedule.name).decode(),
+        **{field: getattr(schedule, field) for field in plain},
+        "process": b64encode(schedule.holder.process).decode() if schedule.holder.lease else None,
+        "last_run": run if schedule.HasField("last_run") else None,
+    }
 
 
 def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:

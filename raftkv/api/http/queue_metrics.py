@@ -20,7 +20,7 @@ MAX_LABELS: Final = 50
 BACKLOG_JOBS: Final = 100
 """A queue with this many jobs gets a label of its own at once, since an autoscaler may have to start its workers."""
 _STATES: Final = ("waiting", "running", "delayed", "failed")
-_OTHERS: Final = "(others)"
+OTHERS: Final = "(others)"
 _QUEUES_PER_STEP: Final = 200
 
 
@@ -84,13 +84,13 @@ def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str,
     candidates: list[tuple[int, int, int, wire.QueuesResponse.Queue]] = []
     for position, (queue, since_ms) in enumerate(readings):
         if since_ms is None:
-            figures[_OTHERS].add(queue)
+            figures[OTHERS].add(queue)
             continue
         # A single job may be a reply that nobody has fetched, so it does not displace an older queue that is empty.
         jobs = max(queue.waiting + queue.running + queue.delayed + queue.failed, 1)
         heappush(candidates, (jobs, -since_ms, -position, queue))
         if len(candidates) > named:
-            figures[_OTHERS].add(heappop(candidates)[-1])
+            figures[OTHERS].add(heappop(candidates)[-1])
     for *_, queue in sorted(candidates, reverse=True):
         figures[queue.name.decode(errors="backslashreplace")].add(queue)
     return figures

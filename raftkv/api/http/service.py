@@ -16,6 +16,7 @@ from raftkv.api.http.metrics import Metrics
 from raftkv.api.http.origins import Origins, names_one_of
 from raftkv.api.http.probes import Probes
 from raftkv.api.http.queue_metrics import MAX_LABELS, of_locks, of_queues, read_locks, read_queues
+from raftkv.api.http.schedule_metrics import of_schedules, read_schedules
 from raftkv.api.http.session import ANY_SITE, MAX_BODY_BYTES, Handle, Headers, Http1Connection, HttpRequest, Response
 from raftkv.api.ports import ONLY_FOR_MEMBERS
 from raftkv.rpc.call import Call, Receiver
@@ -105,14 +106,16 @@ class HttpApi:
             page(request, response)
 
     def _show_metrics(self, _: HttpRequest, response: Response, is_for_operators: bool = False) -> None:
-        # The metrics need no login, and a queue's name would reveal a part of protected keys.
+        # The metrics need no login, and the name of a queue or schedule would reveal a part of protected keys.
         shows_names = is_for_operators or self._server.callers.is_open
         queues = self._named_queues if shows_names else self._unnamed_queues
         text = self._metrics.text(shows_names) + exposition.page(queues.collect())
         response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")
 
     def _of_holds(self, named: int) -> list[exposition.Metric]:
-        return [*of_queues(read_queues(self._server), named), of_locks(read_locks(self._server))]
+        server = self._server
+        queues = of_queues(read_queues(server), named)
+        return [*queues, of_locks(read_locks(server)), *of_schedules(read_schedules(server), named)]
 
     def _show_version(self, _: HttpRequest, response: Response) -> None:
         version = self._server.limits.etcd_version

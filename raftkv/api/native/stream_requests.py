@@ -83,6 +83,7 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
     "Queues": (wire.QueuesRequest, lambda server: server.queues.count),
     "Locks": (wire.LocksRequest, lambda server: server.holders.of_locks),
+    "Schedules": (wire.SchedulesRequest, lambda server: server.schedules.read),
     "Usage": (wire.UsageRequest, lambda server: server.space.usage),
     "BeforeDeletion": (wire.BeforeDeletionRequest, lambda server: server.undo.before_deletion),
     "OldKeys": (wire.OldKeysRequest, lambda server: server.undo.old_keys),

@@ -15,7 +15,7 @@ from raftkv.client.coordination.locks import Lock
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.keys.space import UNKNOWN_CALL
 from raftkv.doctor.applications import read_locks, show_process, show_state
-from raftkv.protocol.lock_keys import key_of
+from raftkv.protocol.lock_keys import KeyKind, kind_of_key
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.raft_pb2 import LocksRequest, LocksResponse
 
@@ -71,8 +71,8 @@ def _scan_for_locks(client: Client, prefix: bytes) -> list[HeldLock]:
     """Find the locks by scanning the keys, for a leader of 1.4.0, which cannot list them."""
     lines: dict[bytes, list[KeyValue]] = {}
     for item in scan_keys(client, prefix):
-        name = item.key.rpartition(b"/")[0]
-        if item.lease and item.key == key_of(name, item.lease):
+        kind, name = kind_of_key(item.key, item.lease)
+        if kind is KeyKind.TICKET:
             lines.setdefault(name, []).append(item)
     holders = {name: min(places, key=lambda place: place.create_revision) for name, places in sorted(lines.items())}
     return [

@@ -218,6 +218,18 @@ DETAILS: Final[Mapping[str, Details]] = {
         "Without a value, it shows the leader's value, and each new value, until Ctrl-C. It prints (nil) while there "
         "is no leader.",
     ],
+    "SCHEDULES": [
+        "The command lists the schedules of `cron`, `every` and Celery beat whose keys you may read. Each has its "
+        "expression and zone or its interval, the process that runs it, its last run, and its next due time. A failed "
+        "run is shown with its exception. All times are in UTC.",
+        {
+            "lost": "the process died or lost the schedule's lock during the run",
+            "overdue": "the next run is more than a minute late",
+            "unknown": "later runs are not recorded, because their process uses raftkv 1.8.0 or the store is full",
+        },
+        "A schedule stays in the list until you delete its record with `DEL name/.schedule`. That neither stops the "
+        "schedule nor repeats a run.",
+    ],
     # ---- queues ------------------------------------------------------------------------------------------------------
     "QUEUES": [
         "The command prints a line for each queue that has jobs, such as "

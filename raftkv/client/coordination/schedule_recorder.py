@@ -22,13 +22,12 @@ from raftkv.client.runtime.tasks import Signal, Task
 from raftkv.client.store import RemoteStore, this_process
 from raftkv.protocol.json_fields import bounded
 from raftkv.protocol.key_ranges import quoted
-from raftkv.protocol.lock_keys import SCHEDULE_MARK
+from raftkv.protocol.lock_keys import SCHEDULE_MARK, SCHEDULE_RECORD
 from raftkv.protocol.schedule_records import (
     EVERY,
     FAILED,
     HOLD_BACK_S,
     MAX_NAME_BYTES,
-    RECORD,
     SUCCEEDED,
     Run,
     ScheduleRecord,
@@ -123,7 +122,7 @@ class ScheduleRecorder:
         client are applied in order, so a write that is still on its way precedes the release."""
         if self._hold is not None:
             with suppress(Error):
-                await self._hold.restart().wait(_WAIT_S)
+                await self._hold.write_last().wait(_WAIT_S)
 
     def close(self) -> None:
         """Stop writing."""
@@ -174,10 +173,12 @@ class _HoldWriter:
         self._task = self._store.spawn_in_background(self._keep_writing())
         return attempted
 
-    def restart(self) -> Signal:
-        """Like `start`, but does not let the attempt wait for an earlier one."""
+    def write_last(self) -> Signal:
+        """Replace the task by one last attempt, which does not wait for an earlier one. Returns a signal that is set
+        after it."""
         self.cancel()
-        return self.start()
+        self._task = self._store.spawn_in_background(self._attempt())
+        return self._task.ended
 
     def cancel(self) -> None:
         self._task.cancel()
@@ -202,16 +203,15 @@ class _HoldWriter:
                 continue
             waiting = self._urgent[:]
             del self._urgent[: len(waiting)]
-            try:
-                if self._ticket.lease.is_alive:
-                    await self._attempt()
-            finally:
-                for each in waiting:
-                    each.set()
-            if not self._ticket.lease.is_alive:
+            await self._attempt()
+            for each in waiting:
+                each.set()
+            if self._ticket.is_void():
                 return
 
     async def _attempt(self) -> None:
+        if self._ticket.is_void():
+            return
         try:
             if not self._has_read:
                 await self._read_predecessor()
@@ -231,7 +231,7 @@ class _HoldWriter:
 
     async def _read_predecessor(self) -> None:
         """Find the last run before this hold, and when `every` is due."""
-        item = await self._read(self._name + RECORD)
+        item = await self._read(self._name + SCHEDULE_RECORD)
         if item is not None and (stored := decode_record(item.value)) is not None:
             claims = {
                 key: StoredClaim(claim.value, claim.mod_revision > item.mod_revision)
@@ -265,7 +265,7 @@ class _HoldWriter:
         self.shows_run = record.running_since is not None
 
     async def _put(self, record: ScheduleRecord) -> None:
-        request, _ = transaction_request((), Put(self._name + RECORD, record.encode()), ())
+        request, _ = transaction_request((), Put(self._name + SCHEDULE_RECORD, record.encode()), ())
         request.compare.extend(self._ticket.conditions())
         await self._store.transact(request, is_void=self._ticket.is_void)
 

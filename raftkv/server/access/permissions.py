@@ -169,6 +169,8 @@ def permissions_of(request: Message) -> Iterator[Permission]:
             pass
         case wire.RenewLeasesRequest():
             pass  # each lease is checked separately, so that a refusal of one does not cost the client the others
+        case wire.SchedulesRequest():
+            pass  # the response leaves out what the user may not read
         case wire.LocksRequest():
             if request.prefix:  # else the response leaves out what the user may not read
                 yield ReadKeys(*prefix_range(request.prefix))

@@ -1,12 +1,13 @@
-"""Tells which process holds a lock, and since when."""
+"""Tells which process holds a lock, since when, and what the lock is for."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from enum import Enum
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
-from raftkv.protocol.lock_keys import HOLDERS, QUEUE, SCHEDULE_MARK, decode_claim, name_of
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, SCHEDULE_MARK, SCHEDULE_START, bounds, decode_claim, name_of
 from raftkv.protocol.revisions import to_etcd
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
@@ -21,10 +22,27 @@ from raftkv.wire import raft_pb2 as wire
 
 _MAX_EXAMINED: Final = 5000
 _PAGE: Final = 2000
+_TICKETS_SHOWN: Final = 20
+
+
+class LockKind(Enum):
+    LOCK = "lock"
+    SHARED = "shared lock"
+    ELECTION = "election"
+    SCHEDULE = "schedule"
+
+
+class LockClients(NamedTuple):
+    """The clients that hold or await a lock."""
+
+    kind: LockKind
+    first: list[tuple[int, bytes]]
+    """The lease and the value of the oldest tickets."""
+    total: int
 
 
 class Holders:
-    """Serves the call "Locks", which the commands LOCKS and DOCTOR use."""
+    """Serves the call "Locks", which the commands LOCKS and DOCTOR use, and the locks on a node's page."""
 
     def __init__(self, backend: Backend, clients: ClientTable) -> None:
         self._backend = backend
@@ -49,6 +67,18 @@ class Holders:
             return response
 
         self._backend.read(read, caller, respond)
+
+    def of_own_copy(self, name: bytes, caller: Caller, respond: Respond) -> None:
+        """Respond with the `LockClients` of a name, also without a leader. It has none unless the caller may read all
+        keys of the name."""
+
+        def read(machine: StateMachine) -> LockClients:
+            tickets = machine.tickets.of(name) if caller.renewed().rights.may_read(*bounds(name)) else ()
+            records = [machine.find(key) or b"" for _, key in tickets[:_TICKETS_SHOWN]]
+            kind = kind_of_lock(machine, tickets[0][1]) if tickets else LockKind.LOCK
+            return LockClients(kind, [(lease_of(record), value_of(record)) for record in records], len(tickets))
+
+        self._backend.read(read, caller, respond, serializable=True)
 
 
 def held_locks(machine: StateMachine) -> Iterator[bytes]:
@@ -126,11 +156,22 @@ def _is_holder(machine: StateMachine, key: bytes) -> bool:
 
 
 def _is_election_or_schedule(machine: StateMachine, key: bytes) -> bool:
-    """Whether this ticket belongs to an election or a schedule, and not to a lock. A schedule is recognized by its
-    marker key. If a run outlasts the interval, the marker expires, and the ticket counts as a lock's."""
+    return kind_of_lock(machine, key) in (LockKind.ELECTION, LockKind.SCHEDULE)
+
+
+def kind_of_lock(machine: StateMachine, key: bytes) -> LockKind:
+    """Return what the ticket with this key is for. LOCKS, SCHEDULES, DOCTOR, the metrics and the page all go by this.
+
+    If a run of `every` outlasts the interval, the marker expires. The ticket then counts as a lock's at a member to
+    which its client does not report.
+    """
     name = name_of(key)
     record = machine.find(key) or b""
     if name.endswith(HOLDERS):
-        return False
+        return LockKind.SHARED
+    # A ticket of `cron` has the expression as its value.
+    is_cron = value_of(record) and machine.find(name + SCHEDULE_START)
+    if is_cron or machine.find(name + SCHEDULE_MARK) or report_of(machine, record):
+        return LockKind.SCHEDULE
     lease = machine.leases.get(lease_of(record))
-    return bool(value_of(record) or (lease and lease.is_for_election) or machine.find(name + SCHEDULE_MARK))
+    return LockKind.ELECTION if value_of(record) or (lease and lease.is_for_election) else LockKind.LOCK

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 
-from raftkv.protocol.lock_keys import HOLDERS, SCHEDULE_MARK, key_of, name_of
+from raftkv.protocol.lock_keys import HOLDERS, SCHEDULE_MARK, KeyKind, key_of, kind_of_key, name_of
 from raftkv.state.record import create_revision_of, lease_of, ttl_of
 
 Ticket = tuple[int, bytes]
@@ -72,8 +72,10 @@ class TicketIndex:
             self.since.setdefault(key, time_ms)
         elif key.endswith(SCHEDULE_MARK):
             self._markers.add(key)
-            # The marker is written at each run of a schedule, so the holder's time in `since` starts anew.
-            if runners := self.of(key.removesuffix(SCHEDULE_MARK)):
+            kind, name = kind_of_key(key)
+            # A claim precedes each run of a schedule, so the holder's time in `since` starts anew. The name of a
+            # schedule of `every` may end like a due time.
+            if kind is KeyKind.RUN_CLAIM and (runners := self.of(name_of(key)) or self.of(name)):
                 self._begin_hold(runners[0][1], time_ms)
 
     def remove(self, key: bytes, record: bytes, new: bytes | None, time_ms: int) -> None:

@@ -6,7 +6,6 @@
   const { makeTable, pageOf, short } = store;
   const SEARCHED_AT_ONCE = 100; // leases in one update, besides those that are shown
   const CALLS_AT_ONCE = 3; // a browser has six connections, which the picture of the cluster needs too
-  const LINE_MAX = 20;
   const KEYS_SHOWN = 3;
   const MANY_KEYS = 1000;
   const MANY_KEYS_KEPT_MS = 60_000; // a lease's keys come in one response, however many they are
@@ -37,12 +36,8 @@
     Object.assign(lease, { state, isDenied, names, process: atob(response.process ?? ""), keys: keys.slice(0, KEYS_SHOWN), keyCount: keys.length, listedAt: performance.now() });
   };
 
-  /** The clients of a lock in the order in which they came, and their number. */
-  const lineOf = async (name) => {
-    const range = [`${name}/`, `${name}0`];
-    if (`${store.partsOf(range)}` !== `${range}`) return { items: [], count: 0 };
-    return store.readRange(range, { sort_target: "CREATE", sort_order: "ASCEND", limit: LINE_MAX });
-  };
+  /** The kind of a lock, its first clients in the order in which they came, and their number. The node decides which keys are clients. */
+  const lineOf = (name) => store.ask(`lock.json?name=${name.replace(/[^]/g, (byte) => `%${store.hex(byte)}`)}`);
 
   /** A semaphore, or a lock for readers and writers, has two lines: <name>/holders and <name>/queue. */
   const allLocks = () => {
@@ -54,12 +49,11 @@
   const readLock = async (name) => {
     const line = await lineOf(name);
     if (!name.endsWith("/holders")) {
-      const isElection = line.items.some((item) => item.value);
-      const clients = line.items.map((item, n) => ({ ...item, place: n }));
-      return { name, kind: isElection ? "election" : "lock", verb: isElection ? "leads" : "holds", clients, count: line.count };
+      const clients = line.clients.map((item, n) => ({ ...item, place: n }));
+      return { name, kind: line.kind, verb: line.kind === "election" ? "leads" : "holds", clients, count: line.count };
     }
     const queue = await lineOf(name.replace(/holders$/, "queue"));
-    const clients = [...line.items.map((item) => ({ ...item, place: 0 })), ...queue.items.map((item, n) => ({ ...item, place: n + 1 }))];
+    const clients = [...line.clients.map((item) => ({ ...item, place: 0 })), ...queue.clients.map((item, n) => ({ ...item, place: n + 1 }))];
     return { name: name.slice(0, -"/holders".length), kind: "shared lock", verb: "holds", clients, count: line.count + queue.count };
   };
 
@@ -82,7 +76,7 @@
         element("th", { scope: "row" }, n ? element("span", { class: "hidden" }, short(name)) : [short(name), " ", element("span", { class: "scale" }, kind)]),
         cell(drawProcess(lease), element("code", {}, lease ? store.leaseName(lease) : "none")),
         element("td", { class: place ? "waits" : "holds" }, place ? `waits (${place})` : verb),
-        cell(short(value)),
+        cell(short(atob(value))),
         timeCell(lease),
       ),
     ),

@@ -57,7 +57,7 @@ NEEDS = {f"/{service}/{name}": need for (service, need), names in _GROUPS.items(
 
 OPEN_PAGES = frozenset(["/version", "/debug/vars", "/health", "/livez", "/readyz", "/metrics", "/"])
 """The HTTP pages that need no user, as in etcd. Only raftkv has "/", which has no data: it loads /raft.json."""
-USER_PAGES = frozenset(["/raft.json", "/doctor.json", "/queues.json", "/usage.json"])
+USER_PAGES = frozenset(["/raft.json", "/doctor.json", "/lock.json", "/queues.json", "/schedules.json", "/usage.json"])
 """The HTTP pages for any user."""
 
 KEY = b"a/key"
@@ -201,9 +201,11 @@ def test_method_that_only_streams_have_needs_rights(ask, method, message):
 
 
 # RenewLeases has no twin in etcd's API, and refuses single leases (tests/client/coordination/test_many_holders.py).
-# Nor have Usage and Locks, which leave out what the user may not read (tests/client/keys/test_space.py,
+# Nor have Usage, Locks and Schedules, which leave out what the user may not read (tests/client/keys/test_space.py,
 # tests/server/observation).
-@pytest.mark.parametrize("method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases", "Usage", "Locks"}))
+@pytest.mark.parametrize(
+    "method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases", "Usage", "Locks", "Schedules"})
+)
 def test_method_has_the_same_permission_check_in_a_stream(ask, method):
     paths = [path for path in NEEDS if path.endswith(f"/{method}")]
     assert paths, f"add {method} to ONLY_IN_STREAMS"

@@ -78,7 +78,7 @@ class Cell:
 
     def holds(self):
         with self._cluster.client() as client:
-            keys = [key for key in client.keys(self.name) if not key.endswith(b"/tick")]
+            keys = [key for key in client.keys(self.name) if not key.endswith((b"/tick", b"/.schedule"))]
             return len(keys) + self.queue(client).stats().running
 
     def check(self, thing, ending):

@@ -1,0 +1,108 @@
+"""Lists the schedules of a cluster, with their last runs (`client.schedules`)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from typing import TYPE_CHECKING
+
+from raftkv.client.errors import NOT_READ, NotApplied
+from raftkv.client.keys.space import UNKNOWN_CALL
+from raftkv.protocol.client_identity import as_text
+from raftkv.protocol.operations import MAX_PROCESS_BYTES
+from raftkv.protocol.schedule_records import LOST
+from raftkv.wire import raft_pb2 as wire
+
+if TYPE_CHECKING:
+    from raftkv.client.store import RemoteStore
+
+
+@dataclass(frozen=True)
+class ScheduleRun:
+    """A run of a schedule that has ended, or is lost. For Celery beat, it is the sending of a task."""
+
+    began: datetime
+    """In UTC, by the clock of the process that made the run."""
+    outcome: str
+    """`succeeded`, `failed`, or `lost` if the process died or lost the schedule's lock before it recorded the end."""
+    duration: float | None
+    """In seconds; None for a lost run."""
+    process: str
+    """The host and the id of that process."""
+    exception: str
+    """The type of a failed run's exception, such as `json.decoder.JSONDecodeError`."""
+    message: str
+    """The first 1,000 bytes of the exception's message."""
+    task: str
+    """For Celery beat, the name of the entry in `beat_schedule`."""
+
+
+@dataclass(frozen=True)
+class ScheduleStatus:
+    """A schedule, and whether its runs happen."""
+
+    name: bytes
+    """For Celery beat, the key prefix followed by `beat`."""
+    kind: str
+    """`cron`, `every` or `beat`."""
+    expression: str
+    """The expression of `cron`."""
+    timezone: str
+    """The time zone of `cron` or Celery beat."""
+    interval: float | None
+    """The interval of `every`, in seconds."""
+    state: str
+    """`waiting` for the next run, `running`, `overdue` if a run is more than a minute late, or `unknown` if runs have
+    happened that are not recorded. In that case, the attributes `last_run`, `running_since` and `next_due` are None."""
+    process: str | None
+    """The host, id and program of the process that runs the schedule now, as far as they are known. None if no process
+    runs it."""
+    last_run: ScheduleRun | None
+    """None if no run is recorded."""
+    running_since: datetime | None
+    """When the run in progress began, in UTC. A schedule is also overdue if this run delays the next one."""
+    next_due: datetime | None
+    """In UTC. For an overdue schedule, it is the first due time that was missed."""
+
+
+async def list_schedules(store: RemoteStore, prefix: bytes) -> list[ScheduleStatus]:
+    found: list[ScheduleStatus] = []
+    request = wire.SchedulesRequest(prefix=prefix)
+    while True:
+        try:
+            page = await store.schedules(request)
+        except NotApplied as error:
+            if error.code not in UNKNOWN_CALL:
+                raise
+            reason = "the leader runs raftkv 1.8.0 or earlier, which cannot list schedules: upgrade the nodes"
+            raise NotApplied._because(reason, NOT_READ, "UNIMPLEMENTED") from None
+        found += map(_status_of, page.schedules)
+        if not page.next:
+            return found
+        request.start = page.next
+
+
+def _status_of(schedule: wire.Schedule) -> ScheduleStatus:
+    holder = schedule.holder
+    process = as_text(holder.process, MAX_PROCESS_BYTES) + (f" ({holder.program})" if holder.program else "")
+    return ScheduleStatus(
+        name=schedule.name,
+        kind=schedule.kind,
+        expression=schedule.expression,
+        timezone=schedule.timezone,
+        interval=schedule.interval or None,
+        state=schedule.state,
+        process=process if holder.lease else None,
+        last_run=_run_of(schedule.last_run) if schedule.HasField("last_run") else None,
+        running_since=_in_utc(schedule.running_since) if schedule.running_since else None,
+        next_due=_in_utc(schedule.next_due) if schedule.next_due else None,
+    )
+
+
+def _run_of(run: wire.Schedule.Run) -> ScheduleRun:
+    duration = None if run.outcome == LOST else run.duration
+    return ScheduleRun(_in_utc(run.began), run.outcome, duration, run.process, run.exception, run.message, run.task)
+
+
+def _in_utc(seconds: float) -> datetime:
+    return datetime.fromtimestamp(seconds, timezone.utc)
