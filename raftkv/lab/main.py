@@ -122,8 +122,9 @@ def _new(program: str, file: Path) -> int:
 
 
 def _extend(program: str, file: Path, solution: Path) -> int:
+    source = read_text(solution)
     try:
-        text = extended(read_text(solution))
+        text = extended(source)
     except ValueError as error:
         raise WrongUsage(f"{solution} {error}") from None
     write_text(file, text, "x")

@@ -49,7 +49,7 @@ def test_new_keeps_each_line_of_the_solution_and_adds_the_handlers(source, capsy
     ("line", "text"),
     [
         ("new mine.py --from mine.py", "exists already"),
-        ("new more.py --from missing.py", "can't read"),
+        ("new more.py --from missing.py", "lab: can't read missing.py"),
         ("new more.py --from solution.py", "has the second part already"),
         ("new more.py --from clash.py", "defines data, which the second part needs"),
         ("new more.py --from broken.py", "is not valid Python"),
