@@ -169,8 +169,8 @@ def test_story_of_the_second_part_shows_clocks_and_snapshots(page, new_page, tmp
     assert len(each(page, ".story .discarded")) == sum("offset" in node for node in nodes)
     story = downloaded_story(page, new_page, tmp_path)
     wait_for_text(story, ".violation", expected.mistake)
-    click(story, "‹ Step", "button")  # noqa: RUF001
-    wait_for_text(story, "#memory", detail)
+    click(story, "Node 1", "button")
+    wait_for_text(story, "#memory", f"{detail}: ")
     assert story.errors == []
 
 
