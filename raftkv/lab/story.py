@@ -40,6 +40,11 @@ RULES: Final = rules.RULES | {
         "clocks drift apart. A promise outlasts terms and restarts, and the readings of two clocks can't be compared.",
     ),
     "Progress of leases": Rule("diss. 6.4.1", "While its lease lasts, a leader answers reads without any message."),
+    "Progress with clocks": Rule(
+        "diss. 6.4.1",
+        "A promise, or a wait for one, ends within three times lease_duration. Each clock has its own origin, so a "
+        "node can use a duration that another node has measured, but not a reading of that node's clock.",
+    ),
     "State machine": Rule(
         "5.3", "Each node applies each committed write, in the order of the log. Nothing else changes its data."
     ),

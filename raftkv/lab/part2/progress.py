@@ -18,6 +18,12 @@ _RETRIED_WRITES: Final = 3
 class HealedCluster(first.HealedCluster):
     _cluster: Cluster
 
+    def _elect(self) -> int:
+        try:
+            return super()._elect()
+        except Violation as violation:
+            raise self._attributed(violation) from None
+
     def serve(self) -> None:
         super().serve()
         self._hint_at_whole_log()
@@ -33,13 +39,22 @@ class HealedCluster(first.HealedCluster):
         return super()._settle(step)
 
     def _stall(self) -> Violation | None:
-        if (violation := super()._stall()) or not self._cluster.has_sessions():
-            return violation
+        if violation := super()._stall():
+            return self._attributed(violation)
+        if not self._cluster.has_sessions():
+            return None
         for command in self._cluster.waiting[self._leader]:
             if self._cluster.properties.latest[command.client] == command:
                 text = f"Nothing fails any more, but S{self._leader} never responds to the write {command}."
                 return Violation("Progress of sessions", text)
         return None
+
+    def _attributed(self, violation: Violation) -> Violation:
+        """Cite the rule about clocks for a stall in stage 5, since stage 4 has shown progress while they agree."""
+        has_read_clock = any(host.has_read_clock for host in self._cluster.hosts.values())
+        if self._cluster.stage == LEASES and has_read_clock and violation.rule in ("Progress", "Progress of reads"):
+            return Violation("Progress with clocks", violation.text)
+        return violation
 
     def _demand_lease(self) -> None:
         cluster = self._cluster

@@ -77,16 +77,22 @@ class Scenarios(first.Scenarios):
         old, rival, *others = sorted(cluster.ids, key=lambda _: self._draw())
         if self._draw() < 0.7:
             yield from (Step("slow_clock" if id == old else "fast_clock", id) for id in cluster.ids)
+        needed = len(cluster.ids) // 2
+        behind = others[-needed:] if self._draw() < 0.15 else []  # they will refuse the leader's last request
+        reached = [id for id in cluster.ids if id not in behind]
+        if behind:
+            yield _LONG_WAIT
+            yield from self._elect(old, reached)
+            yield from (Step("write", old), Step("crash", old))
         yield _LONG_WAIT
         yield from self._elect(old, cluster.ids)
         yield from [Step("read", old)] * self._pick((0, 1))  # a leader may put off its no-op until then
         for _ in range(2 * _ROUNDS_PER_LEASE):
             if not cluster.states[old].commit:
-                yield from self._keep_leading(old, cluster.ids, 1)
+                yield from self._keep_leading(old, reached, 1)
 
-        needed = len(cluster.ids) // 2
-        grantors = self._pick(([rival, *others][:needed], others[-needed:], [rival, *others]))
-        if self._draw() < 0.4:  # the promises of the other nodes expire
+        grantors = behind or self._pick(([rival, *others][:needed], others[-needed:], [rival, *others]))
+        if behind or self._draw() < 0.4:  # the promises of the other nodes expire
             yield _LONG_WAIT
         else:
             yield from self._keep_leading(old, grantors, self._pick((1, _ROUNDS_PER_LEASE)))
@@ -142,6 +148,11 @@ class Scenarios(first.Scenarios):
         yield from self._elect(1, ids)
         for _ in range(self._pick((1, 2, 3))):
             yield from self._commit(1, ids[:-1], self._pick((1, 3, 4, 5)))
+            if self._draw() < 0.2:  # the leader applies an entry to a snapshot that it has loaded, and then sends that
+                yield Step("crash", 1)
+                yield from self._elect(1, ids[:-1])
+                yield from self._commit(1, ids[:-1], 1)
+                yield from self._replicate(1, ids, rounds=4)
             yield from self._replicate(1, ids, self._pick((None, None, 1)))
             yield from self._commit(1, ids, self._pick((0, 1, 2)))
         old = [each for each in cluster.sent if each.recipient == ids[-1] and not each.reply]
@@ -182,6 +193,12 @@ class Scenarios(first.Scenarios):
         yield from self._replicate(2, [1], self._pick((0, None)), rounds=2)
         yield from [Step("crash", 1)] * self._pick((0, 1))
 
+    def compacted_follower(self) -> Steps:
+        """The replies of S1 are lost, so its leader, whose log may be longer, still sends entries that S1 discards."""
+        ids = self._cluster.ids
+        yield from self._elect(ids[-1], ids)
+        yield from (step for step in self._commit(ids[-1], ids, self._pick((3, 4))) if step.peer != 1)
+
     def _commit(self, id: int, reached: Sequence[int], writes: int) -> Steps:
         yield from [Step("write", id)] * writes
         yield from self._replicate(id, reached, rounds=2)
@@ -199,6 +216,7 @@ _WEIGHTS: Final[dict[Callable[[Any], Steps], tuple[int, ...]]] = {
     Scenarios.lagging_follower: (0, 0, 4),
     Scenarios.overtaken_snapshot: (0, 0, 2),
     Scenarios.conflicting_suffix: (0, 0, 2),
+    Scenarios.compacted_follower: (0, 0, 1),
     Scenarios.unfinished_requests: (1, 1, 0),
     Scenarios.steady_leader: (1, 1, 1),
     Scenarios.diverged_logs: (0, 1, 1),

@@ -112,12 +112,18 @@ MISTAKES = {
         "no_margin": ("Leader leases", MARGIN, "1"),
         "half_a_margin": ("Leader leases", MARGIN, "1 - self.clock_drift"),
         "vote_carries_a_clock_reading": (
-            "Leader leases|Progress.*", REMAINING, "self.promised_until", "self.now() + reply.note", "reply.note",
+            "Leader leases|Progress with clocks",
+            REMAINING, "self.promised_until", "self.now() + reply.note", "reply.note",
         ),
         "promise_by_the_leaders_clock": (
-            "Leader leases|Progress.*",
+            "Leader leases|Progress with clocks",
             f"self.promise(){N}return True",
             f"self.promised_until = request.note + self.lease_duration{N}return True",
+        ),
+        "refusal_renews_the_lease_without_a_promise": (
+            "Leader leases",
+            f"self.promise(){N}return True", "return True", *before("verified = prev", "self.promise()"),
+            *before(IS_AHEAD, "self.promise()"),
         ),
         "lease_from_one_follower": (
             "Leader leases", "self.is_majority(1 + sum(self.now() < end", "(any(self.now() < end",
@@ -192,6 +198,11 @@ MISTAKES = {
             "prev, self.term_at(prev),",
             "prev, self.log[prev - self.log_offset].term,",
         ),
+        "discarded_entries_are_refused_forever": (
+            "Progress",
+            "if prev >= self.log_offset and self.term_at(prev)", "if self.term_at(prev)",
+            "False, self.commit_index)", "False, 0)",
+        ),
         "vote_ignores_the_offset": (
             "Up-to-date logs", "self.log[-1].term, self.last_index()", "self.log[-1].term, len(self.log) - 1",
         ),
@@ -210,6 +221,9 @@ MISTAKES = {
         "log_is_not_saved_with_the_snapshot": ("Saved snapshots", SAVES, "self.save_snapshot()"),
         "snapshot_is_not_loaded_at_the_start": ("Snapshots", "if self.snapshot.index:", "if False:"),
         "snapshot_shares_the_data": ("Snapshots", "dict(self.data),", "self.data,"),
+        "data_shares_the_loaded_snapshot": (
+            "Snapshots", "map(dict, self.snapshot.state)", "self.snapshot.state[0], dict(self.snapshot.state[1])",
+        ),
         "snapshot_lacks_the_sessions": ("Sessions", "dict(self.sessions)", "{}"),
     },
 }  # fmt: skip
