@@ -59,7 +59,7 @@ def encode_request(request: AppendEntries, identity: bytes) -> bytes:
             entries.append((entry.term, entry.payload, b"", entry.time_ms))
         else:
             entries.append((entry.term, _ENCODED_OPERATIONS[entry.kind], entry.payload, entry.time_ms))
-    if (IS_COMPILED and not request.stall) or (entries and len(entries[0][2]) >= _LARGE_BYTES):
+    if (IS_COMPILED or (entries and len(entries[0][2]) >= _LARGE_BYTES)) and not request.stall:
         prev = request.prev
         commit = request.leader_commit
         lease_ms = request.lease_duration_ms

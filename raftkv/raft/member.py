@@ -44,7 +44,9 @@ class Follower:
     """When this member stands for election although it lets the others go first; inf if it has not timed out since
     the leader's last message."""
     stall: Stall = Stall.NONE
-    """What the leader's last heartbeat has reported."""
+    """What the leader has last reported."""
+    stall_round: int = 0
+    """The round in which that report changed. Entries that were held up arrive later, with an outdated one."""
 
 
 @dataclass(slots=True)

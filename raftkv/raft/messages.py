@@ -14,7 +14,7 @@ class Stall(IntEnum):
 
     NONE = 0
     FOLLOWER = 1
-    """At the recipient of the heartbeat."""
+    """At the recipient of the request."""
     QUORUM = 2
     """At so many voters that no entry can be committed."""
 
@@ -64,7 +64,7 @@ class AppendEntries(Envelope):
     """The recipient's place among the voters by priority, from 1. It decides who stands first in an early election. If
     it is 0, the ids decide."""
     stall: Stall = Stall.NONE
-    """The stall that affects the recipient. Only requests without entries have it. Only for monitoring."""
+    """The stall that affects the recipient. Only for monitoring."""
 
     def accepted(
         self,

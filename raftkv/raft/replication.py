@@ -39,8 +39,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     follower = _follow(member, request)
     _promise_lease(member, request)
     member.rank = request.rank
-    if request.stall is not follower.stall and not request.entries:
-        stalls.learn_of_stall(member, follower, request.stall)
+    if request.stall is not follower.stall and request.round > follower.stall_round:
+        stalls.learn_of_stall(member, follower, request)
     if not member.log.holds(request.prev):
         if request.prev.index <= member.log.committed_index:
             raise Diverged(member.log.committed_index)
@@ -255,7 +255,7 @@ def _send_append(
     progress = leader.progress[peer]
     progress.commit_sent = min(prev_index + len(entries), member.log.committed_index)
     stall = _NO_STALL
-    if not entries and (leader.is_stalled or progress.delivery.is_stalled):
+    if leader.is_stalled or progress.delivery.is_stalled:
         stall = Stall.QUORUM if leader.is_stalled else Stall.FOLLOWER
     member.send(
         AppendEntries(

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.raft.member import Follower, Leader, Member, StallResignation
-from raftkv.raft.messages import Stall
+from raftkv.raft.messages import AppendEntries, Stall
 from raftkv.raft.tracker.quorum import is_quorum
 
 _STALL_TIMEOUTS: Final = 10
@@ -118,7 +118,11 @@ def _is_quorum_stalled(member: Member, leader: Leader, timeout: float) -> bool:
 
 
 def _has_successor(member: Member, leader: Leader) -> bool:
-    return is_quorum(member.configuration.voters, _responding_voters(member, leader))
+    """Whether the other voters that respond can elect a leader. A change of the configuration that is not committed
+    may not have reached them, so they also have to be a quorum without it."""
+    responding = _responding_voters(member, leader)
+    committed = member.log.configurations.at(member.log.committed_index)
+    return is_quorum(member.configuration.voters, responding) and is_quorum(committed.voters, responding)
 
 
 def _resign(member: Member, leader: Leader) -> None:
@@ -144,10 +148,11 @@ def earlier_stalls(member: Member) -> int:
     return resignation.stalls if member.now < resignation.series_ends_at else 0
 
 
-def learn_of_stall(member: Member, follower: Follower, stall: Stall) -> None:
-    """Record that the leader's heartbeats have begun or ceased to report a stall."""
-    follower.stall = stall
-    _note_stall(member, stall)
+def learn_of_stall(member: Member, follower: Follower, request: AppendEntries) -> None:
+    """Record that the leader's requests have begun or ceased to report a stall."""
+    follower.stall = request.stall
+    follower.stall_round = request.round
+    _note_stall(member, request.stall)
 
 
 def _note_stall(member: Member, stall: Stall) -> None:

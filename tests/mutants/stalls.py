@@ -8,10 +8,12 @@ _REVIEW = _STALLS, "review_stalls"
 _COMMIT = _STALLS, "_review_commit"
 _FOLLOWERS = _STALLS, "_review_followers"
 _QUORUM = _STALLS, "_is_quorum_stalled"
+_SUCCESSOR = _STALLS, "_has_successor"
 _DELIVERY = "raft/tracker/delivery.py"
 _MEASURED = "raft/core.py", "Raft.measured_delivery"
 _BUSY = "raft/core.py", "Raft.heartbeat_during_apply"
 _REPORT = "raft/replication.py", "handle_append_entries"
+_SEND = "raft/replication.py", "_send_append"
 _REPLY = "raft/replication.py", "handle_append_reply"
 _STAND = "raft/elections.py", "_postponement"
 
@@ -41,6 +43,9 @@ STALLS = [
         ("a follower hides a long apply", _BUSY, "is_applying=True", "is_applying=False"),
         ("a long apply is no progress", _REPLY, "reply.is_applying", "False"),
         ("followers do not learn of it", _REPORT, "request.stall is not follower.stall", "False"),
+        ("an outdated report counts", _REPORT, "request.round > follower.stall_round", "True"),
+        ("only empty requests report it", _SEND, "delivery.is_stalled:", "delivery.is_stalled and not entries:"),
+        ("a change that has not arrived counts", _SUCCESSOR, "is_quorum(committed.voters, responding)", "True"),
         ("priority brings the former leader back", _REPORT, "has_resigned = True", "pass"),
         ("the former leader stands first", _STAND, "member.now < resignation.until", "False"),
         ("the member with the lost entries does not stand last", _STAND, "if has_stalled_log", "if False"),

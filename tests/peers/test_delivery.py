@@ -101,9 +101,11 @@ def test_snapshot_that_is_refused_or_put_off_is_no_stall():
 
 @pytest.mark.parametrize("is_compiled", [False, True])
 @pytest.mark.parametrize("stall", Stall)
-def test_stall_survives_the_wire(stall, is_compiled, monkeypatch):
+@pytest.mark.parametrize("size", [0, 1 << 16])
+def test_stall_survives_the_wire(size, stall, is_compiled, monkeypatch):
     monkeypatch.setattr(append_format, "IS_COMPILED", is_compiled)
-    data = append_format.encode_request(replace(HEARTBEAT, stall=stall), b"")
+    entries = (Entry(1, 1, EntryKind.BATCH, bytes(size)),) if size else ()
+    data = append_format.encode_request(replace(HEARTBEAT, entries=entries, stall=stall), b"")
     decoded = append_format.decode_request(data, 2, 0, append_format.KnownLeader(1, b"", b"", 0, None))
     assert (decoded or request_from_wire(wire.AppendEntriesRequest.FromString(data), 2, 0)).stall is stall
 

@@ -6,6 +6,7 @@ from itertools import pairwise
 import pytest
 
 from raftkv.raft import stalls
+from raftkv.raft.configuration import Remove
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, RequestVote, Stall
 from raftkv.raft.types import Config, payload_bytes
 from raftkv.replica.inputs import Applied, Served, Unknown
@@ -41,6 +42,10 @@ def led_by_1(size=3, holes=(), config=None):
 
 def links_from(*senders, size=3):
     return {(sender, recipient) for sender in senders for recipient in range(1, size + 1)}
+
+
+def has_entries(message):
+    return isinstance(message, AppendEntries) and bool(message.entries)
 
 
 def known(cluster):
@@ -147,6 +152,19 @@ def test_leader_stays_and_reports_if_the_others_are_no_quorum(size):
     assert cluster.max_term() == 1
 
 
+def test_leader_stays_if_the_others_are_a_quorum_only_by_a_change_that_has_not_arrived():
+    cluster = led_by_1(4, links_from(1, size=4))
+    cluster.crash(4)
+    cluster.write(1, LARGE)
+    cluster.network = lambda message: () if has_entries(message) else (0.001,)  # they wait behind the large one
+    cluster.change(1, Remove(4))
+    assert cluster.members[1].raft.configuration.voters == {1, 2, 3}
+    cluster.run(20)
+    assert known(cluster) == [Stall.QUORUM] * 3
+    assert isinstance(cluster.read_key(1, b"k").outcome, Served)
+    assert cluster.max_term() == 1
+
+
 def test_attempts_back_off_if_all_links_lose_large_messages():
     cluster = led_by_1(holes=links_from(1, 2, 3))
     waits = []
@@ -197,6 +215,26 @@ def test_stall_at_a_minority_is_reported_and_changes_no_leader():
     cluster.run(2)
     assert known(cluster) == [Stall.NONE] * 3
     assert cluster.max_term() == 1
+
+
+def test_follower_learns_of_the_end_of_a_stall_under_constant_load():
+    """A follower that gets its entries late has some in every round, and so gets no empty requests."""
+    cluster = led_by_1(holes={(1, 3)})
+    cluster.write(1, LARGE)
+    cluster.run(12)
+    assert known(cluster) == [Stall.NONE, Stall.NONE, Stall.FOLLOWER]
+    cluster.network = lambda message: (0.003 if message.recipient == 3 else 0.001,)
+    for _ in range(100):
+        cluster.write(1, "SET k v")
+        cluster.run(0.03)
+    assert known(cluster) == [Stall.NONE] * 3
+
+
+def test_entries_that_were_held_up_bring_no_outdated_report():
+    lone = LoneMember()
+    lone.step(replace(lone.append(term=1), round=5, stall=Stall.FOLLOWER))
+    lone.step(replace(lone.append(terms=[1], term=1), round=2))
+    assert stalls.known_stall(lone.raft) is Stall.FOLLOWER
 
 
 def test_stall_ends_when_the_follower_stops():
@@ -277,17 +315,13 @@ def test_own_pause_of_the_leader_does_not_count():
     cluster.run(2)
     for id in cluster.members:
         cluster.members[id].raft.set_election_deadline(cluster.now + 100, cluster.now)
-    cluster.network = lambda message: () if isinstance(message, RequestVote) or large(message) else (0.001,)
+    cluster.network = lambda message: () if isinstance(message, RequestVote) or has_entries(message) else (0.001,)
     cluster.pause(1)
     cluster.run(12)
     cluster.members[1].raft.role.rounds.allow_for(12)  # as after a long apply
     cluster.resume(1)
     cluster.run(2)
     assert not any("MTU" in line for line in cluster.story)
-
-
-def large(message):
-    return isinstance(message, AppendEntries) and bool(message.entries)
 
 
 def test_follower_in_a_long_apply_says_so():
