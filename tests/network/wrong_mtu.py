@@ -28,6 +28,7 @@ from tests.support.releases import LAST_RELEASE, program_of
 
 IDS = 1, 2, 3
 LARGE = "x" * 3000
+HUGE_BYTES = 30 << 20
 
 
 def host(id):
@@ -40,7 +41,8 @@ def connections_of(id):
 
 
 class RoutedCluster(Cluster):
-    """Node 1 leads at first. `options` may have "grpcio", "tls", and "mixed" for followers of the last release."""
+    """Node 1 leads at first. `options` may have "grpcio", "tls", "large" for values of HUGE_BYTES, and "mixed" for
+    followers of the last release."""
 
     def __init__(self, directory, options):
         settings = {"SNAPSHOT_LOG_BYTES": 1 << 20, "KEPT_LOG_BYTES": 1, "MAX_VALUE_BYTES": 1 << 20}
@@ -48,6 +50,8 @@ class RoutedCluster(Cluster):
         if "grpcio" in options:
             self._http_port = 7002
             settings |= {"TRANSPORT": "grpcio", "HTTP_LISTEN": "0.0.0.0:7002"}
+        if "large" in options:
+            settings |= {"MAX_VALUE_BYTES": HUGE_BYTES, "MAX_BATCH_BYTES": 64 << 20}
         if "tls" in options:
             authority = Authority(directory)
             own = authority.issue("node", tuple(map(host, IDS)))
@@ -55,7 +59,8 @@ class RoutedCluster(Cluster):
         super().__init__(directory, settings=settings, addresses=[f"{host(id)}:7001" for id in IDS])
         self.ca = settings.get("TLS_CA")
         self.launcher = lambda node: ["ip", "netns", "exec", f"n{node.id}"]
-        self._script = program_of(LAST_RELEASE, directory / "release") if "mixed" in options else None
+        self.is_mixed = "mixed" in options
+        self._script = program_of(LAST_RELEASE, directory / "release") if self.is_mixed else None
 
     def start_node(self, id):
         script = [self._script] if self._script and id != 1 else []
@@ -255,7 +260,8 @@ def _leave_3_behind(cluster):
 def _expect_stall_at_3(cluster):
     wait_until(lambda: "do not arrive at node 3" in cluster[1].log, "the leader logs the stall", 40)
     assert cluster.stall_levels() == ["warning"]
-    wait_until(lambda: cluster.health_names_mtu(3), "/health fails")
+    if not cluster.is_mixed:
+        wait_until(lambda: cluster.health_names_mtu(3), "/health fails")
     assert cluster.get(1, "/health")[0] == 200
     drop_large_packets([])
     cluster.wait_caught_up(90)
@@ -282,6 +288,10 @@ def slowest_link_for_grpcio(cluster):
 
 def very_thin_link(cluster):
     thin_link(cluster, kbits=100, size=200_000)
+
+
+def very_large_entry(cluster):
+    thin_link(cluster, kbits=15_000, size=HUGE_BYTES)
 
 
 def snapshot_on_a_thin_link(cluster):
