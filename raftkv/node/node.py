@@ -601,7 +601,7 @@ class NodeRuntime:
             else:
                 self.unreachable(message.recipient)  # else the leader would wait for a snapshot that is never sent
         elif not isinstance(message, (AppendEntries, RequestVote, TimeoutNow)):
-            self._peer_calls.deliver(message)
+            self._peer_calls.deliver(self._throttle.marked(message) if self._throttle.delayed else message)
         elif sender := self._peers.sender(message.recipient):
             sender.send(message)
 

@@ -196,7 +196,7 @@ def reply_to_wire(
             backlog_ms=reply.backlog_ms,
             sync_us=reply.sync_us,
             earlier_stalls=reply.earlier_stalls,
-            is_applying=reply.is_applying,
+            is_busy=reply.is_busy,
             budget=budget,
         )
     if isinstance(reply, TimeoutNowReply):
@@ -236,7 +236,7 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             backlog_ms=reply.backlog_ms,
             sync_us=reply.sync_us,
             earlier_stalls=reply.earlier_stalls,
-            is_applying=reply.is_applying,
+            is_busy=reply.is_busy,
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

@@ -535,7 +535,7 @@ class Raft(Member):
         for message in self.outbox:
             is_urgent = isinstance(message, AppendEntries) and message.term <= durable_term  # as in `ready`
             if isinstance(message, AppendEntriesReply):
-                message = replace(message, is_applying=True)
+                message = replace(message, is_busy=True)
             (sent if is_durable or is_urgent else kept).append(message)
         self.outbox = kept
         return sent

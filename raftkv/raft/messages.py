@@ -128,9 +128,9 @@ class AppendEntriesReply(Envelope):
     earlier_stalls: int = 0
     """On success: how many leaders in a row have stepped down because of a stall, if the follower has just done so
     (stalls.py)."""
-    is_applying: bool = False
-    """Whether the follower replies in the middle of a long apply, during which it reads no new entries. Followers up
-    to 1.8.0 never report this."""
+    is_busy: bool = False
+    """Whether new entries have to wait at the follower, because it is in the middle of a long apply, or its driver
+    delays them. Followers up to 1.8.0 never report this."""
 
 
 @dataclass(frozen=True, slots=True)

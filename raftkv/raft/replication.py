@@ -287,7 +287,7 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         return False
     progress.wants_commits = reply.wants_commits
     progress.delivery.replied_at = member.now
-    if reply.is_applying:
+    if reply.is_busy:
         progress.delivery.restart()
     if progress.is_trusted and leader.rounds.acknowledge(reply.sender, reply.round, member.now):
         _observe_round(member, leader)

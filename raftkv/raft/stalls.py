@@ -4,7 +4,7 @@ The usual cause is a wrong MTU, which drops only large packets. The followers th
 CheckQuorum sees none to step down, but one large entry blocks all later ones. The paper does not have this rule.
 
 Slowness is no stall. Time counts only while the follower responds, which it does not while it waits for its disk. The
-count begins anew when the follower acknowledges an entry, is busy applying one, or receives bytes of the pending ones
+count begins anew when the follower acknowledges an entry, says that it is busy, or receives bytes of the pending ones
 (`Raft.measured_delivery`).
 
 A leader whose entries reach no quorum steps down, if the other voters that respond can elect a leader without it.

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from dataclasses import replace
 from typing import Final
 
-from raftkv.raft.messages import AppendEntries
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Reply
 from raftkv.raft.types import payload_bytes
 from raftkv.replica.inputs import FollowerWaits, Input, Write
 from raftkv.replica.room import Room
@@ -62,6 +63,11 @@ class Throttle:
             self._room.admit(total)
         self.deadline = now + self._retry_s if self.delayed else math.inf
         return admitted
+
+    def marked(self, reply: Reply) -> Reply:
+        """Return the reply to send while inputs are `delayed`. It says so, or the leader would take its entries for
+        lost (raft/stalls.py)."""
+        return replace(reply, is_busy=True) if isinstance(reply, AppendEntriesReply) else reply
 
     def _follows_delayed(self, item: Input) -> bool:
         """Whether this input without entries has to stay behind the delayed ones. A leader asks with an empty request

@@ -16,6 +16,10 @@ _REPORT = "raft/replication.py", "handle_append_entries"
 _SEND = "raft/replication.py", "_send_append"
 _REPLY = "raft/replication.py", "handle_append_reply"
 _STAND = "raft/elections.py", "_postponement"
+_SENT = "peers/sender.py", "PeerSender.measure_delivery"
+_APPEND = "peers/sender.py", "PeerSender._send_append"
+_ON_REPLY = "peers/sender.py", "PeerSender._on_append_reply"
+_SNAPSHOTS = "peers/snapshot_sender.py"
 
 STALLS = [
     one_change(f"stall: {name}", *place, old, new, _TESTS)
@@ -40,8 +44,8 @@ STALLS = [
         ("bytes that arrive are no progress", _MEASURED, "if has_progress:", "if False:"),
         ("a large request gets no more time", (_DELIVERY, "Delivery.exceeds"), " + self.allowance", ""),
         ("a retry loses its allowance", _MEASURED, "max(delivery.allowance, allowance)", "allowance"),
-        ("a follower hides a long apply", _BUSY, "is_applying=True", "is_applying=False"),
-        ("a long apply is no progress", _REPLY, "reply.is_applying", "False"),
+        ("a follower hides a long apply", _BUSY, "is_busy=True", "is_busy=False"),
+        ("a long apply is no progress", _REPLY, "reply.is_busy", "False"),
         ("followers do not learn of it", _REPORT, "request.stall is not follower.stall", "False"),
         ("an outdated report counts", _REPORT, "request.round > follower.stall_round", "True"),
         ("only empty requests report it", _SEND, "delivery.is_stalled:", "delivery.is_stalled and not entries:"),
@@ -50,5 +54,19 @@ STALLS = [
         ("the former leader stands first", _STAND, "member.now < resignation.until", "False"),
         ("the member with the lost entries does not stand last", _STAND, "if has_stalled_log", "if False"),
         ("only that member stands later", _STAND, "else _BACKLOG_TIMEOUTS", "else 0"),
+    )
+] + [
+    one_change(f"stall: {name}", *place, old, new, "tests/peers/test_delivery.py")
+    for name, place, old, new in (
+        ("a reply to a small request is progress", _ON_REPLY, "size >= DEFAULT_FRAME", "True"),
+        ("a reply to a large request is no progress", _ON_REPLY, "size >= DEFAULT_FRAME", "False"),
+        ("one reply is progress for ever", _SENT, "self._has_delivered = False", "pass"),
+        ("withheld entries count as lost", _SENT, "return True, 0.0", "pass"),
+        ("grpcio gets no time for a large request", ("rpc/stream.py", "unseen_s"), "if hides_progress", "if False"),
+        ("a greeting is progress", ("rpc/http2.py", "Http2"), "self._has_first_update and ", ""),
+        ("a NO-OP needs the stream for entries", _APPEND, "self._may_go_with_heartbeats(request)", "False"),
+        ("a lost snapshot is progress", (_SNAPSHOTS, "SnapshotSenders._run"), "not transfer.is_lost", "True"),
+        ("a refused snapshot counts as lost", (_SNAPSHOTS, "SnapshotSenders._run"), "not transfer.is_lost", "False"),
+        ("a snapshot's chunks are no progress", (_SNAPSHOTS, "_Transfer"), "self._measured > before", "False"),
     )
 ]

@@ -1,5 +1,6 @@
 """What a node does with lowered limits. tests/processes/test_small_machines.py fills real machines."""
 
+import math
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -19,6 +20,7 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.term_settings import decode_settings
 from raftkv.storage import Storage
 from raftkv.storage.interface import DiskUsage
+from tests.support.compiled import plain_only
 from tests.support.memory_disk import MemoryDisk
 from tests.support.nodes import QUICK, Members, metrics_of
 from tests.support.processes import PlainCaller, free_addresses, wait_until
@@ -130,6 +132,23 @@ def test_a_node_with_little_memory_returns_many_values_in_several_responses(tmp_
         assert client.get_many(["missing", *values]) == [None, *values.values()]
         futures = [client.get_async(key) for key in values]
         assert [future.result() for future in futures] == [*values.values()]
+
+
+@plain_only
+def test_follower_that_delays_entries_tells_the_leader_that_they_are_not_lost(steady, monkeypatch):
+    steady.start()
+    steady.elect(1)
+    follower = steady.nodes[2]
+    replies = []
+    deliver = follower._peer_calls.deliver
+    monkeypatch.setattr(follower._peer_calls, "deliver", lambda reply: replies.append(reply) or deliver(reply))
+    with monkeypatch.context() as short_of_room, Client(steady.addresses[1]) as client:
+        short_of_room.setattr(follower._room, "allowance", lambda: 0)
+        short_of_room.setattr(follower._room, "is_frozen", True)
+        short_of_room.setattr(follower._throttle, "_overdraft_at", math.inf)
+        client.set("key", "value")
+        wait_until(lambda: replies and replies[-1].is_busy, "the follower says that it is busy")
+    wait_until(lambda: not replies[-1].is_busy, "the entries have passed")
 
 
 def test_buffers_follow_the_memory_unless_they_are_set():

@@ -115,5 +115,5 @@ def test_unknown_stall_of_a_later_release_is_ignored():
 
 
 def test_reply_has_the_earlier_stalls_and_a_long_apply():
-    reply = AppendEntriesReply(2, 1, 1, True, 1, earlier_stalls=3, is_applying=True)
+    reply = AppendEntriesReply(2, 1, 1, True, 1, earlier_stalls=3, is_busy=True)
     assert reply_from_wire(reply_to_wire(reply, b"", 0), 2, 1) == reply

@@ -328,15 +328,15 @@ def test_follower_in_a_long_apply_says_so():
     lone = LoneMember()
     lone.step(lone.append(terms=[1], term=1))
     (reply,) = lone.raft.heartbeat_during_apply([lone.append(term=1)], lone.now)
-    assert reply.is_applying
-    assert not any(reply.is_applying for reply in lone.step(lone.append(term=1)))
+    assert reply.is_busy
+    assert not any(reply.is_busy for reply in lone.step(lone.append(term=1)))
 
 
 def test_followers_in_a_long_apply_cause_no_stall():
     cluster = led_by_1(holes=links_from(1))
     hand_in = cluster.hand_in
     cluster.hand_in = lambda id, item: hand_in(
-        id, replace(item, is_applying=True) if isinstance(item, AppendEntriesReply) else item
+        id, replace(item, is_busy=True) if isinstance(item, AppendEntriesReply) else item
     )
     assert waits_quietly(cluster, 15)
 
