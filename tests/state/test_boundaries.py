@@ -8,7 +8,9 @@ import pytest
 
 from raftkv.protocol import errors
 from raftkv.protocol.operations import DONE, Code, Result, Status
+from raftkv.protocol.queue_keys import JOBS, TAKEN
 from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
+from raftkv.protocol.revisions import to_etcd
 from raftkv.raft.types import EntryKind
 from raftkv.state.deadlines.clock import ClockEntry
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -87,9 +89,43 @@ def test_reserve_for_results_is_an_eighth_of_the_limit(beyond):
     assert result.status is (Status.FAILED if beyond else Status.DONE)
 
 
+@on_and_beyond
+def test_value_of_the_same_size_may_be_written_above_a_lowered_quota(beyond):
+    machine = Workplace(10)
+    machine.run(sized(b"q/a", 1000))
+    machine.run(quota(500))
+    [result] = machine.run(sized(b"q/a", 1000 + beyond))
+    assert result.status is (Status.NO_SPACE if beyond else Status.DONE)
+
+
 def test_most_quotas():
     results = Workplace(10).run(*(quota(1000, prefix=b"%d/" % number) for number in range(1001)))
     assert results == [DONE] * 1000 + [failure(errors.TOO_MANY_QUOTAS)]
+
+
+# ---- jobs ------------------------------------------------------------------------------------------------------------
+
+
+def with_job_that_was_created_with_its_hold():
+    """Return a machine in which one transaction has written the job `1` and its hold by lease 7, and that revision."""
+    machine = Workplace(10)
+    machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=7, TTL=10)))
+    puts = [{"request_put": {"key": b"q" + JOBS + b"1"}}, {"request_put": {"key": b"q" + TAKEN + b"1", "lease": 7}}]
+    machine.run(request_operation(RequestKind.TXN, rpc.TxnRequest(success=puts)))
+    return machine, to_etcd(machine.revision)
+
+
+def test_hold_covers_a_job_of_the_same_revision():
+    machine, revision = with_job_that_was_created_with_its_hold()
+    assert machine.do(Code.ACK_JOB, tail=b"1", lease=7, revision=revision) == DONE
+    assert len(machine) == 0
+
+
+def test_returned_job_that_has_no_attempt_keeps_its_record():
+    machine, revision = with_job_that_was_created_with_its_hold()
+    record = machine.find(b"q" + JOBS + b"1")
+    assert machine.do(Code.RETURN_JOB, tail=b"1", lease=7, revision=revision) == DONE
+    assert machine.find(b"q" + JOBS + b"1") == record
 
 
 # ---- revisions -------------------------------------------------------------------------------------------------------
