@@ -49,16 +49,21 @@ def play(cluster: Cluster, steps: Iterable[Step]) -> Finding | None:
     return None
 
 
-def judge(program: Program, stages: Sequence[int], seed: int = 0) -> tuple[Finding | None, dict[str, str]]:
-    """Run the stages in order. Returns the shortest finding of the first stage that fails, or None, and the hints."""
+def judge(program: Program, stages: Sequence[int], seed: int = 0) -> tuple[Finding | None, int, dict[str, str]]:
+    """Run the stages in order, until one fails.
+
+    Returns the shortest finding or None, the last stage that has passed or 0, and the hints.
+    """
     hints: dict[str, str] = {}
+    passed = 0
     for stage in stages:
         if finding := _search(program, stage, seed, hints):
             # A wrong lease may already fail stage 4, but the stories of its own stage show the clocks.
             if finding.violation.rule == "Leader leases" and stage < LEASES and LEASES in stages:
                 finding = _search(program, LEASES, seed, hints) or finding
-            return finding, hints
-    return None, hints
+            return finding, passed, hints
+        passed = stage
+    return None, passed, hints
 
 
 def _search(program: Program, stage: int, seed: int, hints: dict[str, str]) -> Finding | None:

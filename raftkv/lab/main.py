@@ -172,6 +172,8 @@ def _check(program: str, options: argparse.Namespace) -> int:
 def _as_json(verdict: Verdict, part: Part, stage: int | None, seed: int) -> str:
     results = {each: "passed" for each in part.stages_for(stage) if each <= verdict.passed_stages}
     results[verdict.failed_stage] = "failed"
+    if 0 < verdict.passed_stages < READS < verdict.failed_stage:  # a wrong lease, whose story is that of stage 5
+        results[verdict.passed_stages + 1] = "failed"
     stages = [
         {"stage": each, "name": name, "result": results.get(each, "not_run")} for each, name in part.stages.items()
     ]

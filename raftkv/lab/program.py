@@ -132,7 +132,7 @@ class Program:
             raise SolutionError(f"Line {error.lineno or 1}: {type(error).__name__}: {error.msg}") from None
         except (ValueError, RecursionError) as error:
             raise SolutionError(f"Python can't compile this text: {error}") from None
-        self.foreign_imports = sorted({*_imported_packages(tree)} - sys.stdlib_module_names - {"raftkv"})
+        self.imports = {*_imported_packages(tree)}
         self.is_part2 = is_part2(source)
         self._replies = _PART2_REPLIES if self.is_part2 else _REPLIES
         self._modules: dict[int, tuple[ModuleType, _Watch | None]] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -58,18 +59,16 @@ def check(
     if replay:
         return _tell(program, replay)
     stages = part_of(program).stages_for(stage)
-    finding, departures = judge(program, stages, seed)
+    finding, passed, departures = judge(program, stages, seed)
     if not finding:
         return _passed(program, stages, departures)
     verdict = _tell(program, finding.run)
     if verdict.has_passed:
         reason = "There is no story, since the same steps gave another result. Does your node read a clock or a file?"
-        if program.is_part2:
-            reason += " Its only clock is self.now()."
         hints = [*_import_hints(program), reason]
         verdict = Verdict(False, "\n".join([*hints, conclusion(finding.violation)]), hints=hints)
         verdict = _with_mistake(verdict, finding.run.stage, finding.violation)
-    return verdict._replace(passed_stages=max((each for each in stages if each < finding.run.stage), default=0))
+    return verdict._replace(passed_stages=passed)
 
 
 def needs_part2(stage: int | None, replay: Run | None) -> bool:
@@ -88,11 +87,15 @@ def _passed(program: Program, stages: list[int], departures: dict[str, str]) -> 
 
 
 def _import_hints(program: Program) -> list[str]:
-    """Return a hint if the solution imports a module from outside the standard library.
+    """Return hints if the solution imports a module from outside the standard library, or the real clock.
 
-    Such a helper module is shared by all nodes, and is missing on other machines.
+    A helper module is shared by all nodes, and is missing on other machines.
     """
-    return [f"Hint: Your file imports {name}. {ONE_FILE}" for name in program.foreign_imports[:1]]
+    foreign = sorted(program.imports - sys.stdlib_module_names - {"raftkv"})
+    hints = [f"Hint: Your file imports {name}. {ONE_FILE}" for name in foreign[:1]]
+    if program.is_part2 and (clocks := program.imports & {"time", "datetime"}):
+        hints.append(f"Hint: Your file imports {min(clocks)}. The judge simulates time, so use only self.now().")
+    return hints
 
 
 def _with_mistake(verdict: Verdict, stage: int, violation: Violation) -> Verdict:

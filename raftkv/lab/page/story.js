@@ -18,7 +18,7 @@ const drawEntry = ([term, command], index, commit) => {
 
 const drawDiscarded = (log, offset) => {
   const [term] = log[offset - 1];
-  const slot = element("span", `slot discarded term-${term % TERM_COLOURS}`, `snapshot ${offset}:${term}`);
+  const slot = element("span", `slot discarded term-${term % TERM_COLOURS}`, `discarded ${offset}:${term}`);
   slot.title = `The entries up to index ${offset}, term ${term} are discarded`;
   return slot;
 };

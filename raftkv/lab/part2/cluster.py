@@ -128,7 +128,10 @@ class Cluster(first.Cluster):
             self.effects(id).sent = []
             self._handle(kind, id, *arguments)
             if kind == "log_full" and self.states[id].log is not before.log:
+                last = len(self.states[id].log) - 1
                 text = f"With the log_offset {node.log_offset}, its entries no longer have their indexes."
+                if last != len(before.log) - 1:
+                    text = f"It ended at entry {len(before.log) - 1}, and now ends at entry {last}."
                 raise Violation("Log offset", f"S{id} compacts its log wrongly. {text}")
             self._finish(before, has_applied=kind == "apply")
         if (length := node.last_applied - node.log_offset) > (limit := self._log_limit(id)) and self.stage == SNAPSHOTS:
@@ -170,9 +173,12 @@ class Cluster(first.Cluster):
     def _handle(self, kind: str, id: int, *arguments: object) -> Any:
         node = self.node(id)
         applied = node.last_applied
-        result = super()._handle(kind, id, *map(_as_received, arguments))
-        if node.last_applied != applied and kind != "install_snapshot":
-            raise Violation("Python", f"on_{kind} changes last_applied. Only start and on_install_snapshot may do so.")
+        try:
+            result = super()._handle(kind, id, *map(_as_received, arguments))
+        finally:  # this takes precedence over any violation that follows from it
+            if getattr(node, "last_applied", applied) != applied and kind != "install_snapshot":
+                text = f"on_{kind} changes last_applied. Only start and on_install_snapshot may do so."
+                raise Violation("Python", text)
         if node.last_applied < applied:
             text = f"S{id} has applied entry {applied}, and now moves its state back to entry {node.last_applied}."
             raise Violation("Old snapshots", text)

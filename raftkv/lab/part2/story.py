@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from raftkv.lab import story as first
 from raftkv.lab.cluster import Step
+from raftkv.lab.interface import FOLLOWER, Entry, Saved, is_entry
 from raftkv.lab.notation import show_value
 from raftkv.lab.part2.cluster import HEARTBEAT_MS, LEASES, RATES, SESSIONS, SNAPSHOTS, STAGES, Cluster
+from raftkv.lab.properties import State
 
 
 class Story(first.Story, Cluster):
@@ -17,6 +19,16 @@ class Story(first.Story, Cluster):
 
     def stage_name(self) -> str:
         return STAGES[self.stage]
+
+    def _saved_state(self, id: int, saved: Saved) -> State:
+        """Also forget what the crash loses, since the story may end before the node has started again."""
+        if id in self.nodes:
+            self.effects(id).clear()
+            self.node(id).data = {}
+            discarded = self.properties.log[: max(0, self.hosts[id].saved_offset)]
+            log = discarded + ([*filter(is_entry, saved[2])] or [Entry(0)])
+            self.states[id] = State(id, FOLLOWER, saved[0], saved[1], 0, log, len(discarded))
+        return super()._saved_state(id, saved)
 
     def _cause(self, step: Step) -> str:
         if step.kind == "wait":

@@ -192,7 +192,7 @@ MISTAKES = {
             "Log offset", "self.log_offset = snapshot.index", "self.log_offset = snapshot.index + 1",
         ),
         "snapshot_is_sent_too_late": (
-            "Snapshots for followers",
+            "Log offset",
             "if prev < self.log_offset:",
             "if prev < self.log_offset - 1:",
             "prev, self.term_at(prev),",
@@ -203,6 +203,7 @@ MISTAKES = {
             "if prev >= self.log_offset and self.term_at(prev)", "if self.term_at(prev)",
             "False, self.commit_index)", "False, 0)",
         ),
+        "truncation_ignores_the_offset": ("AppendEntries 3", "[index - self.log_offset :] =", "[index:] ="),
         "vote_ignores_the_offset": (
             "Up-to-date logs", "self.log[-1].term, self.last_index()", "self.log[-1].term, len(self.log) - 1",
         ),

@@ -1,5 +1,6 @@
 """The judge of the stages 5 to 7. `python -m tests.lab.measure NAME` repeats a sample."""
 
+import json
 import re
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from raftkv.lab.part2.skeleton import extended
 from raftkv.lab.verdict import check, parse_story
 from raftkv.view.paper import code_of
-from tests.lab.part2.samples import CORRECT, EXPECTED, SOLUTION, WRONG
+from tests.lab.part2.samples import CORRECT, EXPECTED, MATCHES, SAVES, SOLUTION, WRONG
 from tests.lab.samples import LEARNING, ONE_PAGE, STYLES, before, edited
 from tests.support.long_tests import long_test, merge_test, slow_test
 
@@ -87,6 +88,48 @@ def test_slow_replication_passes_with_a_hint(source, hint):
     assert verdict.has_passed
     [text] = verdict.hints
     assert hint in text
+
+
+def story_of_a_compaction(source, *last_steps):
+    """S1 commits four entries with the help of S2, and so compacts its log. A fifth entry is not committed."""
+    election = [("wait", 0, 0, 3000), ("election_timeout", 1, 0, 0), ("request_vote", 2, 1, 0), ("vote_reply", 1, 2, 0)]
+    write = ("write", 1, 0, 0)
+    steps = [*election, *[write] * 3, ("append_entries", 2, 1, 0), write, ("append_reply", 1, 2, 0), *last_steps]
+    story = {"format": 1, "stage": 7, "size": 3, "steps": [[*step, None] for step in steps]}
+    return check(source, replay=parse_story(json.dumps(story)))
+
+
+@pytest.mark.parametrize(
+    ("edits", "log"),
+    [
+        (("self.save_snapshot()", "pass"), "4:1 | [w4:1]"),
+        ((SAVES, "self.save_snapshot()", *before("self.log_offset = snapshot.index", "self.save()")), "[w4:1]"),
+        (("if self.snapshot.index:", "if self.snapshot.index and self.misspelt:"), "4:1 | [w4:1]"),
+    ],
+    ids=["no_snapshot", "no_offset", "exception"],
+)
+def test_story_that_ends_in_a_restart_shows_only_what_was_saved(edits, log):
+    verdict = story_of_a_compaction(edited(*edits, source=SOLUTION), ("crash", 1, 0, 0))
+    assert not verdict.has_passed
+    assert verdict.steps[-1]["text"] == "S1 crashes, and starts again"
+    assert f"S1: follower, term 1, voted for S1, log {log}, commit 0, data {{}}" in verdict.text
+
+
+@pytest.mark.parametrize(
+    ("edits", "mistake"),
+    [
+        (before("command = entry.command", "self.last_applied += 4"), "on_apply changes last_applied"),
+        ((MATCHES, "matches = False"), "It ended at entry 5, and now ends at entry 4."),
+    ],
+    ids=["last_applied", "lost_suffix"],
+)
+def test_mistake_is_named_and_not_its_consequence(edits, mistake):
+    assert mistake in story_of_a_compaction(edited(*edits, source=SOLUTION)).mistake
+
+
+def test_solution_that_imports_the_real_clock_gets_a_hint():
+    [hint] = story_of_a_compaction(f"from time import monotonic\n{SOLUTION}").hints
+    assert "self.now()" in hint
 
 
 def test_page_of_the_solution_shows_the_file():

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.lab.main import main
-from tests.lab.part2.samples import SOLUTION
+from tests.lab.part2.samples import SOLUTION, WRONG
 from tests.lab.samples import ONE_PAGE, at_start, edited
 from tests.support.long_tests import slow_test
 
@@ -75,3 +75,12 @@ def test_stage_builds_only_on_the_first_four_and_its_story_becomes_a_page(capsys
     results = [stage["result"] for stage in json.loads(capsys.readouterr().out)["stages"]]
     assert results == [*["passed"] * 4, "not_run", "not_run", "failed"]
     assert "applied entries in its log" in Path("page.html").read_text("utf-8")
+
+
+@slow_test
+def test_lease_that_fails_stage_4_has_a_story_with_clocks_and_no_pass_for_that_stage(capsys):
+    Path("more.py").write_text(WRONG["endless_lease"])
+    assert main(["check", "more.py", "--json"]) == 1
+    verdict = json.loads(capsys.readouterr().out)
+    assert verdict["text"].startswith("Stage 5")
+    assert [stage["result"] for stage in verdict["stages"]] == [*["passed"] * 3, *["failed"] * 2, *["not_run"] * 2]
