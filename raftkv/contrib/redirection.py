@@ -52,7 +52,7 @@ def fixture_url(location: Location) -> str | None:
     if own := _same_urls(location, active, is_strict=True):
         return own[0]
     known = FIXTURES.former_urls.copy()
-    if not active:  # settings that were imported during the test's setup may have set the variable
+    if not (active or _is_test_cluster(addresses)):  # settings that the test's setup imports may set the variable
         known.add(os.environ.get("RAFTKV_URL", ""))
     if is_empty or _same_urls(location, known, is_strict=_is_test_cluster(addresses)):
         if active:

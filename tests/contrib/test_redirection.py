@@ -135,13 +135,15 @@ def test_work_that_a_test_leaves_behind_does_not_reach_the_real_cluster(run_test
         from concurrent.futures import ThreadPoolExecutor
         from unittest import mock
         from raftkv import NotApplied
+        from raftkv.contrib.django import Cache
+        from raftkv.testing import RaftCluster
         from mails import greet
         from shop import add
 
-        is_over, left = threading.Event(), []
+        is_over, left, pool = threading.Event(), [], ThreadPoolExecutor(1)
 
         def test_first(shared_raft_cluster):
-            left.append(ThreadPoolExecutor().submit(lambda: is_over.wait() and add.delay(1, 2)))
+            left.append(pool.submit(lambda: is_over.wait() and add.delay(1, 2)))
             database = mock.Mock(on_commit=left.append)
             with mock.patch("raftkv.contrib.django.task_backend.connections", {"default": database}):
                 with mock.patch.object(greet.get_backend(), "_awaited_database", "default"):
@@ -154,9 +156,15 @@ def test_work_that_a_test_leaves_behind_does_not_reach_the_real_cluster(run_test
             assert "raftkv_isolated" in str(sending.exception())
             with pytest.raises(NotApplied, match="closed"):
                 commit()
+
+        def test_own_cluster_stays_usable(monkeypatch):
+            with RaftCluster(1) as own:
+                monkeypatch.setenv("RAFTKV_URL", f"raftkv://{own.addresses[0]}")
+                pool.submit(Cache(os.environ["RAFTKV_URL"], {}).set, "key", 1).result()
+                assert own.client().keys()
         """
     )
-    assert "2 passed in" in output
+    assert "3 passed in" in output
     assert keys == []
 
 
