@@ -160,3 +160,36 @@ def test_dropped_async_copy_keeps_its_lock(client, new_async_copy, name):
     assert client.keys(name + "/")
     asyncio.run(lock.release())
     asyncio.run(owner.close())
+
+
+@pytest.mark.parametrize("runs", [True, False], ids=["running loop", "paused loop"])
+def test_watch_and_mirror_of_a_dropped_async_copy_stay_current(client, new_async_copy, name, runs):
+    owners = []
+
+    async def begin():
+        first, second = new_async_copy(), new_async_copy()
+        owners.extend([first._store.client, second._store.client])
+        return await first.watch(name).__aenter__(), await second.mirror(name), first, second
+
+    async def check(watch, mirror):
+        new_async_copy()
+        client.set(name, "v")
+        assert (await asyncio.wait_for(anext(watch), 30)).value == b"v"
+        await mirror.refresh()
+        assert mirror[name] == b"v"
+        for each in watch, mirror, *owners:
+            await each.close()
+
+    async def both():
+        await check(*(await begin())[:2])
+
+    loop = asyncio.new_event_loop()
+    try:
+        # The slice drops the copies.
+        loop.run_until_complete(both() if runs else check(*loop.run_until_complete(begin())[:2]))
+    finally:
+        while tasks := asyncio.all_tasks(loop):  # as `asyncio.run` does at its end
+            for task in tasks:
+                task.cancel()
+            loop.run_until_complete(asyncio.wait(tasks))
+        loop.close()
