@@ -76,6 +76,12 @@ class SharedClient:
                 internal.follow_restore(client)
         return client
 
+    def close_former(self) -> None:
+        """Close the clients of the test clusters that are no longer current, which ends the calls that wait there."""
+        keys = [*_clients]  # first: a client that is created later may be a later test's
+        url = fixture_url(self._location)
+        _close([key for key in keys if key[0] == self._settings and key[1] != url])
+
     def _create(self, options: Mapping[str, Any], test_url: str | None) -> Client | Error:
         try:
             addresses, arguments = redirected(test_url, *client_settings(self._location, options))
@@ -135,10 +141,14 @@ def close_clients() -> None:
 
 
 def _close_clients_of_test(url: str) -> None:
-    for key in [*_clients]:
-        if key[1] == url:
-            _task_clients.discard(key)
-            _clients.pop(key).close()
+    _close([key for key in [*_clients] if key[1] == url])
+
+
+def _close(keys: list[_Key]) -> None:
+    for key in keys:
+        _task_clients.discard(key)
+        if (client := _clients.pop(key, None)) is not None:
+            client.close()
 
 
 internal.FIXTURES.at_end.append(_close_clients_of_test)
@@ -153,9 +163,12 @@ def fitting(key: str) -> bytes:
 def is_outage(error: BaseException) -> bool:
     if not isinstance(error, Error) or isinstance(error, ClusterReplaced):
         return False
-    # An isolated session's worker outlives tests, and the end of a test closes the clients of its cluster for good.
-    has_test_ended = error.code == "CANCELLED" and internal.FIXTURES.isolation is not None
-    return error.code not in _LASTING and not has_test_ended
+    return error.code not in _LASTING and not has_test_ended(error)
+
+
+def has_test_ended(error: Error) -> bool:
+    """Whether an isolated session's worker has outlived a test, whose end has closed its client for good."""
+    return error.code == "CANCELLED" and internal.FIXTURES.isolation is not None
 
 
 def is_refusal(error: BaseException) -> bool:

@@ -34,6 +34,7 @@ from raftkv.contrib.common import (
     ClusterReplaced,
     TaskClient,
     fitting,
+    has_test_ended,
     is_outage,
     is_refusal,
     note_refusal,
@@ -171,33 +172,39 @@ class TaskBackend(BaseTaskBackend):
         self, queue_name: str, stop: Stop, after_task: Callable[[], None] = lambda: None, run: Run | None = None
     ) -> None:
         """Run the tasks of a queue, one after the other, until `stop` is set. `run` lets another process run them."""
-        queue = self._queue(queue_name)
         worker_id = uuid4().hex
 
         def on_refusal(error: Error) -> bool:
             note_refusal(error)
             return not stop.is_set()
 
-        while job := self._take(queue, stop):
+        while job := self._take(queue_name, stop):
             repeat_refused(async_twin(job), on_refusal)
             try:
                 with job:
                     self._do(job, worker_id, run or self._run)
             except Error as error:
-                if not (is_outage(error) or is_refusal(error)):
+                if not (is_outage(error) or is_refusal(error) or has_test_ended(error)):
                     raise
                 LOG.warning("raftkv: task %s returns to its queue: %s", job.id, error)
                 time.sleep(REFUSED_PAUSE_S if is_refusal(error) else PAUSE_S)
             after_task()
         connections.close_all()
 
-    def _take(self, queue: Queue[str], stop: Stop) -> Job[str] | None:
+    def leave_former_tests(self) -> None:
+        """Under `raftkv_isolated`, make `work` move to the current test's cluster. Raises RuntimeError after the end of
+        the session."""
+        self._shared.close_former()
+
+    def _take(self, queue_name: str, stop: Stop) -> Job[str] | None:
         """Take the next job, and wait out refusals. But raise a refusal if the cluster has never accepted this worker,
         since its settings are then probably wrong."""
         while not stop.is_set():
             try:
-                return queue.take(stop=stop, through_outages=True)
+                return self._queue(queue_name).take(stop=stop, through_outages=True)
             except Error as error:
+                if has_test_ended(error):
+                    continue
                 if not (is_refusal(error) and cluster_of(self._client).search.origin):
                     raise
                 note_refusal(error)

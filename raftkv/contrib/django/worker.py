@@ -27,6 +27,7 @@ from typing import Final
 from django.db import connections
 
 from raftkv import Error
+from raftkv.client.internal import FIXTURES
 from raftkv.contrib.common import become_worker, close_clients
 from raftkv.contrib.django.task_backend import Record, TaskBackend
 
@@ -60,6 +61,7 @@ class Worker:
         self._first_process = os.getpid()
         self._stop = _SharedFlag()
         self._failure = ""
+        self._has_ended = False
         self._original_handlers = {number: signal.getsignal(number) for number in _SIGNALS}
         self._forking = threading.local()
         self._pipes: list[Connection] = []
@@ -75,8 +77,10 @@ class Worker:
                 self._supervise(queues)
             else:
                 threading.Thread(target=self._announce_stop, daemon=True).start()
+                self._follow_tests()
                 self._serve([partial(self._tasks.work, name, self._stop) for name in queues * self._threads])
         finally:
+            self._has_ended = True
             self._restore_signals()
         return self._failure
 
@@ -93,6 +97,7 @@ class Worker:
                 feeders += [threading.Thread(target=self._guard, args=(self._feed, child, pipe)) for pipe in pipes]
             for feeder in feeders:  # only now, since a process with threads should not fork
                 feeder.start()
+            self._follow_tests()
             while not self._stop.is_set() and all(child.is_alive() for child in children):
                 time.sleep(_POLL_S)
         except BaseException:
@@ -185,6 +190,23 @@ class Worker:
         while not self._stop.is_set():
             time.sleep(_POLL_S)
         self._say("stops when the running tasks are done")
+
+    def _follow_tests(self) -> None:
+        """Under `raftkv_isolated`, start a thread that moves the worker to each test's cluster, and stops it when the
+        session has ended."""
+
+        def follow() -> None:
+            try:
+                while not self._has_ended:
+                    self._tasks.leave_former_tests()
+                    time.sleep(_POLL_S)
+            except RuntimeError as error:
+                self._failure = str(error)
+                self._stop.set()
+                close_clients()  # else an acknowledgement would wait for its cluster for ever
+
+        if FIXTURES.isolation is not None:
+            threading.Thread(target=follow, daemon=True).start()
 
     def _end_with_parent(self) -> None:
         while os.getppid() == self._first_process:
