@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from raftkv.cli.arguments import WrongUsage, from_variable, path
 from raftkv.cli.cluster.folder import locked, read_description
 from raftkv.cli.program import Failed
+from raftkv.client.access.fixtures import FIXTURES
 from raftkv.client.access.layout import ADMIN, DESCRIPTION, is_from_setup, tls_files_of
 from raftkv.client.access.profile import VARIABLE, choose_target
 from raftkv.client.errors import WrongValue
@@ -55,6 +56,8 @@ def as_administrator(arguments: argparse.Namespace, addresses: str | Sequence[st
     variables = {name: text for name, text in os.environ.items() if text}
     files = {name: getattr(arguments, option) for name, option in _FILES.items()}
     profile = arguments.profile or (None if files["cert"] else from_variable("profile", path, variables))
+    if FIXTURES.isolation is not None and profile and not (arguments.profile or addresses):
+        raise WrongUsage(f"under pytest's raftkv_isolated, {VARIABLE} may not choose the cluster: give --profile")
     if profile is None:
         files = {name: files[name] or from_variable(option, path, variables) for name, option in _FILES.items()}
         if files["cert"] is None:

@@ -48,6 +48,8 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     addresses, in_url = ([], {}) if given is None else arguments.checked_addresses(given)
     options = options | in_url
     is_default = not addresses and options["profile"] in (None, False)
+    if FIXTURES.isolation is not None and not (addresses or is_default):
+        is_default = not _read("profile", options["profile"])[1]  # such a profile gets the variables' cluster
     if is_default:
         addresses, in_variable = arguments.addresses_in_environment()
         options |= in_variable | in_url
