@@ -3,6 +3,7 @@
 import pytest
 
 from tests.contrib.projects import real, run_tests, url  # noqa: F401
+from tests.support.certificates import Authority
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import wait_until
 
@@ -243,6 +244,71 @@ def test_worker_of_the_session_runs_the_tasks_of_each_test(run_tests, tmp_path, 
         WHERE=where,
     )
     assert "7 passed" in output
+    assert keys == []
+
+
+@slow_test
+def test_django_worker_of_the_session_runs_the_tasks_of_each_test(run_tests):
+    output, keys = run_tests(
+        """
+        import atexit, subprocess, sys, pytest
+        from mails import greet
+        from tests.support.processes import wait_until
+
+        worker = subprocess.Popen([sys.executable, "-m", "django", "raftkv_worker"], stderr=subprocess.PIPE, text=True)
+        atexit.register(lambda: print("last line:", worker.communicate(timeout=30)[1].splitlines()[-1]))
+
+        @pytest.mark.parametrize("fixture", ["", *["shared_raft_cluster"] * 3, *["raft_cluster"] * 2, ""])
+        def test_it(request, fixture):
+            if fixture:
+                request.getfixturevalue(fixture)
+            id = greet.enqueue("ann").id
+            wait_until(lambda: greet.get_result(id).status == "SUCCESSFUL", "the task has run", 30)
+            greet.enqueue("bob")  # the test ends while the task runs
+        """,
+        "-x",
+    )
+    assert "7 passed" in output
+    assert "last line: CommandError: the pytest session has ended" in output
+    assert keys == []
+
+
+@slow_test
+def test_profiles_without_addresses_and_in_the_environment_name_no_cluster(run_tests, real, tmp_path):
+    authority = Authority(tmp_path)
+    secret = authority.write_secret(tmp_path / "secret", authority.issue("shop", ()))
+    admin = authority.write_secret(tmp_path / "admin", authority.issue("root", ()))
+    (admin / "addresses").write_text(real.addresses[0])
+    output, keys = run_tests(
+        """
+        import os, subprocess, sys, pytest
+        from raftkv import Client
+        from raftkv.contrib.django import Cache
+
+        @pytest.mark.parametrize("fixture", ["", "shared_raft_cluster"])
+        def test_secret(request, monkeypatch, fixture):
+            if fixture:
+                request.getfixturevalue(fixture)
+            monkeypatch.setenv("RAFTKV_ADDRESSES", os.environ["REAL"])  # as load_dotenv(override=True) does
+            Cache("raftkv://", {}).set("key", 1)
+            for arguments in {}, {"profile": "secret"}, {"addresses": "raftkv://?profile=secret"}:
+                with Client(**arguments) as client:
+                    assert client.keys() == [b"django/cache//:1:key"]
+
+        def test_profile_with_addresses_is_left_alone():
+            assert os.environ["REAL"] in repr(Client(profile="admin"))
+
+        def test_command_of_the_administrator(monkeypatch):
+            monkeypatch.setenv("RAFTKV_PROFILE", "admin")
+            done = subprocess.run([sys.executable, "-m", "raftkv", "app", "add", "a"], capture_output=True, text=True)
+            assert done.returncode == 2
+            assert "raftkv_isolated" in done.stderr
+        """,
+        RAFTKV_PROFILE=str(secret),
+        RAFTKV_ADDRESSES=real.addresses[0],
+        REAL=real.addresses[0],
+    )
+    assert "4 passed" in output
     assert keys == []
 
 
