@@ -119,6 +119,17 @@ def test_app_add_issues_nothing_and_a_repetition_changes_nothing(site, monkeypat
         assert root.quotas()[1].max_bytes == 4 << 20
 
 
+def test_application_cannot_have_the_name_of_a_members_host(tmp_path, capfd):
+    with StandaloneCluster(tmp_path / "cluster", addresses=[f"localhost:{free_port()}"]) as cluster:
+        site = Site(cluster, tmp_path, capfd)
+        site.start(1)
+        site.init()
+        options = "--quota=1MiB", "--address", site.addresses[0], "--profile", site.root, "--timeout", 60
+        assert "the name of a member" in site.raftkv("app", "add", "localhost", *options, status=2)
+        with site.client() as root:
+            assert "localhost" not in root.users.all()
+
+
 def test_certificate_of_setup_works_only_with_the_folder_that_records_its_cluster(site):
     set_up(site.folder / "setup", *HOSTS)
     admin = site.folder / "setup/admin"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +42,7 @@ from raftkv.client.users import Permission, applies_under
 from raftkv.protocol.key_ranges import prefix_range, quoted
 from raftkv.protocol.spared_keys import overlaps
 from raftkv.protocol.units import show_bytes
+from raftkv.rpc.tls.names import host_of
 from raftkv.state.quotas.table import MAX_QUOTAS
 
 PROGRAM: Final = "raftkv app"
@@ -129,7 +130,7 @@ def _add_with_profile(arguments: argparse.Namespace, root: Administrator, admin:
     if cluster.ca_step in ("drop", AT_ONCE):
         raise Failed(f"`raftkv setup DIR --replace-cas {cluster.ca_step}` was interrupted; repeat it first")
     issuer = Issuer(admin, cluster)
-    _check_name(name, cluster)
+    _check_name(name, (text for each in (*cluster.members, *cluster.removed) for text in (each.name, each.host)))
     _check_folder(folder, cluster)
     if cluster.cluster_id is None:
         raise Failed(f"{admin} records no cluster yet; {_NEEDS_INIT}")
@@ -149,8 +150,11 @@ def _add_to_cluster(arguments: argparse.Namespace, root: Administrator, machines
         raise WrongUsage(str(error)) from None
     with through_ssh(PROGRAM, arguments, machines), client:
         try:
-            may_lower = root.folder is not None
-            application = _Application(client, arguments.name, arguments.quota, arguments.cache_quota, may_lower)
+            has_folder = root.folder is not None
+            if not has_folder:
+                addresses = (address for each in client.members() for address in (each.address, each.member_address))
+                _check_name(arguments.name, map(host_of, addresses))
+            application = _Application(client, arguments.name, arguments.quota, arguments.cache_quota, has_folder)
             application.check()
             warnings = [*application.warnings()]
             application.create()
@@ -165,8 +169,10 @@ def _warn(warnings: Sequence[str]) -> None:
         print(f"{PROGRAM}: warning: {warning}", file=sys.stderr)
 
 
-def _check_name(name: str, cluster: Description) -> None:
-    if any(name in (each.name.lower(), each.host.lower()) for each in (*cluster.members, *cluster.removed)):
+def _check_name(name: str, of_members: Iterable[str]) -> None:
+    """Refuse a member's name or host. Many CAs copy the common name into a certificate's host names, so the application
+    would pass as that member."""
+    if name in map(str.lower, of_members):
         raise WrongUsage(f"{name} is the name of a member; choose another name")
 
 
