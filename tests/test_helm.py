@@ -126,6 +126,8 @@ def test_changed_quota_gives_the_job_another_name():
         ({"image": ""}, "set image"),
         ({"memory": "4GiB"}, "/memory"),
         ({"settings": {"FOUNDING": "auto"}}, "the chart decides"),
+        ({"settings": {"PEER_SCHEME": "http"}}, "the chart decides"),
+        ({"settings": {"PEER_TLS_NAME": "shop"}}, "the chart decides"),
         ({"settings": {"RAFTKV_LEASES": "off"}}, "without RAFTKV_"),
         ({"settings": {"LEASES": False}}, "/settings/LEASES"),
     ],

@@ -68,7 +68,10 @@ securityContext:
   "PEER_TLS_KEY" "/etc/raftkv/peer/tls.key"
   "PEER_TLS_CA" "/etc/raftkv/peer/ca.crt"
 }}
-{{- $reserved := list "ID" "JOIN" "DATA_DIR" "ADDRESSES" "PROFILE" "PLAIN" "CERT_LOGIN" "PEER_TLS" "PEER_TLS_VERIFY" }}
+{{- $reserved := list
+  "ID" "JOIN" "DATA_DIR" "ADDRESSES" "PROFILE" "PLAIN" "CERT_LOGIN"
+  "PEER_TLS" "PEER_TLS_VERIFY" "PEER_TLS_NAME" "PEER_SCHEME" "PEER_URLS"
+}}
 {{- range $key, $value := .Values.settings }}
   {{- if hasPrefix "RAFTKV_" $key }}
     {{- fail (printf "settings.%s: write the key without RAFTKV_" $key) }}
