@@ -87,7 +87,7 @@ _UNUSABLE_TLS: Final = (
 _OWNED_BY_ROOT: Final = (
     "the directory and its files belong to root; if the node has another user, give them to that one"
 )
-_RUN_INIT: Final = "once it serves, run `raftkv init` too: it records the new id in the administrator's folder"
+_RUN_INIT: Final = "once it serves, run `raftkv init` if you use the folder of `raftkv setup`, to record the new id"
 _MIN_BUMP: Final = 10**9
 _REVISION_EPOCH_S: Final = 1_767_225_600
 """The beginning of 2026."""
