@@ -151,7 +151,7 @@ def test_cluster_of_setup_passes_until_it_is_neglected(secured, doctor, tmp_path
     root.set_quota("large/", "1TiB")
     root.users.add("ann", "secret")
     root.users.grant("ann", "root")
-    folder.write_certificate(shop / "client.pem", "shop", (), folder.read_ca(secured.admin), 3)
+    folder.write_certificate(shop / "client.pem", "shop", (), folder.read_ca(secured.admin), 0.1)  # backdated a day
     notices = {*always, "broad_rights", "quotas_exceed_store"}
     assert doctor("--profile", secured.admin) == ({"no_quota", "client_certificate"}, notices)
 
