@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from tests.hosts.hosts import Network
-from tests.hosts.images import IMAGE, LAST_IMAGE
+from tests.hosts.images import IMAGE
 from tests.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
 from tests.hosts.manual import blocks
 from tests.support.certificates import Authority
@@ -44,7 +44,7 @@ CERTIFICATES = {
 
 class WithHelm(Kubernetes):
     def __init__(self, network, folder):
-        super().__init__(network, LAST_IMAGE)
+        super().__init__(network)
         self.authority = Authority(folder)
         shutil.copy(HELM, network.share)
         for name in "deploy", "raftkv/cli/cluster/scripts":
@@ -81,6 +81,10 @@ class WithHelm(Kubernetes):
     def upgrade(self, **values):
         self.change_values(**values)
         self.run(blocks("helm.md", "Upgrade or change the values")[0], 600)
+
+    def resize(self, added_members):
+        self.change_values(addedMembers=added_members)
+        self.run("helm upgrade kv deploy/helm --namespace store --values values.yaml")
 
     def wait_for_applications(self):
         self.run(f"{KUBECTL} wait --for condition=complete job --selector app=raftkv-app --timeout 120s")
@@ -141,12 +145,15 @@ def test_pod_of_an_application_writes_before_and_after_a_renewal(node):
 
 
 def test_upgrade_replaces_the_pods_under_a_writer_and_lowers_no_quota(node):
-    node.run(f"{RAFTKV} QUOTA shop/ 16MiB")
+    node.run(f"{RAFTKV} QUOTA shop/ 16MiB; ctr -n k8s.io images tag {IMAGE} {IMAGE}.1")
     with node.writer():
-        node.upgrade(settings={"SLOW_REQUEST": "2"})
+        node.upgrade(image=f"{IMAGE}.1", settings={"SLOW_REQUEST": "2"})
         node.wait_for_applications()
+    images = node.run(f"{KUBECTL} get pods --selector app=raftkv -o jsonpath={{..spec.containers[0].image}}")
+    assert images.split() == [f"{IMAGE}.1"] * 3
     assert node.run(f"{KUBECTL} exec kv-0 -- printenv RAFTKV_SLOW_REQUEST") == "2\n"
-    assert "keeps its larger quota" in node.run(f"{KUBECTL} logs --selector app=raftkv-app --tail 100")
+    job = node.run(f"{KUBECTL} get jobs --selector app=raftkv-app -o name")
+    assert "keeps its larger quota" in node.run(f"{KUBECTL} logs {job}")
 
 
 def test_founders_cannot_change_but_a_member_can_be_added_and_removed(node):
@@ -155,16 +162,15 @@ def test_founders_cannot_change_but_a_member_can_be_added_and_removed(node):
     as_argo_cd = f"helm template {options} --show-only templates/nodes.yaml | kubectl apply --dry-run=server -f -"
     assert "Forbidden" in node.attempt(as_argo_cd).stderr
     with node.writer():
-        node.change_values(addedMembers=1)
-        node.run("helm upgrade kv deploy/helm --namespace store --values values.yaml")
+        node.resize(1)
         [add] = blocks("helm.md", "Change the number of members")
         logs_it = f"{KUBECTL} logs kv-3 | grep -F 'ADD {add.split()[-1]}'"
         wait_until(lambda: node.succeeds(logs_it), "the pod logs the command", 120)
         node.run(f"{add}{ROLLED_OUT}", 500)
         assert len(re.findall("voter|leader", node.run(f"{RAFTKV} MEMBERS"))) == 4
         node.run(f"{RAFTKV} MEMBER REMOVE 4")
-        node.change_values(addedMembers=0)
-        node.run(f"helm upgrade kv deploy/helm --namespace store --values values.yaml; {KUBECTL} delete pvc data-kv-3")
+        node.resize(0)
+        node.run(f"{KUBECTL} delete pvc data-kv-3")
 
 
 def test_loss_of_all_volumes_founds_nothing_and_a_backup_brings_the_cluster_back(node):
@@ -179,7 +185,7 @@ def test_loss_of_all_volumes_founds_nothing_and_a_backup_brings_the_cluster_back
 
     *first, recover = blocks("helm.md", "Recover")[0].splitlines()
     recover = recover.replace("NAME", node.run("\n".join(first)).split()[-1])
-    node.run(f"{recover} --confirm={node.run(recover).split()[-1]}")
+    assert "if you use the folder" in node.run(f"{recover} --confirm={node.run(recover).split()[-1]}")
     node.run("kubectl scale statefulset kv --replicas=3; kubectl wait --for create pod/kv-0 --timeout 120s")
     node.run("kubectl wait --for condition=Ready pod/kv-0 --timeout 200s")
     for id, pod in enumerate(PODS[1:], 2):
@@ -188,6 +194,6 @@ def test_loss_of_all_volumes_founds_nothing_and_a_backup_brings_the_cluster_back
     assert set(writer.lost()).isdisjoint(saved)
     assert "no_users" not in node.findings()
     node.wait_for_applications()
-    node.change_values(addedMembers=1)
-    node.run("helm upgrade kv deploy/helm --namespace store --values values.yaml --dry-run=server")
-    node.change_values(addedMembers=0)
+    node.resize(1)  # Helm can still change the number that `kubectl scale` has set
+    node.resize(0)
+    node.run(f"{KUBECTL} delete pvc data-kv-3 --ignore-not-found")
