@@ -40,11 +40,13 @@ from raftkv.rpc import timed_waits
 _NUMBER: Final = struct.Struct("q")
 """A pid, an exit status, or the length of a request."""
 _BOOT: Final = (
-    "import json, runpy, sys; _, path, module, *words = sys.argv; sys.path += json.loads(path); "
+    "import sys; sys.path[:] = filter(None, sys.path); "
+    "import json, runpy; _, path, module, *words = sys.argv; sys.path += json.loads(path); "
     "sys.argv[1:] = words; runpy.run_module(module, run_name='__main__', alter_sys=True)"
 )
 """Python code that runs a module in a new interpreter. It adds this process's `sys.path`, so that the module can import
-the same modules. That path is appended, so that the standard library is found first."""
+the same modules. That path is appended, so that the standard library is found first. The working directory, which `-c`
+puts first, is removed: it may be the user's, with files that are named like modules."""
 
 
 def can_fork() -> bool:
@@ -289,11 +291,14 @@ def _main(directory: str, *modules: str) -> None:
         os.execv(sys.executable, _new_interpreter(program, *arguments))
     random.seed()  # otherwise all forks would have the same random numbers
     sys.argv[1:] = arguments
+    # A node restarts itself with `sys.orig_argv` (cli/daemon/process.py), which still has the launcher's command line.
     if program.endswith(".py"):
+        sys.orig_argv = [sys.executable, "-u", program, *arguments]
         sys.argv[0] = program
         startup.prepare(program)
         runpy.run_path(program, run_name="__main__")
     else:
+        sys.orig_argv = _new_interpreter(program, *arguments)
         runpy.run_module(program, run_name="__main__", alter_sys=True)
 
 

@@ -75,6 +75,7 @@ class Links:
         with suppress(ConnectionError), input_socket() as test, test.makefile("rb", buffering=0) as commands:
             for command in commands:
                 self.carry_out(command.decode())
+                sys.orig_argv[-len(sys.argv)] = command.decode()  # the first argument, if the node restarts itself
                 test.sendall(b".")
         os._exit(1)
 

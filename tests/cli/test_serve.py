@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -15,6 +16,7 @@ from raftkv.peers.probe import seems_stopped
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import ROOT, START_SECONDS, run, wait_until
+from tests.support.small_machines import in_container
 
 PROGRAM = """
 import sys
@@ -43,10 +45,10 @@ class User:
         return (self.directory / "out").read_text()
 
     @contextmanager
-    def serving(self, *words):
+    def serving(self, *words, launcher=()):
         with (self.directory / "out").open("w") as out:
             where = {"cwd": self.directory, "env": self._env, "stdout": out, "stderr": out}
-            with subprocess.Popen([*self._command, "serve", *words], **where) as server:
+            with subprocess.Popen([*launcher, *self._command, "serve", *words], **where) as server:
                 try:
                     wait_until(lambda: "Ctrl-C" in self.printed or server.poll() is not None, "ready", START_SECONDS)
                     assert server.poll() is None, self.printed
@@ -97,6 +99,41 @@ def test_three_nodes_form_a_cluster_and_end_when_the_program_is_killed(user):
         server.terminate()
         assert server.wait(30) == 0
     assert sorted(path.name for path in user.directory.glob("data/cluster-3/*")) == ["node-1", "node-2", "node-3"]
+
+
+def children_of(pid):
+    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+@slow_test
+@pytest.mark.timeout(300)
+def test_a_node_restarts_itself_to_load_a_snapshot(user):
+    def write(count):
+        for n in range(count):
+            client.set(f"pages/{n % 70}", bytes(1_000_000))
+
+    def status(id):
+        return client.status()[id - 1]
+
+    with (
+        user.serving("--nodes", "3", launcher=in_container(256)) as server,
+        Client(user.addresses, timeout=60) as client,
+    ):
+        (user.directory / "json.py").write_text("raise SystemExit('the node imports a file of the user')")
+        write(120)
+        leader = wait_until(lambda: max(each.leader_id for each in client.status()), "a leader is known")
+        behind = leader % 3 + 1
+        last = status(leader).last_log_index
+        wait_until(lambda: status(behind).applied_index >= last, "the follower has the keys", 60)
+        pid = children_of(*children_of(server.pid))[behind - 1]
+        os.kill(pid, signal.SIGSTOP)
+        while status(leader).first_log_index <= last + 20:
+            write(40)
+        os.kill(pid, signal.SIGCONT)
+        last = status(leader).last_log_index
+        wait_until(lambda: status(behind).applied_index >= last or "has ended" in user.printed, "it catches up", 120)
+        assert "it starts again" in user.printed
+        assert "has ended" not in user.printed
 
 
 @slow_test

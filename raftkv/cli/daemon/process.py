@@ -33,7 +33,7 @@ def restart() -> None:
 
 
 def _own_command_line() -> list[str]:
-    """The interpreter's arguments. In a node that a launcher has forked, `sys.orig_argv` has those of the launcher."""
+    """The interpreter's arguments. If a program has replaced `sys.argv`, `sys.orig_argv` would not start this node."""
     words = sys.argv[1:]
     given = sys.orig_argv[1:]
     return given if given[len(given) - len(words) :] == words else sys.argv
