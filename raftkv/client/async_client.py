@@ -51,6 +51,7 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, W
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import fits_one_request, read_at_one_revision
+from raftkv.client.keys.scan import exceeds_memory, read_in_pages
 from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
@@ -228,7 +229,14 @@ class AsyncClient(BaseClient):
 
     async def keys(self, prefix: str | bytes = b"") -> list[bytes]:
         """The keys that begin with `prefix`, sorted. Linearizable."""
-        keys: list[bytes] = await self._call(KEYS, as_bytes("prefix", prefix))
+        try:
+            keys: list[bytes] = await self._call(KEYS, as_bytes("prefix", prefix))
+        except NotApplied as error:
+            if not exceeds_memory(error):
+                raise
+            request = range_request(prefix=prefix)
+            request.keys_only = True
+            keys = [each.key for each in (await self._read_in_pages(request)).kvs]
         if not keys:
             warn_if_pattern(prefix)
         return keys
@@ -292,10 +300,19 @@ class AsyncClient(BaseClient):
 
             for key, value in client.items("settings/"): ...
         """
-        items = items_of(await self._read(range_request(prefix=prefix, limit=limit)))
+        request = range_request(prefix=prefix, limit=limit)
+        try:
+            items = items_of(await self._read(request))
+        except NotApplied as error:
+            if not exceeds_memory(error):
+                raise
+            items = items_of(await self._read_in_pages(request))
         if not items:
             warn_if_pattern(prefix)
         return items
+
+    async def _read_in_pages(self, request: RangeRequest) -> RangeResponse:
+        return await self._run(read_in_pages(self._store.range, request, self._store.timeout))
 
     async def range(
         self,

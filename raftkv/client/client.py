@@ -47,6 +47,7 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, W
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import fits_one_request, read_at_one_revision
+from raftkv.client.keys.scan import exceeds_memory, read_in_pages
 from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
@@ -260,7 +261,14 @@ class Client(BaseClient):
 
     def keys(self, prefix: str | bytes = b"") -> list[bytes]:
         """The keys that begin with `prefix`, sorted. Linearizable."""
-        keys: list[bytes] = self._call(KEYS, as_bytes("prefix", prefix))
+        try:
+            keys: list[bytes] = self._call(KEYS, as_bytes("prefix", prefix))
+        except NotApplied as error:
+            if not exceeds_memory(error):
+                raise
+            request = range_request(prefix=prefix)
+            request.keys_only = True
+            keys = [each.key for each in (self._read_in_pages(request)).kvs]
         if not keys:
             warn_if_pattern(prefix)
         return keys
@@ -324,10 +332,19 @@ class Client(BaseClient):
 
             for key, value in client.items("settings/"): ...
         """
-        items = items_of(self._read(range_request(prefix=prefix, limit=limit)))
+        request = range_request(prefix=prefix, limit=limit)
+        try:
+            items = items_of(self._read(request))
+        except NotApplied as error:
+            if not exceeds_memory(error):
+                raise
+            items = items_of(self._read_in_pages(request))
         if not items:
             warn_if_pattern(prefix)
         return items
+
+    def _read_in_pages(self, request: RangeRequest) -> RangeResponse:
+        return self._run(read_in_pages(self._store.range, request, self._store.timeout))
 
     def range(
         self,

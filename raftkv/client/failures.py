@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 
 from raftkv.client.errors import Error
 from raftkv.protocol import errors, operations
-from raftkv.protocol.capacity import TOO_MANY_WATCHES
+from raftkv.protocol.capacity import EXCEEDS_MEMORY, TOO_MANY_WATCHES
 from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import reason_and_advice
@@ -59,6 +59,7 @@ class FailureKind(Enum):
     OUTDATED_MEMBER = ("a member of the cluster is ",)  # how `OUTDATED` begins in all releases
     """A member other than the leader is too old for the operation."""
     WATCH_LIMIT = (TOO_MANY_WATCHES,)
+    RESPONSE_EXCEEDS_MEMORY = (EXCEEDS_MEMORY,)
     HANDSHAKE_ENDED = (_HANDSHAKE_ENDED,)
 
 

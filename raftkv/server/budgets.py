@@ -28,6 +28,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
+from raftkv.protocol.capacity import EXCEEDS_MEMORY
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import at_end
@@ -136,7 +137,7 @@ class ResponseBudget:
         """The error for a response that would exhaust the memory by itself; None if it fits."""
         if size <= self.largest_response:
             return None
-        problem = f"a response of {show_bytes(size)} does not fit into the member's memory"
+        problem = f"a response of {show_bytes(size)} {EXCEEDS_MEMORY}"
         return no_effect(StatusCode.RESOURCE_EXHAUSTED, problem, "read fewer keys at a time, or add memory")
 
     def reserve(self, size: int, account: Account = MEMBERS) -> None:

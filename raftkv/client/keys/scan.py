@@ -1,19 +1,31 @@
-"""Reads the keys of a range page by page, for calls that work through many keys.
+"""Reads the keys of a range page by page, for calls that work through many keys, or whose response would be too large.
 
-A scan leaves out the keys that are created after its first page. Otherwise a call would never end while another client
-adds keys as fast as the call handles them.
+A `KeyScan` leaves out the keys that are created after its first page. Otherwise a call would never end while another
+client adds keys as fast as the call handles them.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final
 
+from raftkv.client.errors import NotApplied
+from raftkv.client.failures import FailureKind, kind_of
 from raftkv.protocol.key_ranges import prefix_range
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd.kv_pb2 import KeyValue
-from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 if TYPE_CHECKING:
     from raftkv.client.store import RemoteStore
+
+_PAGE_BYTES: Final = 2 << 20
+"""The size at which `read_in_pages` aims. Several clients can read such pages at once from the smallest node."""
+_FIRST_PAGE_KEYS: Final = 16
+_GROWTH: Final = 4
+"""The most by which the number of keys grows from one page to the next, and by which it falls after a refusal."""
+
+Read = Callable[[RangeRequest], Awaitable[RangeResponse]]
 
 
 class KeyScan:
@@ -41,3 +53,50 @@ class KeyScan:
             if keys:
                 return keys
         return []
+
+
+def exceeds_memory(error: NotApplied) -> bool:
+    """Whether a read was refused because its response would not fit into the member's memory."""
+    return error.code == "RESOURCE_EXHAUSTED" and kind_of(str(error)) is FailureKind.RESPONSE_EXCEEDS_MEMORY
+
+
+async def read_in_pages(read: Read, request: RangeRequest, patience_s: float) -> RangeResponse:
+    """Return the keys and the header with which a member with more memory would respond to this request for the
+    current keys of a range, in ascending order.
+
+    All pages are read at the revision of the first. If that revision is compacted meanwhile, or the cluster is
+    replaced, the read begins again, unless it has taken `patience_s` seconds already. Raises NotApplied.
+    """
+    deadline = monotonic() + patience_s
+    while True:
+        try:
+            return await _read_at_one_revision(read, request)
+        except NotApplied as error:
+            if error.code != "OUT_OF_RANGE" or monotonic() > deadline:
+                raise
+
+
+async def _read_at_one_revision(read: Read, request: RangeRequest) -> RangeResponse:
+    whole = RangeResponse()
+    rest = RangeRequest()
+    rest.CopyFrom(request)
+    count = _FIRST_PAGE_KEYS
+    while True:
+        rest.limit = min(count, request.limit - len(whole.kvs)) if request.limit else count
+        try:
+            page = await read(rest)
+        except NotApplied as error:
+            if count == 1 or not exceeds_memory(error):
+                raise
+            count = max(count // _GROWTH, 1)
+            continue
+        if not rest.revision:
+            whole.header.CopyFrom(page.header)
+            rest.revision = page.header.revision
+        if page.header.cluster_id != whole.header.cluster_id:
+            raise NotApplied("the cluster was replaced while its keys were read; try again", "OUT_OF_RANGE")
+        whole.kvs.extend(page.kvs)
+        if not page.more or len(whole.kvs) == request.limit:
+            return whole
+        rest.key = page.kvs[-1].key + b"\0"
+        count = max(min(count * _GROWTH, count * _PAGE_BYTES // page.ByteSize()), 1)

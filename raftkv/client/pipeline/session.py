@@ -833,6 +833,8 @@ class ClientSession:
                 code, text = "FAILED_PRECONDITION", f"{stream.address} {TOO_OLD}"
             self.fail(calls[0], code, text)
             stream.is_draining |= request.kind == WRITE
+        elif calls and calls[0].code == KEYS and kind_of(reply.details) is FailureKind.RESPONSE_EXCEEDS_MEMORY:
+            self.fail(calls[0], code, text)  # a retry would not help, but reading in pages does
         elif code in ("RESOURCE_EXHAUSTED", "PERMISSION_DENIED") and request.kind != WRITE:
             # Backpressure: the leader has no memory for the response. The order of writes is not affected.
             self.failure = code, text

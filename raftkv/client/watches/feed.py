@@ -152,7 +152,7 @@ class Feed(RemoteWatcher):
         began = now()
         try:
             if reads_state:
-                found = await self._hub.read(RangeRequest(key=self.key, range_end=self.end), self.outlasts_outage)
+                found = await self._hub.read_state(RangeRequest(key=self.key, range_end=self.end), self.outlasts_outage)
                 self._add(_state(found.kvs, self.next_revision - 1))
                 self.next_revision = found.header.revision + 1
                 self.confirmed_at = began

@@ -12,6 +12,7 @@ these checks fail for long, the hub logs that. If the cluster has been replaced,
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -24,6 +25,7 @@ from raftkv.client.discovery.routes import may_be_relayed, watch_address
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.failures import IF_REPLACED, OTHER_CLUSTER, Cause, FailureKind, kind_of, plain, received_error
+from raftkv.client.keys.scan import exceeds_memory, read_in_pages
 from raftkv.client.runtime.background import poll
 from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import Signal, Task, current_scheduler, sleep, spawn
@@ -182,6 +184,19 @@ class RemoteWatchHub:
         if before not in (0, self.cluster_id):
             self._end_all(_other_cluster())
         return response
+
+    async def read_state(self, request: rpc.RangeRequest, retry_until_leader: bool) -> rpc.RangeResponse:
+        """Like `read`, for a range that may be too large for one response."""
+
+        async def attempt() -> rpc.RangeResponse:
+            try:
+                return await self.read(request)
+            except NotApplied as error:
+                if not exceeds_memory(error):
+                    raise
+            return await read_in_pages(self.read, request, math.inf if retry_until_leader else self.timeout)
+
+        return await (self._store.outage.outlast(attempt) if retry_until_leader else attempt())
 
     async def revision(self, key: bytes, retry_until_leader: bool = False) -> int:
         """Return the cluster's current revision, which includes all changes acknowledged before. `key` is one that the
