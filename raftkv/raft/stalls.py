@@ -100,11 +100,10 @@ def _review_followers(member: Member, leader: Leader, timeout: float, report_aft
         delivery.is_stalled = is_stalled
 
 
-def _responding_voters(member: Member, leader: Leader) -> set[int]:
-    """The other voters whose responses count, and that have responded within the last election timeout."""
+def _responding(member: Member, leader: Leader) -> set[int]:
+    """The other members whose responses count, and that have responded within the last election timeout."""
     since = member.now - member.election_timeout
-    others = member.configuration.voters & leader.progress.keys()
-    return {voter for voter in others if leader.rounds.has_responded_since(voter, since)}
+    return {peer for peer in leader.progress if leader.rounds.has_responded_since(peer, since)}
 
 
 def _is_quorum_stalled(member: Member, leader: Leader, timeout: float) -> bool:
@@ -112,17 +111,21 @@ def _is_quorum_stalled(member: Member, leader: Leader, timeout: float) -> bool:
     which replication has been stalled for that long."""
     if member.now - leader.uncommitted_since < timeout:
         return False
-    responding = _responding_voters(member, leader)
+    responding = _responding(member, leader) & member.configuration.voters
     stalled = {voter for voter in responding if leader.progress[voter].delivery.exceeds(timeout)}
     return bool(stalled) and not is_quorum(member.configuration.voters, (responding - stalled) | {member.id})
 
 
 def _has_successor(member: Member, leader: Leader) -> bool:
-    """Whether the other voters that respond can elect a leader. A change of the configuration that is not committed
-    may not have reached them, so they also have to be a quorum without it."""
-    responding = _responding_voters(member, leader)
-    committed = member.log.configurations.at(member.log.committed_index)
-    return is_quorum(member.configuration.voters, responding) and is_quorum(committed.voters, responding)
+    """Whether a member that responds can be elected by the others that do. It needs a quorum of the configuration in
+    its own log, which may lack this leader's latest change, and only members that are not ahead of it vote for it."""
+    log = member.log
+    matches = {peer: leader.progress[peer].match_index for peer in _responding(member, leader)}
+    for candidate, match in matches.items():
+        voters = log.configurations.at(max(match, log.committed_index)).voters
+        if candidate in voters and is_quorum(voters, [peer for peer in matches if matches[peer] <= match]):
+            return True
+    return False
 
 
 def _resign(member: Member, leader: Leader) -> None:

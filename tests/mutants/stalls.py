@@ -19,6 +19,7 @@ _STAND = "raft/elections.py", "_postponement"
 _SENT = "peers/sender.py", "PeerSender.measure_delivery"
 _APPEND = "peers/sender.py", "PeerSender._send_append"
 _ON_REPLY = "peers/sender.py", "PeerSender._on_append_reply"
+_OF_VOTERS = "in leader.progress.keys() & member.configuration.voters"
 _SNAPSHOTS = "peers/snapshot_sender.py"
 
 STALLS = [
@@ -48,8 +49,10 @@ STALLS = [
         ("a long apply is no progress", _REPLY, "reply.is_busy", "False"),
         ("followers do not learn of it", _REPORT, "request.stall is not follower.stall", "False"),
         ("an outdated report counts", _REPORT, "request.round > follower.stall_round", "True"),
-        ("only empty requests report it", _SEND, "delivery.is_stalled:", "delivery.is_stalled and not entries:"),
-        ("a change that has not arrived counts", _SUCCESSOR, "is_quorum(committed.voters, responding)", "True"),
+        ("only empty requests report it", _SEND, "if leader.is_stalled or", "if not entries and leader.is_stalled or"),
+        ("a change that has not arrived counts", _SUCCESSOR, "max(match, log.committed_index)", "log.last_index"),
+        ("a change that has arrived does not count", _SUCCESSOR, "max(match, ", "max(0, "),
+        ("a member that is being removed has no vote", (_STALLS, "_responding"), "in leader.progress", _OF_VOTERS),
         ("priority brings the former leader back", _REPORT, "has_resigned = True", "pass"),
         ("the former leader stands first", _STAND, "member.now < resignation.until", "False"),
         ("the member with the lost entries does not stand last", _STAND, "if has_stalled_log", "if False"),

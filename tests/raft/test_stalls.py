@@ -130,6 +130,26 @@ def test_former_leader_wins_if_no_other_can():
     assert cluster.run_until_serving(within=10).id == 1
 
 
+def test_leader_steps_down_if_the_others_are_a_quorum_with_a_member_whose_removal_has_not_arrived():
+    cluster = led_by_1()
+    cluster.network = lambda message: () if has_entries(message) and message.sender == 1 else (0.001,)
+    cluster.change(1, Remove(3))
+    assert cluster.members[1].raft.configuration.voters == {1, 2}
+    assert time_to_step_down(cluster) < 12
+    assert commits(cluster, LARGE)
+
+
+def test_leader_steps_down_if_the_others_are_a_quorum_by_a_change_that_one_of_them_has():
+    cluster = led_by_1(6)
+    cluster.crash(6)
+    cluster.crash(5)
+    cluster.run(0.1)
+    cluster.network = lambda m: () if has_entries(m) and m.sender == 1 and m.recipient != 2 else (0.001,)
+    cluster.change(1, Remove(6))
+    assert cluster.run_until(lambda: not cluster.members[1].leads, 12)
+    assert cluster.run_until_serving(within=3).id == 2
+
+
 # ---- no other member can do better -----------------------------------------------------------------------------------
 
 
@@ -163,6 +183,15 @@ def test_leader_stays_if_the_others_are_a_quorum_only_by_a_change_that_has_not_a
     assert known(cluster) == [Stall.QUORUM] * 3
     assert isinstance(cluster.read_key(1, b"k").outcome, Served)
     assert cluster.max_term() == 1
+
+
+def test_follower_that_receives_the_entries_goes_on_reporting_a_stalled_quorum():
+    cluster = led_by_1(4, {(1, 3)})
+    cluster.crash(4)
+    cluster.write(1, LARGE)
+    cluster.run(12)
+    cluster.write(1, "SET k v")
+    assert not cluster.run_until(lambda: known(cluster) != [Stall.QUORUM] * 3, 1)
 
 
 def test_attempts_back_off_if_all_links_lose_large_messages():
