@@ -52,7 +52,7 @@ class Console:
     def _report_rpc(self, direction: str, request: Request, reply: Reply | None) -> None:
         is_heartbeat = isinstance(request, AppendEntries) and not request.entries and reply and reply[1]
         level = logging.DEBUG if is_heartbeat else logging.INFO
-        log.log(level, "%s: %s -> %s", direction, _one_line(show_request(request)), show_reply(reply))
+        log.log(level, "%s: %s -> %s", direction, _request_line(request), show_reply(reply))
 
     def report_failed_rpc(self, peer: int, request: Request, error: grpc.RpcError) -> None:
         is_repeated = not isinstance(request, RequestVote) and self._last_failures.get(peer) == error.code()
@@ -61,15 +61,13 @@ class Console:
         if error.code() is grpc.StatusCode.FAILED_PRECONDITION and self._program.is_part2:
             reason += ", another LEASE_DURATION or CLOCK_DRIFT, or a solution of the first part"
         level = logging.DEBUG if is_repeated else logging.WARNING
-        log.log(level, "to S%d: %s -> %s", peer, _one_line(show_request(request)), reason)
+        log.log(level, "to S%d: %s -> %s", peer, _request_line(request), reason)
 
     def report_client(self, text: str) -> None:
         log.info("from a client: ServeClient(%s)", _one_line(text))
 
     def report_applied(self, index: int, entry: Entry) -> None:
-        command: object = entry.command or "no-op"
-        text = f"SET {command.key} {command.value}" if isinstance(command, Command) else str(command)
-        log.info("applies entry %d: %s", index, _one_line(text))
+        log.info("applies entry %d: %s", index, _one_line(str(_as_typed(entry).command or "no-op")))
 
     @contextmanager
     def exit_on_error(self) -> Iterator[None]:
@@ -87,6 +85,18 @@ class Console:
             text = explain(error)
             log.error("stops: %s: %s", self._file, "\n".join([text, *self._program.quote(text)]))
         os._exit(1)
+
+
+def _as_typed(entry: Entry) -> Entry:
+    """Replace a Command, which a story names only by its value, with the text that the client has sent."""
+    command: object = entry.command
+    return Entry(entry.term, f"SET {command.key} {command.value}") if isinstance(command, Command) else entry
+
+
+def _request_line(request: Request) -> str:
+    if isinstance(request, AppendEntries):
+        request = request._replace(entries=tuple(map(_as_typed, request.entries)))
+    return _one_line(show_request(request))
 
 
 def _one_line(text: str) -> str:

@@ -42,6 +42,7 @@ def test_follower_receives_a_snapshot_and_all_nodes_restart_from_theirs(new_lab)
     lab[3].kill()
     assert lab.commands(lab[1], *(f"SET k{number} v #{number}" for number in range(7))).stdout == "OK\n" * 7
     assert "has discarded the entries up to" in lab[1].log
+    assert re.search(r"to S2: AppendEntries\(.*SET k6 v #6:\d+\]", lab[1].log)
     lab.configure({"ELECTION_TIMEOUT": 3600})
     lab[3].start()
     lab[3].wait_for_line("from S1: InstallSnapshot(")
