@@ -90,8 +90,11 @@ class Scheduler(beat.Scheduler):
         if self._unsent:
             return min(delay, PAUSE_S)
         self._watchdog.disarm()
-        if self._heap is not None:
-            report.expect(self._heap[0].time if self._heap else 0)
+        if self._heap:
+            # Celery 5.5 keeps the old time in the heap if an entry only asks to be checked again later.
+            report.expect(max(self._heap[0].time, self._heap[0].entry.default_now().timestamp()))
+        elif self._heap is not None:
+            report.expect(0)
         self._has_warned = False
         return delay
 
@@ -246,9 +249,9 @@ class Scheduler(beat.Scheduler):
             try:
                 self.apply_async(entry, producer=producer, advance=False)
                 beat.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
-                report.note_sent(entry.name)
+                report.note_sent(str(entry.name))
             except beat.SchedulingError as error:
-                report.note_failure(entry.name, error.__context__ or error)
+                report.note_failure(str(entry.name), error.__context__ or error)
                 if isinstance(error.__context__, StoreFull):  # it is full for the other beats too
                     self._watchdog.disarm()
                 if isinstance(error.__context__, OperationalError | Error):

@@ -390,6 +390,21 @@ def test_row_shows_the_last_task_and_the_next_due_time(scheduler, client, prefix
     assert (row.last_run.outcome, row.last_run.task) == ("succeeded", "report")
 
 
+def test_row_is_not_overdue_while_an_entry_only_asks_to_be_checked_again(scheduler, client, prefix):
+    class Paused(schedule):
+        def is_due(self, _):
+            return False, 5
+
+    lead_and_close(scheduler(DUE, when=partial(Paused, 5)), DUE + HOUR)
+    assert decode_record(client.get(f"{prefix}beat/.schedule")).next_due >= (DUE + HOUR).timestamp()
+
+
+def test_name_of_an_entry_need_not_be_a_string(scheduler, client, prefix):
+    lead_and_close(scheduler(DUE - HOUR, name=7), DUE)
+    assert jobs(client, prefix).count() == 1
+    assert decode_record(client.get(f"{prefix}beat/.schedule")).last_run.task == "7"
+
+
 def test_row_shows_a_failure_although_another_entry_is_sent_later(scheduler, client, prefix):
     beat = scheduler(DUE - SECOND, args=[object()])
     beat.add(name="poll", task="echo", args=[1], schedule=schedule(HOUR, nowfun=lambda: beat.time))
