@@ -254,15 +254,24 @@ class _HoldWriter:
         run = submitted.last_run or self._earlier_run
         record = submitted._replace(written=time.time(), last_run=run)
         self._stored = None
-        self.shows_run = self.shows_run or record.running_since is not None
+        showed_run = self.shows_run
+        self.shows_run = showed_run or record.running_since is not None
+        try:
+            await self._put_what_fits(record)
+        except NotApplied:
+            self.shows_run = showed_run
+            raise
+        self._stored = submitted
+        self.shows_run = record.running_since is not None
+
+    async def _put_what_fits(self, record: ScheduleRecord) -> None:
         try:
             await self._put(record)
         except NotApplied as error:
+            run = record.last_run
             if error.code != "RESOURCE_EXHAUSTED" or run is None or len(run.message.encode()) <= _SHORT_MESSAGE_BYTES:
                 raise
             await self._put(record._replace(last_run=run._replace(message=bounded(run.message, _SHORT_MESSAGE_BYTES))))
-        self._stored = submitted
-        self.shows_run = record.running_since is not None
 
     async def _put(self, record: ScheduleRecord) -> None:
         request, _ = transaction_request((), Put(self._name + SCHEDULE_RECORD, record.encode()), ())

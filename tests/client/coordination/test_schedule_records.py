@@ -257,6 +257,17 @@ def test_schedule_runs_without_the_right_to_write_its_record(client, name, monke
     assert client.schedules(name) == []
 
 
+def test_frequent_schedule_does_not_repeat_a_refused_write_after_each_run(client, name, monkeypatch):
+    async def refuse(*_):
+        attempts.append(1)
+        raise NotApplied("permission denied", "PERMISSION_DENIED")
+
+    monkeypatch.setattr(schedule_recorder._HoldWriter, "_put", refuse)
+    stop, runs, attempts = threading.Event(), [], []
+    client.every(name, 0.01, lambda: runs.append(1) or (len(runs) == 20 and stop.set()), stop=stop)
+    assert 0 < len(attempts) <= 5
+
+
 def test_schedule_runs_while_the_write_of_its_record_hangs(client, name, monkeypatch):
     monkeypatch.setattr(schedule_recorder, "_WAIT_S", 0.01)
     monkeypatch.setattr(schedule_recorder._HoldWriter, "_put", lambda *_: Signal().wait())
