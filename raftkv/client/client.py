@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
+from datetime import tzinfo
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from raftkv.client import old_nodes
@@ -640,7 +641,7 @@ class Client(BaseClient):
         ttl: Seconds = TTL_S,
         on_lost: OnLost | None = None,
         *,
-        timezone: str = "UTC",
+        timezone: str | tzinfo = "UTC",
         grace: Seconds = 3600,
         stop: Stop | None = None,
     ) -> None:
@@ -652,11 +653,12 @@ class Client(BaseClient):
         not run for times before its first start. If you change the expression or the zone, a time of the new expression
         within the last `grace` seconds counts as missed, and is made up. Use a new name to avoid that.
 
-        `timezone` is a name such as "Europe/Berlin". The expression has five fields, as for Debian's cron: a job at
-        02:30 runs at 03:00 on the day when daylight saving time skips that hour, and runs once on the day when the hour
-        is repeated. With six fields, the first field gives the seconds, and a time is skipped or due twice if daylight
-        saving time skips or repeats it. Raises WrongValue at once for a wrong expression, for one that never matches,
-        and for an unknown zone.
+        `timezone` is a `ZoneInfo`, or a name such as "Europe/Berlin" in any letter case. The expression has five
+        fields, or is a word such as "@daily". As with Debian's cron, a job at 02:30 runs at 03:00 on the day when
+        daylight saving time skips that hour, and runs once on the day when the hour is repeated. With six fields, the
+        first field gives the seconds, and a time is skipped or due twice if daylight saving time skips or repeats it.
+        Raises WrongValue at once for a wrong expression, for one that never matches, and for an unknown zone. Raises
+        WrongType at once if `function` cannot be called without arguments.
 
         The due times go by the clock of the process that runs the function. The cluster remembers each run for `grace`
         seconds plus a margin, which is 100 intervals, but at least an hour and at most a day. A clock that is wrong by
