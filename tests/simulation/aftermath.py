@@ -52,6 +52,7 @@ class Aftermath:
             client.may_lose_session = True
         for member in self._members.values():
             member.checks, member.diverged = self, self._diverged
+            member.disk.free_space()  # the event that would do so is cancelled, and the member would restart forever
             assert member.comparer is not None
             member.comparer.stopped, member.comparer.alarmed = self._differs, self._alarmed
 
