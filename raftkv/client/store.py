@@ -507,17 +507,6 @@ class RemoteStore:
         self.renew()
         return self._driver.finish(call)
 
-    async def finish_with(self, call: StoreCall, follow_up: Callable[[], Awaitable[None]]) -> Any:
-        """Like `finish`, but the call is sent together with the first call of `follow_up`, which has to make one."""
-        self.renew()
-        try:
-            self._driver.for_caller().enqueue(call)
-            await follow_up()
-        except BaseException:
-            self.abandon(call)
-            raise
-        return await self.finish(call)
-
     async def finish_all(self, calls: Sequence[StoreCall]) -> list[Any]:
         """Send the calls together, and return the result or the `Error` of each. For many calls, this takes far less
         CPU time than `gather`, which needs a task for each."""

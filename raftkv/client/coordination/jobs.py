@@ -8,19 +8,19 @@ from __future__ import annotations
 
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.arguments import Seconds, as_seconds, checked_ttl
 from raftkv.client.coordination.holding import AsyncHolding, Holding, closing
-from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, OnLost
-from raftkv.client.coordination.tickets import Ticket
+from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, OnLost, Undo
+from raftkv.client.coordination.tickets import Attachment, Ticket, WaitQueue
 from raftkv.client.discovery.search import Backoff
-from raftkv.client.errors import NOT_DONE, Error, OutcomeUnknown, WrongValue
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec, Functions
-from raftkv.client.pipeline.calls import CALL
+from raftkv.client.pipeline.calls import CALL, Applied
 from raftkv.client.runtime.tasks import Signal
 from raftkv.client.store import StoreCall
 from raftkv.protocol import signatures as ops
@@ -111,6 +111,8 @@ class _JobTicket(Ticket):
     job = _NO_JOB
     is_set_aside = False
     """The cluster has confirmed that `release` has moved the job to the failed jobs."""
+    shared_take: tuple[Attachment, Applied | Error] | None = None
+    """The attempt of `prepare_take`, and its outcome."""
 
     def __init__(self, jobs: Jobs[Any], through_outages: bool) -> None:
         super().__init__(jobs.renewer, jobs.name, jobs.ttl, JOBS)
@@ -118,34 +120,65 @@ class _JobTicket(Ticket):
         self._through_outages = through_outages
 
     async def _take(self, waits: bool) -> bool:
-        jobs = self._jobs
-        is_group = len(self._jobs.names) > 1
-        operation: Callable[..., Any] = partial(ops.TakeAnyJob, turn=next(jobs.turns)) if is_group else ops.TakeJob
+        operation = self._take_operation()
         while True:
-            if jobs.seems_empty and not await self._has_job(waits):
+            if self._jobs.seems_empty and not await self._has_job(waits):
                 return False
             self.mark_unstarted()
-            applied = await self._attach(partial(operation, jobs.name, max_attempts=jobs.max_attempts))
-            job = decode_job(applied.value) if applied.value else _NO_JOB
-            if is_group and applied.value:
-                self._name, _, id = job.id.partition(JOBS)
-                job = job._replace(id=id)
-            if applied.is_done:
-                self.job = job
-                self.key = self._name + TAKEN + job.id
-                self.revision = applied.revision
-                jobs.seems_empty = not job.has_more
-                self.lease.trusts_clock = self.is_void() or not self._through_outages
+            has_job = self._accept(await self._attach(operation))
+            if has_job:
                 return self.lease.is_alive
-            # A failed operation that returns a revision means that the queue may have another job.
-            is_empty = not (applied.revision or self.lease.has_run_out())
-            self._replace_lease()
-            if applied.value:
-                self._log_set_aside(job)
-            elif is_empty:
-                jobs.seems_empty = self._is_behind = True
-                if not waits:
-                    return False
+            if has_job is not None and not waits:
+                return False
+
+    def _take_operation(self) -> Callable[..., Any]:
+        jobs = self._jobs
+        if len(jobs.names) > 1:
+            return partial(ops.TakeAnyJob, jobs.name, max_attempts=jobs.max_attempts, turn=next(jobs.turns))
+        return partial(ops.TakeJob, jobs.name, max_attempts=jobs.max_attempts)
+
+    def _accept(self, applied: Applied) -> bool | None:
+        """Process the result of a take. Returns whether there was a job, or None if only another take can tell."""
+        jobs = self._jobs
+        job = decode_job(applied.value) if applied.value else _NO_JOB
+        if len(jobs.names) > 1 and applied.value:
+            self._name, _, id = job.id.partition(JOBS)
+            job = job._replace(id=id)
+        if applied.is_done:
+            self.job = job
+            self.key = self._name + TAKEN + job.id
+            self.revision = applied.revision
+            jobs.seems_empty = not job.has_more
+            self.lease.trusts_clock = self.is_void() or not self._through_outages
+            return True
+        # A failed operation that returns a revision means that the queue may have another job.
+        is_empty = not (applied.revision or self.lease.has_run_out())
+        self._replace_lease()
+        if applied.value:
+            self._log_set_aside(job)
+        elif is_empty:
+            jobs.seems_empty = self._is_behind = True
+            return False
+        return None
+
+    def prepare_take(self) -> Attachment:
+        """Return an attempt to take a job, which the caller sends together with other calls. The caller then sets
+        `shared_take`, and acquires the ticket without waiting. The store must know its `min_ttl`."""
+        self.mark_unstarted()
+        return self._new_attachment(self._take_operation())
+
+    async def _take_if_free(self, queue: WaitQueue) -> bool:
+        if self.shared_take is None:
+            return await super()._take_if_free(queue)
+        (attachment, outcome), self.shared_take = self.shared_take, None
+        queue.tickets.append(self)
+        if isinstance(outcome, NotApplied):
+            applied = self._refused(attachment, outcome)
+        elif isinstance(outcome, Error):
+            raise outcome
+        else:
+            applied = await self._attached(attachment, outcome)
+        return bool(self._accept(applied)) and self.lease.is_alive
 
     async def _has_job(self, waits: bool) -> bool:
         """Ask the leader whether there may be a job to take. With `waits`, wait until there may be one."""
@@ -197,16 +230,21 @@ class _JobTicket(Ticket):
 
     def mark_unstarted(self) -> None:
         """From now on, `close` returns the job without counting the attempt."""
-        self._undo = partial(self._return_untried, self.lease)
+        self._close_with(partial(self._return_untried, self.lease))
 
     def mark_started(self) -> None:
         """From now on, `close` returns the job and counts the attempt."""
-        self._undo = None
+        self._close_with(None)
 
     def mark_finished(self) -> None:
         """From now on, `close` acknowledges the job, unless `ack` has succeeded or the job is lost."""
-        self._undo = partial(self._ack_after_close, self._store.cluster.search.identity)
+        self._close_with(partial(self._ack_after_close, self._store.cluster.search.identity))
         self.lease.has_finished_job = True
+
+    def _close_with(self, undo: Undo | None) -> None:
+        self._undo = undo
+        if self.depth:  # closing the client has the same effect as closing the ticket
+            self.lease.reserve(self.lease.id, undo)
 
     async def _ack_after_close(self, identity: object) -> None:
         """Acknowledge the job in the background, unless the cluster's `identity` has changed. A restored cluster may
@@ -221,29 +259,34 @@ class _JobTicket(Ticket):
         call.is_void = self.is_void
         return call
 
-    async def ack(self, follow_up: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Acknowledge the job. The first write of `follow_up` is sent in the same request."""
+    def prepare_ack(self) -> StoreCall:
+        """Return the acknowledgement, which the caller sends together with other calls. It then calls `ack`."""
+        self.depth = 0
+        return self._new_ack()
+
+    async def ack(self, shared: bool | Error | None = None) -> None:
+        """Acknowledge the job. `shared` is the outcome of the call of `prepare_ack`, if that was the first attempt."""
         self.depth = 0
         if not self.lease.has_finished_job:
             self._undo = None
         backoff = Backoff()
         doubt = None
         while self._has_key:
-            shared = follow_up
-            follow_up = None
+            outcome, shared = shared, None
             try:
-                if self.is_void():
+                if isinstance(outcome, Error):
+                    raise outcome
+                if outcome is None and self.is_void():
                     self._lose()
-                call = self._new_ack()
-                is_done = await (self._store.finish_with(call, shared) if shared else self._store.finish(call))
+                is_done = await self._store.finish(self._new_ack()) if outcome is None else outcome
                 if not (is_done or (doubt and await self._was_acknowledged())):
                     self._lose()
                 self.report_loss = None
                 self._has_key = False
             except Error as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
-                # The other write in the same request may have caused the error, so retry the acknowledgement alone.
-                if shared and not error._has_timed_out:
+                # Another write in the same request may have caused the error, so retry the acknowledgement alone.
+                if outcome is not None and not error._has_timed_out:
                     continue
                 if await self.pause_if_refused(error):
                     continue

@@ -378,6 +378,10 @@ class LeaseRenewer:
     def is_revoking(self) -> bool:
         return bool(self._revocations)
 
+    def revocations(self) -> list[Signal]:
+        """Return a signal for the end of each revocation that is going on, including its `Undo`."""
+        return [*self._revocations.copy().values()]
+
     async def await_revocations(self, seconds: float) -> None:
         until = now() + seconds
         for done in reversed(self._revocations.copy().values()):

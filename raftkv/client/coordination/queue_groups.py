@@ -63,10 +63,15 @@ class AsyncQueueGroup(Generic[V]):
         return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
 
     async def work(
-        self, handler: Callable[[AsyncJob[V]], object], *, stop: Stop | None = None, through_outages: bool = False
+        self,
+        handler: Callable[[AsyncJob[V]], object],
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+        prefetch: int = 1,
     ) -> None:
         """As `QueueGroup.work`. The handler's result is awaited if it is awaitable."""
-        await WorkLoop(self._jobs, stop, through_outages).run(handler)
+        await WorkLoop(self._jobs, stop, through_outages, prefetch).run(handler)
 
 
 class QueueGroup(Blocking[AsyncQueueGroup[V]]):
@@ -100,7 +105,12 @@ class QueueGroup(Blocking[AsyncQueueGroup[V]]):
         return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
 
     def work(
-        self, handler: Callable[[Job[V]], object], *, stop: Stop | None = None, through_outages: bool = False
+        self,
+        handler: Callable[[Job[V]], object],
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+        prefetch: int = 1,
     ) -> None:
         """Call `handler` with the jobs of all these queues, as `Queue.work` does."""
-        WorkLoop(self._twin._jobs, stop, through_outages).run_blocking(handler, self._portal)
+        WorkLoop(self._twin._jobs, stop, through_outages, prefetch).run_blocking(handler, self._portal)

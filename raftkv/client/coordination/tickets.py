@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NoReturn, Protocol
+from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, Undo
 from raftkv.client.discovery.search import Backoff, gave_up
@@ -65,6 +65,16 @@ def checked_stop(stop: Stop | None) -> Stop | None:
 
 class _AttemptAborted(Exception):
     """The attempt has timed out, or its `stop` event is set."""
+
+
+class Attachment(NamedTuple):
+    """An attempt to attach a key to a ticket's lease."""
+
+    call: StoreCall
+    new_ttl: int
+    """The ttl with which the call grants the lease; 0 if the lease exists."""
+    sent: float
+    had_key: bool
 
 
 class WaitQueue:
@@ -222,31 +232,42 @@ class Ticket:
         """Apply an operation that may attach a key to the lease. If the lease is new, the operation also grants it.
         `may_queue`: an operation that fails but returns a revision has attached a waiter's key."""
         store = self._store
+        store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
+        attachment = self._new_attachment(operation)
+        try:
+            applied = await self._finish(attachment.call)
+        except NotApplied as refusal:
+            return self._refused(attachment, refusal)
+        return await self._attached(attachment, applied, may_queue)
+
+    def _new_attachment(self, operation: Callable[..., tuple[Any, ...]]) -> Attachment:
         lease = self.lease
         had_key = self._has_key
-        store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
-        ttl = max(self._ttl, store.min_ttl)
+        ttl = max(self._ttl, self._store.min_ttl)
         sent = now()
         if not lease.id:
             self._renewer.reuse(lease, ttl, sent)
         is_new = not lease.id
         lease.reserve(lease.id or new_lease_id(), self._undo)
         arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
-        call = store.new_call(*encode_arguments(arguments))
+        call = self._store.new_call(*encode_arguments(arguments))
         call.is_void = lease.may_get_no_key
         self._has_key = True
-        try:
-            applied: Applied = await self._finish(call)
-        except NotApplied as refusal:
-            self._renewer.check_open()  # if the client was closed, the call may have been applied, so keep `_has_key`
-            self._has_key = had_key
-            if is_new or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
-                raise
-            lease.lose()
-            return Applied(False, 0)
-        self._has_key = had_key or applied.is_done or (may_queue and applied.revision > 0)
-        if is_new and self._has_key:
-            await lease.begin_granted(ttl, sent)
+        return Attachment(call, ttl if is_new else 0, sent, had_key)
+
+    def _refused(self, attachment: Attachment, refusal: NotApplied) -> Applied:
+        """Raise the refusal, unless it only says that the lease has ended."""
+        self._renewer.check_open()  # if the client was closed, the call may have been applied, so keep `_has_key`
+        self._has_key = attachment.had_key
+        if attachment.new_ttl or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
+            raise refusal
+        self.lease.lose()
+        return Applied(False, 0)
+
+    async def _attached(self, attachment: Attachment, applied: Applied, may_queue: bool = False) -> Applied:
+        self._has_key = attachment.had_key or applied.is_done or (may_queue and applied.revision > 0)
+        if attachment.new_ttl and self._has_key:
+            await self.lease.begin_granted(attachment.new_ttl, attachment.sent)
         return applied
 
     def _replace_lease(self) -> None:

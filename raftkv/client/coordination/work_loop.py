@@ -1,7 +1,8 @@
 """The loop of `Queue.work`, which calls a handler with each job of a queue or a group.
 
 While jobs are waiting, one request acknowledges a job and takes the next, so a job costs one commit instead of two.
-These remain separate operations under separate leases, and either can fail without the other.
+With `prefetch`, that request acknowledges a batch of jobs, and takes the next batch (batches.py). These remain separate
+operations under separate leases, and each can fail without the others.
 
 An interrupt or a cancellation may end the loop anywhere. The loop then only closes its tickets, and the background
 thread settles each job according to its progress: a job that has not started gets its attempt back, a started one
@@ -20,10 +21,11 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.arguments import Seconds, check_function, check_signature
+from raftkv.client.coordination.batches import Batch, checked_prefetch
 from raftkv.client.coordination.failure_records import write_record
 from raftkv.client.coordination.holding import closing
 from raftkv.client.coordination.jobs import LOG, AsyncJob, Job, Jobs, log_fields
-from raftkv.client.coordination.tickets import Stop, checked_stop
+from raftkv.client.coordination.tickets import POLL_S, Stop, checked_stop
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.portal import Portal
 from raftkv.client.runtime.ending import await_task, hidden_interrupt
@@ -95,10 +97,9 @@ class _LoopJob(AsyncJob[V]):
         if isinstance(result, Future) and not self._is_settled:  # its work has begun, so the attempt counts
             raise WrongType(_FUTURE)
 
-    async def acknowledge(self, follow_up: Callable[[], Coroutine[Any, Any, None]] | None) -> None:
-        if not self._is_settled:
-            self._is_settled = True
-            await closing(self.holder(), self._ticket.ack(follow_up))
+    async def acknowledge(self, shared: bool | Error | None) -> None:
+        self._is_settled = True
+        await closing(self._ticket, self._ticket.ack(shared))
 
     def close_ticket(self) -> None:
         self._ticket.close()
@@ -107,14 +108,15 @@ class _LoopJob(AsyncJob[V]):
 class WorkLoop(Generic[V]):
     """One call of `work`."""
 
-    def __init__(self, jobs: Jobs[V], stop: Stop | None, through_outages: bool) -> None:
+    def __init__(self, jobs: Jobs[V], stop: Stop | None, through_outages: bool, prefetch: int) -> None:
         self._jobs = jobs
         self._store = jobs.renewer.store
         self._stop = checked_stop(stop)
         self._through_outages = through_outages
-        self._current: _LoopJob[V] | None = None
-        self._next: _LoopJob[V] | None = None
-        """The job that is being taken, or has been taken and not started."""
+        self._prefetch = checked_prefetch(prefetch, jobs.max_attempts)
+        self._batch: Batch[_LoopJob[V]] = Batch(jobs.renewer)
+        self._former_jobs: list[_LoopJob[V]] = []
+        """The jobs of the previous batch, until they are acknowledged."""
 
     def run_blocking(self, handler: Callable[[Job[V]], object], portal: Portal) -> None:
         """Run the loop on the calling thread. The handler runs outside the portal, so that it has its caller's context
@@ -185,53 +187,96 @@ class WorkLoop(Generic[V]):
         return self._stop is not None and self._stop.is_set()
 
     async def _take(self) -> _LoopJob[V] | None:
-        """Return the job that came with the last acknowledgement, or wait for one. Returns None after `stop`."""
-        self._current = None
+        """Return the next job of the batch, or of a new one. Returns None after `stop`."""
         while not self._is_stopped():
-            if (job := self._next) is not None:
-                if job.is_held():
-                    self._current = job
-                    self._next = None
-                    return job
-                job.give_back()
-            await self._new_job().take(None, blocking=True, timeout=None, stop=self._stop)
+            if job := self._batch.next_job():
+                return job
+            await self._replace_batch()
+            if not (self._batch.waiting or self._is_stopped()):
+                await self._add_to_batch(self._new_job(), waits=True)
+            if self._prefetch > 1 and self._batch.separate_retries():
+                await self._await_settled()
+        await self._replace_batch()
         return None
 
-    async def _take_if_free(self) -> None:
-        with suppress(Error):  # if the error persists, `_take` waits for the cluster or raises the error
-            await self._new_job().take(None, blocking=False, timeout=None)
+    async def _replace_batch(self) -> None:
+        """Acknowledge the finished jobs, and take the next ones if they are free, in one request. Logs a lost job or an
+        outage, and raises any other error."""
+        former = self._batch
+        finished = [job for job in former.end() if not job._is_settled]
+        count = former.next_size(self._prefetch) if finished and self._should_take_next() else 0
+        self._former_jobs = former.jobs
+        self._batch = Batch(self._jobs.renewer)
+        outcomes = await self._send_together(finished, count) if count or len(finished) > 1 else [None] * len(finished)
+        errors: list[Error] = []
+        for job, outcome in zip(finished, outcomes, strict=True):
+            try:
+                await job.acknowledge(outcome)
+            except Error as error:
+                if not self._log_if_harmless(job, error, "is done, but may run again"):
+                    errors.append(error)
+        self._former_jobs = []
+        if errors:
+            raise errors[0]
+
+    async def _send_together(self, finished: list[_LoopJob[V]], count: int) -> list[Any]:
+        """Try once to acknowledge the jobs and to take `count` new ones. Returns the acknowledgements' outcomes."""
+        acks = [job._ticket.prepare_ack() for job in finished]
+        jobs = [self._new_job() for _ in range(count)]
+        takes = [job._ticket.prepare_take() for job in jobs]
+        outcomes = await self._store.finish_all(acks + [take.call for take in takes])
+        for job, take, outcome in zip(jobs, takes, outcomes[len(acks) :], strict=True):
+            job._ticket.shared_take = take, outcome
+            with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
+                await self._add_to_batch(job, waits=False)
+        return outcomes[: len(acks)]
 
     def _new_job(self) -> _LoopJob[V]:
         self._store.renew()  # else the job's lease would count as that of a parent process
-        self._next = _LoopJob(self._jobs, None, self._through_outages)
-        return self._next
+        self._batch.jobs.append(job := _LoopJob(self._jobs, None, self._through_outages))
+        return job
+
+    async def _add_to_batch(self, job: _LoopJob[V], waits: bool) -> None:
+        if await job.take(None, waits, timeout=None, stop=self._stop if waits else None):
+            job._ticket.mark_unstarted()
+            self._batch.waiting.append(job)
+
+    async def _await_settled(self) -> None:
+        """Wait until the cluster has confirmed the returns and acknowledgements that the background thread sends."""
+        for done in self._jobs.renewer.revocations():
+            while not (await done.wait(POLL_S) or self._is_stopped()):
+                self._jobs.renewer.check_open()
 
     async def _settle(self, job: _LoopJob[V], failure: BaseException | None) -> None:
-        """Acknowledge or retry the job. Logs its loss or an outage, and raises any other error."""
+        """Retry the job, or keep it for its acknowledgement. Logs its loss or an outage, and raises any other error."""
         try:
-            if failure is None:
-                await job.acknowledge(self._take_if_free if self._should_take_next() else None)
-            else:
+            if failure is not None:
                 _log_failure(job, failure)
                 await job.retry_later()
+            elif not job._is_settled:
+                self._batch.finished.append(job)
         except Error as error:
-            if not (isinstance(error, NotHeld) or self._store.outage.is_transient(error)):
+            if not self._log_if_harmless(job, error, "returns without a delay"):
                 raise
-            consequence = "is done, but may run again" if failure is None else "returns without a delay"
-            text = "raftkv: job %r of the queue %s %s: %s"
-            LOG.warning(text, job.id, quoted(job.queue), consequence, error, extra=log_fields(job.queue, job._job))
         if job._ticket.is_set_aside:
             await write_record(self._store, job.queue, job._job, job._ticket.revision, failure)
 
+    def _log_if_harmless(self, job: _LoopJob[V], error: Error, consequence: str) -> bool:
+        """Log the error if it only means that the job is lost or the cluster is unavailable, and return whether so."""
+        if is_harmless := isinstance(error, NotHeld) or self._store.outage.is_transient(error):
+            text = "raftkv: job %r of the queue %s %s: %s"
+            LOG.warning(text, job.id, quoted(job.queue), consequence, error, extra=log_fields(job.queue, job._job))
+        return is_harmless
+
     def _should_take_next(self) -> bool:
         # For an older cluster, old_nodes.py emulates taking a job with several requests.
-        is_emulated = self._store.state_version < DEADLINES_VERSION
-        return not (self._jobs.seems_empty or is_emulated or self._is_stopped())
+        is_one_call = self._store.state_version >= DEADLINES_VERSION and self._store.min_ttl > 0
+        return is_one_call and not (self._jobs.seems_empty or self._is_stopped())
 
     def _close_tickets(self) -> None:
-        for job in self._current, self._next:
-            if job is not None:
-                job.close_ticket()
+        self._batch.end()
+        for job in self._former_jobs + self._batch.jobs:
+            job.close_ticket()
 
     async def _await_cleanup(self) -> None:
         await self._jobs.renewer.await_revocations(_CLEANUP_S + self._store.cluster.search.distance_s)

@@ -66,9 +66,10 @@ def work(request, addresses, name):
     """Runs a `Handler` with a client of its own, and returns what it has seen."""
 
     def start(client, handler, options):
+        own = {"prefetch": options.pop("prefetch")} if "prefetch" in options else {}
         if "group" in request.param:
-            return client.queue_group([name + "-other", name], **options).work(handler, stop=handler.stop)
-        return client.queue(name, **options).work(handler, stop=handler.stop)
+            return client.queue_group([name + "-other", name], **options).work(handler, stop=handler.stop, **own)
+        return client.queue(name, **options).work(handler, stop=handler.stop, **own)
 
     async def in_loop(handler, options):
         async with AsyncClient(addresses) as client:
@@ -393,7 +394,8 @@ def test_missing_right_ends_the_loop_but_does_not_undo_the_acknowledgement(tmp_p
 
 
 @slow_test
-def test_loop_empties_a_full_store(tmp_path):
+@pytest.mark.parametrize("prefetch", [1, 16])
+def test_loop_empties_a_full_store(tmp_path, prefetch):
     with Cluster(tmp_path, 1, {"MAX_STATE_BYTES": 1 << 20}) as nodes:
         nodes.start()
         with Client(nodes.addresses) as client:
@@ -403,8 +405,9 @@ def test_loop_empties_a_full_store(tmp_path):
                     while True:
                         client.set(uuid4().hex, bytes(size))
             handler = Handler(20)
-            queue.work(handler, stop=handler.stop)
-            assert handler.seen == [(number, 1) for number in range(20)]
+            queue.work(handler, stop=handler.stop, prefetch=prefetch)
+            assert sorted(handler.seen) == [(number, 1) for number in range(20)]
+            assert prefetch > 1 or handler.seen == sorted(handler.seen)
             assert queue.count() == 0
 
 

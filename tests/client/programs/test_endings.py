@@ -18,7 +18,7 @@ import anyio
 import pytest
 
 from raftkv import AsyncClient, Client, Error
-from raftkv.client.coordination import leases, work_loop
+from raftkv.client.coordination import batches, leases, work_loop
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import wait_until
@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.timeout(90), pytest.mark.skipif(sys.platform == "win32
 
 FOR_EVER = 600
 HOLDS = ["lock", "lease", "election", "job"]
-THINGS = ["client", *HOLDS, "work", "every", "watch", "mirror"]
+THINGS = ["client", *HOLDS, "work", "prefetch", "every", "watch", "mirror"]
 STATES = ["up", pytest.param("hung", marks=slow_test), pytest.param("killed", marks=long_test)]
 
 
@@ -65,6 +65,12 @@ class Cell:
     def queue(self, client):
         return client.queue(f"queue-{self.name}", ttl=FOR_EVER)
 
+    def backlog(self, body):
+        """Add six jobs, and return a handler that calls `body` in the middle of the third batch, at the fifth job."""
+        with self._cluster.client() as client:
+            client.transaction(then=[self.queue(client).putting(number) for number in range(2, 8)])
+        return lambda job: body() if job.value == 5 else None
+
     def reach_state(self):
         [node] = self._cluster.nodes
         {"up": lambda: None, "hung": node.pause, "killed": node.kill}[self.state]()
@@ -87,8 +93,11 @@ class Cell:
         if self.state == "up":
             assert self.holds() == 0
             with self._cluster.client() as client:
-                is_acknowledged = thing in ("job", "work") and ending == "return"
-                assert self.queue(client).count() == (0 if is_acknowledged else 1)
+                is_acknowledged = thing in ("job", "work", "prefetch") and ending == "return"
+                unstarted = [(6, 1), (7, 1)] if thing == "prefetch" else []
+                assert self.queue(client).count() == (0 if is_acknowledged else 1) + len(unstarted)
+                jobs = iter(lambda: self.queue(client).take(0), None) if unstarted else ()
+                assert [(job.value, job.attempts) for job in jobs if job.value != 5] == unstarted
 
 
 @pytest.fixture(params=STATES)
@@ -96,6 +105,7 @@ def cell(request, lone, monkeypatch):
     if request.param == "up":  # a busy machine may need more than a second
         monkeypatch.setattr(leases, "_CLOSE_S", 30.0)
         monkeypatch.setattr(work_loop, "_CLEANUP_S", 30.0)
+    monkeypatch.setattr(batches, "_BATCH_S", FOR_EVER)
     former_handler = signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     yield Cell(lone, request.param)
     signal.signal(signal.SIGTERM, former_handler)
@@ -112,7 +122,7 @@ def outcome_of(function):
 
 
 def expected_outcome(thing, ending, state):
-    if ending == "exception" and thing not in ("work", "every"):  # these two log it
+    if ending == "exception" and thing not in ("work", "prefetch", "every"):  # these log it
         return Failure
     if (thing, ending) == ("job", "return") and state != "up":  # the acknowledgement fails
         return Error
@@ -143,6 +153,8 @@ def use(thing, client, cell, body):
         body()
     elif thing == "work":
         cell.queue(client).work(body, stop=cell.stop)
+    elif thing == "prefetch":
+        cell.queue(client).work(cell.backlog(body), stop=cell.stop, prefetch=16)
     elif thing == "every":
         client.every(cell.name, FOR_EVER, body, FOR_EVER, stop=cell.stop)
     else:
@@ -207,6 +219,8 @@ async def use_in_task(thing, client, cell, body):
         await body()
     elif thing == "work":
         await cell.queue(client).work(body, stop=cell.stop)
+    elif thing == "prefetch":
+        await cell.queue(client).work(cell.backlog(body), stop=cell.stop, prefetch=16)
     elif thing == "every":
         await client.every(cell.name, FOR_EVER, body, FOR_EVER, stop=cell.stop)
     else:

@@ -101,3 +101,32 @@ def test_management_command_of_django_runs_its_schedule_until_sigterm(place, sta
     assert process.wait(60) == 0
     assert set(output().splitlines()) == {"cleared"}
     assert client.exists("clear-sessions/.start/tick")
+
+
+CALLS_THAT_OVERLAP = """
+import time
+from raftkv import Client
+
+client = Client()
+
+def send(mail):
+    running = client.incr("limited/running")
+    time.sleep(0.1)  # the service's time for a call
+    client.incr("limited/running", -1)
+    print(running, time.monotonic(), flush=True)
+"""
+
+
+@slow_test
+def test_workers_keep_to_the_limits_of_concurrency_and_rate_together(place, start, client, addresses):
+    place["env"]["RAFTKV_URL"] = f"raftkv://{addresses[0]}"
+    (place["cwd"] / "tasks.py").write_text(CALLS_THAT_OVERLAP)
+    outputs = [start("python limited_worker.py", f"worker-{number}")[1] for number in range(4)]
+    mails, began = client.queue("mails"), time.monotonic()
+    client.transaction(then=[mails.putting(number) for number in range(26)])
+    wait_until(lambda: not mails.count(), "all mails are sent", 90)
+    calls = [line.split() for output in outputs for line in output().splitlines()]
+    assert len(calls) == 26
+    assert max(int(running) for running, _ in calls) <= 2
+    ends = sorted(float(end) for _, end in calls)
+    assert ends[-1] - began >= 5
