@@ -71,6 +71,7 @@ from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
 from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import Configuration, SnapshotMeta
+from raftkv.replica.gathering import Gathering
 from raftkv.replica.inputs import (
     Housekeeping,
     Input,
@@ -198,6 +199,7 @@ class NodeRuntime:
         )
         self._room = self._replica.snapshots.room
         self._throttle = Throttle(self._room)
+        self._gathering = Gathering()
         self._budget: BudgetMonitor = BudgetMonitor(storage, machine, self._room)
         self._fitter = LimitFitter(self._config, machine)
         self.status = self._disk.status
@@ -329,7 +331,7 @@ class NodeRuntime:
         self._receiver.close()
         self._snapshots.close()
         self.apis.drain(grace)
-        self._replica_lock.finish(lambda: _StoppedReplica(self._replica, self._throttle))
+        self._replica_lock.finish(lambda: _StoppedReplica(self._replica, self._throttle, self._gathering))
         self.server.pacer.stop()
         self.apis.stop()
         self.server.stop()
@@ -495,6 +497,8 @@ class NodeRuntime:
 
     def deadline(self) -> float:
         deadline = self._replica.deadline()
+        if self._gathering.held:
+            deadline = min(deadline, self._gathering.deadline)
         return min(deadline, self._throttle.deadline) if self._throttle.delayed else deadline
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
@@ -513,13 +517,19 @@ class NodeRuntime:
         role = raft.role
         if isinstance(role, Leader) and now > role.heartbeat_due + self._config.heartbeat_interval:
             monitor.delays.late_heartbeats += 1
+        leads_with_slow_disk = self._replica_lock.is_timer_only
+        if leads_with_slow_disk or self._gathering.held:
+            inputs = self._gathering.admit(inputs, now)
         if self._room.is_frozen or self._throttle.delayed:
             inputs = self._throttle.admit(inputs, now)
         if self._messages.is_enabled:
             self._messages.received(inputs)
+        durable_index = raft.log.durable_index
         more = self._run_replica(inputs, now)
         if raft.is_sync_deferred:
             more = self._replica.finish_deferred_sync(self._serve_queued_reads, self._run_replica, self.now)
+        if leads_with_slow_disk and raft.log.durable_index != durable_index:
+            self._gathering.synced(self.now(), raft.disk_speed.sync_time)
         self._replica_lock.is_timer_only = raft.disk_speed.is_slow and isinstance(raft.role, Leader)
         self._receiver.committed(raft.log.committed_index, self._listener.run_in_background)
         if (limit := self._replica.machine.max_state_bytes) != self._repeated_limit:
@@ -675,10 +685,12 @@ class NodeRuntime:
 class _StoppedReplica:
     """Replaces the replica when the node has stopped. It only refuses the inputs that still arrive."""
 
-    def __init__(self, replica: Replica, throttle: Throttle) -> None:
+    def __init__(self, replica: Replica, throttle: Throttle, gathering: Gathering) -> None:
         replica.abandon("the node is stopping")
         while throttle.delayed:
             respond_not_leader(throttle.delayed.popleft(), 0)
+        while gathering.held:
+            respond_not_leader(gathering.held.pop(0), 0)
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
         for item in inputs:

@@ -3,13 +3,15 @@
 import threading
 from contextlib import contextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv import Client
 from raftkv.node import node as node_module
 from raftkv.node.settings import core_config
-from raftkv.replica.inputs import Query, Write
+from raftkv.replica import gathering
+from raftkv.replica.inputs import Applied, NotLeader, Query, Write
 from raftkv.server.host import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.nodes import STEADY
@@ -136,3 +138,39 @@ def test_pipelined_writes_keep_their_order_and_a_read_sees_those_that_have_retur
     for number, write in enumerate([client.incr_async("n") for _ in range(50)], 1):
         assert write.result() == number
         assert int(client.get("n")) >= number
+
+
+@pytest.fixture
+def held_write(members, client, monkeypatch):
+    """The future of a write that the leader holds until `client` writes again."""
+    leader = members.leader()
+    synced = leader._gathering.synced
+    monkeypatch.setattr(gathering, "_LONGEST_WAIT_S", 600.0)
+    monkeypatch.setattr(leader._gathering, "synced", lambda now, _: synced(now, 600.0))
+    with Client(members.addresses[1], timeout=60) as other:
+        other.get("k")
+        client.set("k", "old")
+        write = other.set_async("k", "held")
+        wait_until(lambda: leader._gathering.held, "the write is held")
+        yield write
+        write.cancel()
+        monkeypatch.setattr(gathering, "_LONGEST_WAIT_S", 0.0)
+        leader._gathering.deadline = 0.0
+
+
+def test_held_write_delays_no_read_and_precedes_the_awaited_one(client, held_write):
+    assert client.get_many(["k"]) == [b"old"]
+    assert not held_write.done()
+    client.set("k", "awaited")
+    assert client.get("k") == b"awaited"
+
+
+def test_held_write_gets_a_response_when_the_leader_stops(members, held_write):
+    leader = members.leader()
+    [held] = leader._gathering.held
+    outcomes = []
+    leader._gathering.held[:] = [
+        replace(held, caller=SimpleNamespace(is_waiting=lambda: True, respond=outcomes.append))
+    ]
+    leader.stop()
+    assert [type(outcome) for outcome in outcomes] in ([NotLeader], [Applied])

@@ -103,6 +103,7 @@ class StreamRequests(NativeRequests):
         self, context: ClientContext, call: Call, caller: Caller, status: Callable[[], wire.StatusReply]
     ) -> None:
         super().__init__(context, call.account, caller)
+        self._stream_id = id(self)
         self._status = status
         self._call = call
         self._server = context.server
