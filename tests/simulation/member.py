@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 import traceback
+import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -40,6 +41,7 @@ from raftkv.raft.messages import (
 )
 from raftkv.raft.stalls import LIKELY_CAUSE
 from raftkv.raft.types import Configuration, Entry, EntryKind, Proposal
+from raftkv.replica.gathering import Gathering
 from raftkv.replica.inputs import (
     ConfigurationChange,
     Input,
@@ -72,7 +74,7 @@ from tests.simulation.disk import Boundary, Crashed, SimulatedDisk
 from tests.simulation.etcd.service import Service
 from tests.simulation.network import Network, Packet
 from tests.simulation.observed_members import incarnation_of
-from tests.simulation.plan import Fault, Plan
+from tests.simulation.plan import BATCHING_FROM, Fault, Plan
 from tests.simulation.small_machines import SmallMachine
 from tests.simulation.snapshot_saver import SimulatedSaver
 from tests.simulation.snapshot_streams import SnapshotPacket, SnapshotStreams
@@ -196,6 +198,7 @@ class Member:
         self._storage: WatchedStorage | None = None
         self._snapshots: SnapshotStreams | None = None
         self.small_machine: SmallMachine | None = None
+        self._gathering = Gathering()
         self._crash: Crashed | None = None
         self._inbox: list[Input] = []
         self._stopped: list[tuple[str, Packet]] = []
@@ -352,6 +355,7 @@ class Member:
             lambda: self.comparer and self.comparer.state_replaced(),
         )
         self.checks.started(self.id, self.replica)
+        self._gathering = Gathering()
         if plan.has_small_machines:
             self.small_machine = SmallMachine(self, plan, world.random(f"{self.name}/machine {self._process}"))
         if self.comparer is not None:
@@ -575,12 +579,19 @@ class Member:
             self._inbox.append(inputs.pop())  # it arrives during the round
         self._latency = 0.0
         self._in_round = True
+        raft, gathering = self.replica.raft, self._gathering
+        gathers = self._plan.seed >= BATCHING_FROM and raft.disk_speed.is_slow and isinstance(raft.role, Leader)
+        if gathers or gathering.held:
+            inputs = gathering.admit(inputs, self._time_in_round())
         throttle = self.small_machine and self.small_machine.throttle
         if throttle:
             inputs = throttle.admit(inputs, self._time_in_round())
+        durable_index = raft.log.durable_index
         more = self._run_replica(inputs, self._time_in_round())
         if self.replica.raft.is_sync_deferred:
             more = self.replica.finish_deferred_sync(self._serve_queued_reads, self._run_replica, self._time_in_round)
+        if gathers and raft.log.durable_index != durable_index:
+            gathering.synced(self._time_in_round(), raft.disk_speed.sync_time)
         assert self._snapshots is not None
         self._snapshots.committed(self.replica.raft.committed_index)
         self._remember_cluster()
@@ -595,6 +606,10 @@ class Member:
         if throttle and throttle.delayed:
             world.count("small machines", "rounds with delayed writes")
             self._schedule(self.clock.true_time(min(throttle.deadline, self.replica.deadline())))
+            return
+        if gathering.held:
+            world.count("storage", "rounds with gathered writes")
+            self._schedule(self.clock.true_time(min(gathering.deadline, self.replica.deadline())))
             return
         if self._pending:
             raise Violation(f"{self.name} does not reply to {describe(next(iter(self._pending.values())))}")
@@ -742,7 +757,7 @@ class Member:
             assert self.replica is not None
             if self._plan.has_groups and self.replica.machine.cluster_version < GROUPS_VERSION:
                 self.bring(Write(Proposal(EntryKind.SETTINGS, encode_version(GROUPS_VERSION)), BlockingCaller()))
-            self.bring(Write(request, caller))
+            self.bring(Write(request, caller, stream=zlib.crc32(caller.client.encode())))
         elif not isinstance(request, Get):
             self.bring(Query(request, caller))
         elif self._rng.random() < 0.3:

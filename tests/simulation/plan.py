@@ -102,6 +102,8 @@ SMALL_MACHINES_EVERY, SMALL_MACHINES_FROM = 5, 1028
 """Likewise for members that are short of memory and disk space (small_machines.py)."""
 WRONG_MTU_EVERY, WRONG_MTU_FROM = 13, 2_000_100
 """Likewise for links that lose large packets, and deliver heartbeats."""
+BATCHING_FROM: Final = 2_000_000
+"""From this seed on, leaders with slow syncs gather writes, and the programs' worker loops prefetch jobs."""
 PROGRAMS_EVERY: Final = 16
 """One of so many seeds (12, 28, ...) has programs that use the client library's locks, queues and times to live."""
 USERS_EVERY, USERS_FROM = 2 * PROGRAMS_EVERY, 156

@@ -17,7 +17,7 @@ from raftkv.raft.types import Entry
 from raftkv.state.record import ttl_of
 from tests.simulation.etcd.committed import REWRITTEN, CommittedChanges, State
 from tests.simulation.etcd.service import LOOK_S
-from tests.simulation.plan import Plan
+from tests.simulation.plan import BATCHING_FROM, Plan
 from tests.simulation.programs.process import Process
 from tests.simulation.programs.rules import places_in, token_of
 from tests.simulation.programs.surroundings import inside
@@ -48,6 +48,7 @@ class EverydayRules:
     def __init__(self, world: World, committed: CommittedChanges, plan: Plan) -> None:
         self.acknowledging: set[tuple[bytes, int]] = set()
         """The id and the token of each job whose worker has called `ack`, or whose handler has returned."""
+        self.has_prefetch = plan.seed >= BATCHING_FROM
         self.cancelling: set[bytes] = set()
         self.expiries: dict[bytes, tuple[int, float]] = {}
         """The id of each job that expires -> after how many seconds, and the time of the call."""

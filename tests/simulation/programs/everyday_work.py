@@ -37,6 +37,7 @@ class EverydayWork:
     ) -> None:
         self._world, self._rules, self._rng, self._process, self._client = world, rules, rng, process, client
         self._new_value = new_value
+        self._last_token = 0
         options = (bytes, bytes), self._ttl(), MAX_ATTEMPTS
         self._queues = [client.queue(name, *options) for name in QUEUES]
         self._fair, self._ordered = (client.queue_group(QUEUES, *options, ordered=each) for each in (False, True))
@@ -70,18 +71,26 @@ class EverydayWork:
     async def _work(self, source: AsyncQueue[bytes] | AsyncQueueGroup[bytes]) -> None:
         """Run `work` for a while, and then stop or cancel it. No fault may end it earlier."""
         stop = asyncio.Event()
+        prefetch = self._rng.choice([1, 4, 16]) if self._rules.has_prefetch else 1
 
         async def handle(job: AsyncJob[bytes]) -> None:
             try:
                 self._rules.taken(job, QUEUES if source is self._fair else ())
-                await self._rng.choice([self._do, self._handle, self._handle, self._handle])(job)
+                if prefetch > 1 and self._rng.random() < 0.8:
+                    self._handle_at_once(job)
+                else:
+                    await self._rng.choice([self._do, self._handle, self._handle, self._handle])(job)
             except Error as error:
                 self._fail(error)
                 raise PlannedFailure from error
 
         for _ in range(self._rng.choice([0, 6])):  # a backlog lets acknowledgements share requests with takes
             await self._put()
-        loop = asyncio.ensure_future(source.work(handle, stop=stop))
+        if prefetch > 1:
+            for outcome in await asyncio.gather(*(self._put() for _ in range(12)), return_exceptions=True):
+                if outcome is not None:
+                    raise outcome
+        loop = asyncio.ensure_future(source.work(handle, stop=stop, prefetch=prefetch))
         await asyncio.wait([loop], timeout=4 * self._rng.random())
         has_ended_early = loop.done()
         self._rng.choice([stop.set, loop.cancel])()
@@ -100,6 +109,16 @@ class EverydayWork:
             raise PlannedFailure
         self._rules.acknowledging.add((id, token))
         self._note("jobs done in a loop", id)
+
+    def _handle_at_once(self, job: AsyncJob[bytes]) -> None:
+        """Like `_handle`, but so fast that the loop prefetches."""
+        with self._rules.holding(self._process, job):
+            if not job.is_held():
+                raise Violation(f"{self._process.name} begins job {job.id}, which it has lost")
+        self._rules.acknowledging.add((job.id.encode(), job.token))
+        is_prefetched = job.token == self._last_token + 1
+        self._last_token = job.token
+        self._note("prefetched jobs done" if is_prefetched else "jobs done in a loop", job.id.encode())
 
     async def _put(self) -> None:
         id, queue = self._new_value(), self._rng.choice(self._queues)
