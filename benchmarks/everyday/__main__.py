@@ -2,7 +2,8 @@
 
 production: blocking calls of several processes with TLS, beside a replicated Redis and a single one. calls: each kind
 of call from asyncio, beside one Redis. queue: a long queue, and one with many workers, beside a short one. memory: of
-a key and of a job. disks: the latency of reads beside writes, with a simulated delay of each sync.
+a key and of a job. disks: the latency of reads beside writes, with a simulated delay of each sync. packages,
+only if it is named: the calls of production on two installations of raftkv.
 Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
@@ -16,7 +17,7 @@ from pathlib import Path
 
 from benchmarks import machine
 from benchmarks.command import chosen_packages, run_command
-from benchmarks.everyday import calls, disks, memory, production, queues
+from benchmarks.everyday import calls, disks, memory, packages, production, queues
 
 _PARTS = ("production", "disks", "calls", "queue", "memory")
 _FORMER_PARTS = {"processes": "production", "secured": "production"}
@@ -28,7 +29,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--only",
         nargs="+",
         type=lambda part: _FORMER_PARTS.get(part, part),
-        choices=_PARTS,
+        choices=(*_PARTS, "packages"),
         default=_PARTS,
         help="default: all parts",
     )
@@ -39,8 +40,9 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         type=Path,
         action="append",
         metavar="DIRECTORY",
-        help="with --only production: measure the nodes and clients installed there; repeat it for a table each",
+        help="measure the nodes and clients installed there. production: repeat it for a table each; packages: twice",
     )
+    parser.add_argument("--sync-ms", type=int, help="with --only packages: add this delay to each sync")
     for name, default, what in (
         ("runs", 1, "of each comparison; the one with the median ratio is shown"),
         ("callers", 64, "of the second column of calls"),
@@ -56,8 +58,12 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     for name, value in vars(options).items():
         if isinstance(value, int | float) and value <= 0:
             parser.error(f"--{name} must be more than 0")
-    if options.package and {*options.only} != {"production"}:
-        parser.error("--package needs --only production")
+    if options.package and not {*options.only} <= {"production", "packages"}:
+        parser.error("--package needs --only production, or --only packages")
+    if "packages" in options.only and len(options.package or ()) != 2:
+        parser.error("--only packages needs --package twice")
+    if options.sync_ms and {*options.only} != {"packages"}:
+        parser.error("--sync-ms needs --only packages")
     options.package = chosen_packages(parser, options.package)
     return options
 
@@ -70,6 +76,9 @@ def _measure(options: argparse.Namespace) -> int:
     failed = 0
     if "production" in options.only:
         failed += production.compare(is_chosen, options.package, options.blocking, options.seconds, options.runs)
+    if "packages" in options.only:
+        sync_ms = options.sync_ms or 0
+        failed += packages.compare(is_chosen, options.package, options.blocking, sync_ms, options.seconds, options.runs)
     if "disks" in options.only:
         disks.compare(is_chosen, options.seconds, options.runs)
     if "calls" in options.only:

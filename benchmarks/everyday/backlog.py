@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import time
 from typing import Any, Final
@@ -53,10 +54,11 @@ class Worker:
 
 
 class RaftkvWorker(Worker):
-    def __init__(self, client: Client, name: str) -> None:
+    def __init__(self, client: Client, name: str, prefetch: int) -> None:
         super().__init__()
         self._client = client
         self._queue = client.queue(name)
+        self._prefetch = prefetch
 
     def _put(self, count: int) -> None:
         self._client.transaction(then=[self._queue.putting("x") for _ in range(count)])
@@ -69,9 +71,12 @@ class RaftkvWorker(Worker):
             repeated += job.attempts > 1  # its acknowledgement has failed
             self._count_job()
 
-        if hasattr(self._queue, "work"):
+        # --package may name an earlier release.
+        if hasattr(self._queue, "work") and "prefetch" in inspect.signature(self._queue.work).parameters:
+            self._queue.work(handle, stop=self, prefetch=self._prefetch)
+        elif hasattr(self._queue, "work"):
             self._queue.work(handle, stop=self)
-        else:  # --package names an earlier release
+        else:
             while not self.is_set():
                 with self._queue.take() as job:
                     handle(job)

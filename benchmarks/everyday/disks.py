@@ -15,9 +15,9 @@ import subprocess
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median, quantiles
@@ -69,13 +69,20 @@ def _cells(runs: Sequence[Run], call: str) -> str:
     return " | ".join([*(f"{each[49]:.2f} ({each[98]:.1f})" for each in both), f"**{speedup(run):.2f}x**"])
 
 
+@contextmanager
+def delayed_syncs(directory: Path, delay_ms: int) -> Iterator[None]:
+    """Delay each sync of the processes that are started in this block."""
+    source, library = str(Path(__file__).with_name("slow_sync.c")), str(directory / "slow_sync.so")
+    subprocess.run(["cc", "-shared", "-fPIC", f"-DDELAY_US={1000 * delay_ms}", source, "-o", library], check=True)
+    with mock.patch.dict(os.environ, LD_PRELOAD=library):
+        yield
+
+
 def _start(stack: ExitStack, delay_ms: int) -> _Servers:
     from redis import Redis
 
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    source, library = str(Path(__file__).with_name("slow_sync.c")), str(directory / "slow_sync.so")
-    subprocess.run(["cc", "-shared", "-fPIC", f"-DDELAY_US={1000 * delay_ms}", source, "-o", library], check=True)
-    with mock.patch.dict(os.environ, LD_PRELOAD=library):
+    with delayed_syncs(directory, delay_ms):
         cluster = stack.enter_context(StandaloneCluster(directory / "raftkv"))
         cluster.start()
         port = stack.enter_context(redis_server(directory, "--repl-diskless-sync-delay", 0))

@@ -14,7 +14,7 @@ from pathlib import Path
 from statistics import mean
 from typing import Any, Final, NamedTuple
 
-from benchmarks.everyday.backlog import RaftkvWorker, RedisWorker
+from benchmarks.everyday.backlog import RaftkvWorker, RedisWorker, Worker
 from benchmarks.everyday.load import Turn
 from raftkv import Client, Error
 
@@ -67,21 +67,24 @@ ROWS: Final[dict[str, tuple[Callable[[Client, str], object], Callable[[Send, str
     "lock and unlock": (_lock, _redis_lock),
     "job: put, take, ack": (_job, _redis_job),
 }
-BACKLOG: Final = "worker with a backlog"
-"""The row of backlog.py."""
-_FILL: Final = "fill the backlog"
+PAUSES_S: Final = {"writer that pauses for 20 ms": 0.02, "writer that pauses for 3 ms": 0.003}
+"""Rows of `set` with a pause after each call. To the leader, a distant client looks the same."""
+BACKLOGS: Final = {"worker with a backlog": 1, "worker with prefetch=16": 16}
+"""The rows of backlog.py, and their `prefetch`. Redis' workers take one job at a time in both."""
+_FILL: Final = "fill for the "
 
 
 def start_callers(
-    stack: ExitStack, processes: int, package: Path, profile: Path, alone: RedisAccess, primary: RedisAccess
+    stack: ExitStack, processes: int, package: Path, profile: Path, redis: tuple[RedisAccess, RedisAccess] | None
 ) -> list[Connection]:
-    """Returns when all have connected, with the library in the directory `package`."""
+    """Returns when all have connected, with the library in the directory `package`. `redis` has the single server
+    and the primary."""
     context, pipes = multiprocessing.get_context("spawn"), list[Connection]()
     sys.path.insert(0, str(package))  # a spawned process takes this path before its first import
     try:
         for _ in range(processes):
             ours, theirs = context.Pipe()
-            child = context.Process(target=_serve, args=(theirs, profile, alone, primary), daemon=True)
+            child = context.Process(target=_serve, args=(theirs, profile, redis), daemon=True)
             child.start()
             theirs.close()
             stack.callback(child.join)
@@ -94,8 +97,8 @@ def start_callers(
 
 
 def measure(pipes: Sequence[Connection], system: str, row: str, seconds: float) -> Turn:
-    if row == BACKLOG:
-        measure(pipes, system, _FILL, seconds)
+    if row in BACKLOGS:
+        measure(pipes, system, _FILL + row, seconds)
     try:
         for pipe in pipes:
             pipe.send((system, row, seconds))
@@ -114,35 +117,32 @@ def send_to_redis(redis: Any, has_replicas: bool, command: str, *words: object, 
     return result
 
 
-def _serve(pipe: Connection, profile: Path, alone: RedisAccess, primary: RedisAccess) -> None:
+def _serve(pipe: Connection, profile: Path, redis: tuple[RedisAccess, RedisAccess] | None) -> None:
     client = Client(profile=profile)
-    single, replicated = alone.connect(), primary.connect()
-    senders = {
-        ONE_REDIS: partial(send_to_redis, single, False),
-        REPLICATED_REDIS: partial(send_to_redis, replicated, True),
-    }
     client.set(_HOT, _VALUE)
-    for send in senders.values():
-        send("set", _HOT, _VALUE)
-    workers = {
-        RAFTKV: RaftkvWorker(client, f"{APP}/backlog"),
-        ONE_REDIS: RedisWorker(single, wait_ms=None),
-        REPLICATED_REDIS: RedisWorker(replicated, WAIT_MS),
+    senders: dict[str, Send] = {}
+    workers: dict[tuple[str, str], Worker] = {
+        (RAFTKV, row): RaftkvWorker(client, f"{APP}/backlog-{prefetch}", prefetch) for row, prefetch in BACKLOGS.items()
     }
+    for system, access, wait_ms in zip((ONE_REDIS, REPLICATED_REDIS), redis or (), (None, WAIT_MS), strict=False):
+        connection = access.connect()
+        senders[system] = partial(send_to_redis, connection, wait_ms is not None)
+        senders[system]("set", _HOT, _VALUE)
+        workers |= dict.fromkeys([(system, row) for row in BACKLOGS], RedisWorker(connection, wait_ms))
     while True:
         system, row, seconds = pipe.recv()
-        if row == _FILL:
-            workers[system].fill(seconds)
+        if row.startswith(_FILL):
+            workers[system, row.removeprefix(_FILL)].fill(seconds)
             pipe.send(Turn(0, 0))
-        elif row == BACKLOG:
-            pipe.send(workers[system].measure(seconds))
+        elif row in BACKLOGS:
+            pipe.send(workers[system, row].measure(seconds))
         else:
-            ours, theirs = ROWS[row]
+            ours, theirs = ROWS["set" if row in PAUSES_S else row]
             call = partial(ours, client) if system == RAFTKV else partial(theirs, senders[system])
-            pipe.send(_repeat(call, f"{APP}/{row}/", seconds))
+            pipe.send(_repeat(call, f"{APP}/{row}/", seconds, PAUSES_S.get(row, 0.0)))
 
 
-def _repeat(call: Callable[[str], object], prefix: str, seconds: float) -> Turn:
+def _repeat(call: Callable[[str], object], prefix: str, seconds: float, pause: float) -> Turn:
     began, used, calls, failed = time.monotonic(), time.process_time(), 0, 0
     while not calls or time.monotonic() < began + seconds:
         calls += 1
@@ -150,4 +150,6 @@ def _repeat(call: Callable[[str], object], prefix: str, seconds: float) -> Turn:
             call(f"{prefix}{random.randrange(10**5)}")
         except (Error, TimeoutError):
             failed += 1
+        if pause:
+            time.sleep(pause)
     return Turn((calls - failed) / (time.monotonic() - began), failed, (time.process_time() - used) / calls * 1e6)

@@ -21,7 +21,7 @@ from benchmarks.everyday.calls import redis_server
 from benchmarks.everyday.load import Turn, median_run, ratio
 from benchmarks.everyday.processes import (
     APP,
-    BACKLOG,
+    BACKLOGS,
     ONE_REDIS,
     RAFTKV,
     REPLICATED_REDIS,
@@ -52,7 +52,7 @@ def compare(
     for package in packages:
         label = raftkv_label(package)
         forms[f"{label} ({package})" if label in forms else label] = package
-    found: dict[str, list[Run]] = {row: [] for row in filter(is_chosen, [*ROWS, BACKLOG])}
+    found: dict[str, list[Run]] = {row: [] for row in filter(is_chosen, [*ROWS, *BACKLOGS])}
     with ExitStack() as stack:
         systems = _start(stack, forms, processes)
         for row in [*found] * runs:
@@ -99,18 +99,23 @@ def _combined(turns: Sequence[Turn]) -> Turn:
 
 def _start(stack: ExitStack, forms: Mapping[str, Path], processes: int) -> dict[str, System]:
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    alone, primary = _start_redis(stack, directory)
+    redis = _start_redis(stack, directory)
     systems: dict[str, System] = {}
     for number, (form, package) in enumerate(forms.items()):
-        cluster = stack.enter_context(SecuredCluster(directory / f"raftkv-{number}"))
-        for node in cluster.nodes:
-            node.source = package
-        cluster.start()
-        cluster.init("--timeout", 60)
-        cluster.wait_settled()
-        pipes = start_callers(stack, processes, package, cluster.add_app(APP), alone, primary)
+        cluster = start_cluster(stack, directory / f"raftkv-{number}", package)
+        pipes = start_callers(stack, processes, package, cluster.add_app(APP), redis)
         systems[form] = partial(measure, pipes, RAFTKV)
     return systems | {name: partial(measure, pipes, name) for name in (REPLICATED_REDIS, ONE_REDIS)}
+
+
+def start_cluster(stack: ExitStack, directory: Path, package: Path) -> SecuredCluster:
+    cluster = stack.enter_context(SecuredCluster(directory))
+    for node in cluster.nodes:
+        node.source = package
+    cluster.start()
+    cluster.init("--timeout", 60)
+    cluster.wait_settled()
+    return cluster
 
 
 def _start_redis(stack: ExitStack, directory: Path) -> tuple[RedisAccess, RedisAccess]:

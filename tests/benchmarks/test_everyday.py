@@ -43,12 +43,22 @@ def test_nodes_and_clients_of_each_package_are_compared_with_redis_as_in_product
         file.write(f"import sys\nwith open({str(tmp_path / 'users')!r}, 'a') as f: print(sys.orig_argv[-1], file=f)\n")
     options = "--blocking", "2", "--seconds", "0.001", "--runs", "3", "--package", ROOT, "--package", tmp_path
     rows, rate = rows_of("--only", "production", *options), r"[\d,]+ \([\d,]+\)"
-    del rows[5]  # the head of the second table
-    names = ["get", "set", "lock and unlock", "job: put, take, ack", "worker with a backlog"]
+    del rows[6]  # the head of the second table
+    names = ["get", "set", "lock and unlock", "job: put, take, ack", "worker with a backlog", "worker with prefetch=16"]
     assert [name for name, _ in rows] == names * 2
     assert all(re.fullmatch(rf"{rate}( \| \*\*[\d.]+x\*\* {rate}){{2}}", cells) for _, cells in rows), rows
     users = (tmp_path / "users").read_text()
     assert (users.count("raftkv.cli.node"), users.count("--multiprocessing-fork")) == (3, 2)
+
+
+@slow_test
+@pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
+def test_two_packages_are_compared_with_delayed_syncs():
+    options = "--blocking", "1", "--sync-ms", "20", "--package", ROOT, "--package", ROOT, "--rows", "set", "prefetch"
+    rows = dict(rows_of("--only", "packages", *options))
+    assert [*rows] == ["set", "worker with prefetch=16"]
+    assert all(re.fullmatch(RATIO, cells) for cells in rows.values()), rows
+    assert int(rows["set"].split()[1]) <= 50
 
 
 @pytest.mark.parametrize(
