@@ -26,7 +26,7 @@ from typing import Final, NoReturn
 
 from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, default_directory
 from raftkv.cli.daemon.arguments import AUTO, id_by_host_name, parse_arguments
-from raftkv.cli.daemon.check import check_start, identity_at_start
+from raftkv.cli.daemon.check import check_start, identity_at_start, size_warnings
 from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
 from raftkv.cli.daemon.process import CAN_RESTART, restart, share_freed_memory
 from raftkv.cli.daemon.service_manager import ServiceManager
@@ -169,6 +169,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             token=program.token,
             state=program.state,
             ignored_force=program.ignored_force,
+            owns_process=program.owns_process,
             can_restart=program.owns_process and CAN_RESTART,
         )
         with _explaining_search(start, node_log, arguments.log_level):
@@ -255,7 +256,8 @@ def _check(program: NodeProgram, start: Start) -> int:
     """Handle --check. Raises ConfigError or StorageError."""
     check_start(start)
     tls_warnings = start.tls.warnings if start.tls else ()
-    for warning in (*program.warnings, *unusual(start.config), *container_warnings(start.config), *tls_warnings):
+    of_sizes = *container_warnings(start.config), *size_warnings(start)
+    for warning in (*program.warnings, *unusual(start.config), *of_sizes, *tls_warnings):
         print(f"{program.name}: warning: {warning}", file=sys.stderr)
     print(f"node {start.id} can start with these settings")
     return 0

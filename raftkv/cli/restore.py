@@ -31,8 +31,8 @@ from raftkv.api.etcd.database.reading import NOT_A_SNAPSHOT, Progress, read_data
 from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.config import NodeConfig
-from raftkv.config.budget import memory_capacity
-from raftkv.node.memory import memory_limit
+from raftkv.config.budget import peak_budget
+from raftkv.node.memory import measure_memory
 from raftkv.node.settings import full_settings
 from raftkv.peers.belonging.lineage import Lineage
 from raftkv.protocol.addresses import canonical
@@ -118,16 +118,17 @@ class Survivor:
 def memory_warning(path: str) -> str:
     """Say if loading this backup may exhaust the memory; otherwise return an empty text. A file that is no intact
     backup gets no warning, since `read_backup` says what is wrong with it."""
-    memory = memory_limit()
-    capacity = memory_capacity(memory)
+    memory = measure_memory()
+    budget = peak_budget(memory)
     with suppress(StorageError), closing(SnapshotFile.open(OS_DISK, path)) as file:
         # A small file certainly fits, and need not be read twice.
-        if os.path.isfile(path) and MOST_COUNTED_PER_BYTE * file.size > capacity:
+        if os.path.isfile(path) and MOST_COUNTED_PER_BYTE * file.size > budget:
             is_etcds = is_database(file.read(0, PAGE_BYTES))
-            if (size := file.size if is_etcds else counted_size(check(file))) > capacity:
+            if (size := file.size if is_etcds else counted_size(check(file))) > budget:
                 return (
-                    f"{path} has about {show_bytes(size)} of keys and history, but {show_bytes(memory)} of memory hold "
-                    f"only {show_bytes(capacity)}; if this command or the node is killed, use a larger machine"
+                    f"{path} has about {show_bytes(size)} of keys and history, but {show_bytes(memory.limit)} of "
+                    f"memory hold only {show_bytes(budget)}; if this command or the node is killed, use a larger "
+                    "machine"
                 )
     return ""
 

@@ -14,9 +14,8 @@ from typing import Final, NamedTuple
 from raftkv.config.budget import UNLIMITED, Budget, Resource
 from raftkv.config.fields import is_derived
 from raftkv.config.node_config import NodeConfig
+from raftkv.protocol.shortages import TOLERANCE
 
-_TOLERANCE: Final = 16
-"""A limit is kept if it would change by at most 1/_TOLERANCE of its value, so that few log entries are needed."""
 _TOO_SMALL: Final = 1.1
 """A member is too small if the data exceeds its budget by this factor. The limits themselves allow a small excess."""
 
@@ -38,12 +37,17 @@ class FittedLimits:
     state_shortage: Mapping[int, Resource] = field(default_factory=dict)
     history_shortage: Mapping[int, Resource] = field(default_factory=dict)
     """For each of the two limits, the voters that keep it from being higher, each with its scarce resource. Empty if a
-    majority has room for a higher limit."""
+    majority can hold a higher limit."""
     too_small: Mapping[int, Resource] = field(default_factory=dict)
     """The members that can't hold the present data."""
     state_of_memory: int = 0
     """What the limit of the keys would be if only memory counted; 0 if no voter's disk is scarcer than its memory. The
     limit on leases is derived from this value, since a lack of disk space must not make locks fail."""
+    state_budget: int = 0
+    """The most bytes of keys that a majority may be able to hold; 0 if there are no voters. A derived limit is higher
+    only while the keys already exceed this."""
+    has_overhead: bool = False
+    """Whether a voter in `state_shortage` would have more memory after a restart."""
 
 
 def fit_limits(
@@ -84,8 +88,17 @@ def fit_limits(
     for id, budget in reported.items():
         if size > _TOO_SMALL * min(budget.memory, budget.disk):
             too_small[id] = "memory" if budget.memory <= budget.disk else "disk"
-    shortages = majority.shortage(of_state, state), majority.shortage(of_history, history)
-    return FittedLimits(state, history, *shortages, too_small, state_of_memory)
+    shortage = majority.shortage(of_state, state)
+    return FittedLimits(
+        state,
+        history,
+        shortage,
+        majority.shortage(of_history, history),
+        too_small,
+        state_of_memory,
+        state_budget=majority.at_most([size for size, _ in of_state.values()]),
+        has_overhead=any(resource == "memory" and known[id].overhead for id, resource in shortage.items()),
+    )
 
 
 def _protected_history(config: NodeConfig) -> int:
@@ -119,17 +132,17 @@ class _Majority:
         """Return the new limit, given the current one (`in_force`) and the limits that the voters can hold.
 
         The limit rises to what a majority certainly holds. If `may_lower` is set, it falls to the most that a majority
-        may hold. It is then clamped between `lowest` and `highest`. For small changes, see `_TOLERANCE`.
+        may hold. It is then clamped between `lowest` and `highest`. For small changes, see `TOLERANCE`.
         """
         sizes = [size for size, _ in limits.values()]
         wanted = max(in_force, self.at_least(sizes))
         if self.may_lower and self.voters:
             wanted = min(wanted, self.at_most(sizes))
         wanted = min(max(wanted, lowest), highest)
-        is_small_change = abs(wanted - in_force) <= in_force // _TOLERANCE and in_force >= lowest
+        is_small_change = abs(wanted - in_force) <= in_force // TOLERANCE and in_force >= lowest
         return in_force if is_small_change and wanted != highest else wanted
 
     def shortage(self, limits: _Limits, limit: int) -> dict[int, Resource]:
-        higher = limit + limit // _TOLERANCE
+        higher = limit + limit // TOLERANCE
         short = {id: resource for id, (size, resource) in sorted(limits.items()) if size <= higher}
         return short if self.at_least([size for size, _ in limits.values()]) <= higher else {}

@@ -60,6 +60,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_files,
     size_checks.check_member_sizes,
     space_checks.check_state_size,
+    size_checks.check_upgrade,
     space_checks.check_quotas,
     capacity_checks.check_capacity,
     space_checks.check_task_data,

@@ -12,7 +12,7 @@ from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
-from raftkv.protocol.shortages import LOG_RESERVE_BYTES, describe_shortage, shortage_fix
+from raftkv.protocol.shortages import COPIES_ON_DISK, LOG_RESERVE_BYTES, describe_shortage, shortage_fix
 from raftkv.protocol.units import show_bytes
 
 _LEADER_CHANGES: Final = 5
@@ -135,7 +135,7 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
         free = member.metric("raftkv_disk_free_bytes", math.inf)
-        needed = _GIB + 3 * size
+        needed = _GIB + COPIES_ON_DISK * size
         eighth = member.metric("raftkv_disk_size_bytes") / 8
         needed_if_derived = min(needed, max(LOG_RESERVE_BYTES, eighth, member.metric("raftkv_snapshot_size_bytes")))
         if member.derives("MAX_STATE_BYTES") and member.derives("MAX_HISTORY_BYTES"):

@@ -20,7 +20,7 @@ from raftkv.client.users import applies_under
 from raftkv.doctor.certificate_checks import check_lockouts
 from raftkv.doctor.finding_table import NOTICE, WARNING
 from raftkv.doctor.report import Finding, some
-from raftkv.doctor.size_checks import check_capacities
+from raftkv.doctor.size_checks import check_limits
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.addresses import canonical, is_loopback
 from raftkv.protocol.key_ranges import describe_keys
@@ -50,7 +50,7 @@ _FOR_THE_OPERATOR: Final = {
 
 
 def check_production(view: ExaminedCluster) -> Iterator[Finding]:
-    for check in _check_tls, check_lockouts, _check_nodes, _check_machines, check_capacities:
+    for check in _check_tls, check_lockouts, _check_nodes, _check_machines, check_limits:
         yield from check(view)
     if view.client is not None and view.leader is not None:
         yield from _check_contents(view, view.client)

@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
-from raftkv.protocol.shortages import describe_shortage
+from raftkv.protocol.shortages import (
+    COPIES_ON_DISK,
+    NEARLY_FULL,
+    SAME_FREE_BYTES,
+    describe_shortage,
+    former_limit_fix,
+    shortage_fix,
+)
 from raftkv.protocol.units import show_bytes
+
+if TYPE_CHECKING:
+    from raftkv.config.budget import Budget, Memory
 
 _USABLE_MEMORY: Final = 0.9
 """The share of the needed memory that counts as enough, since a machine reports less than its nominal memory."""
@@ -32,10 +42,63 @@ def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
         )
 
 
+def check_upgrade(view: ExaminedCluster) -> Iterator[Finding]:
+    """Report a store of an earlier release that would be nearly full with the limit that this release derives."""
+    leader = view.leader
+    if leader is None or all(member.metric("raftkv_memory_overhead_bytes", -1) >= 0 for member in view.responding):
+        return
+    size = leader.reply.state_bytes
+    # Before 1.8.0, a member does not say which settings it derives, but only which differ from their defaults.
+    tells = leader.reply.examination.deployment.derived_settings or leader.reply.version.startswith("1.8.")
+    is_derived = leader.derives("MAX_STATE_BYTES") if tells else "MAX_STATE_BYTES" not in leader.settings
+    if not is_derived or size > NEARLY_FULL * leader.reply.quota_bytes:  # `check_state_size` reports the latter
+        return
+    budgets = {member.id: _estimate_budget(view, member) for member in view.responding}
+    limit = sorted((budget.state_limit() for budget in budgets.values()), reverse=True)[len(budgets) // 2]
+    if size > NEARLY_FULL * limit:
+        shortage = {id: budget.scarcer for id, budget in budgets.items() if budget.state_limit() <= limit}
+        yield Finding.of(
+            "full_after_upgrade",
+            f"keys and values take {show_bytes(size)}, but after the upgrade the store will refuse to grow beyond "
+            f"about {show_bytes(limit)}, since no more fits {describe_shortage(shortage)}",
+            f"Delete keys, or {shortage_fix(shortage, 'MAX_STATE_BYTES', is_derived=True)}; "
+            f"{former_limit_fix(leader.setting('MAX_STATE_BYTES'))}.",
+        )
+
+
+def _estimate_budget(view: ExaminedCluster, member: ExaminedMember) -> Budget:
+    """Estimate a member's budget from its status. Members with the same disk size and free space seem to share it."""
+    # Imported here, as in `_check_set_limits`.
+    from raftkv.config.budget import Budget, disk_budget, memory_budget
+    from raftkv.replica.saving import KEY_SAVING
+
+    of_memory = memory_budget(_memory_of(member))
+    if not (free := member.metric("raftkv_disk_free_bytes")):
+        return Budget(of_memory)
+    sharers = sum(
+        each.metric("raftkv_disk_size_bytes") == member.metric("raftkv_disk_size_bytes")
+        and abs(each.metric("raftkv_disk_free_bytes") - free) <= SAME_FREE_BYTES
+        for each in view.responding
+    )
+    used = member.metric("raftkv_snapshot_size_bytes") + member.metric("raftkv_log_growth_bytes")
+    keys = int(member.metric("etcd_debugging_mvcc_keys_total"))
+    return Budget(of_memory, disk_budget(int(free / sharers + used), KEY_SAVING * keys))
+
+
+def _memory_of(member: ExaminedMember) -> Memory:
+    from raftkv.config.budget import Memory  # imported here, as in `_check_set_limits`
+
+    deployment = member.reply.examination.deployment
+    limit = deployment.memory_bytes
+    # Before 1.8.0, a member does not say whether it is in a container. But a machine's size is rarely a whole MiB.
+    is_in_container = deployment.is_in_container or limit % (1 << 20) == 0
+    return Memory(limit, 0 if is_in_container else limit)
+
+
 def check_containers(view: ExaminedCluster) -> Iterator[Finding]:
     """Report members whose configured limits do not fit into their container's memory.
 
-    Outside a container, only `check_capacities` reports this: a machine may have swap space, and the data may never
+    Outside a container, only `check_limits` reports this: a machine may have swap space, and the data may never
     reach the limits.
     """
     for member in view.responding:
@@ -47,12 +110,11 @@ def _check_set_limits(member: ExaminedMember) -> Iterator[Finding]:
     # Imported here, so that other commands of the client start faster.
     from raftkv.config.memory import EXCESS_ADVICE, describe_excess
 
-    memory = member.reply.examination.deployment.memory_bytes
-    if excess := describe_excess(memory, member.setting, lambda key: not member.derives(key)):
+    if excess := describe_excess(_memory_of(member), member.setting, lambda key: not member.derives(key)):
         yield Finding.of("small_memory", f"{member.name} {excess}", sentence(EXCESS_ADVICE), [member.id])
 
 
-def check_capacities(view: ExaminedCluster) -> Iterator[Finding]:
+def check_limits(view: ExaminedCluster) -> Iterator[Finding]:
     """Report a store whose limits would not fit into a member's memory or disk, or that has no limit or a lowered one.
 
     Only `DOCTOR --production` runs this check.
@@ -107,7 +169,7 @@ def _check_memory(member: ExaminedMember) -> Iterator[Finding]:
 def _check_disk(member: ExaminedMember) -> Iterator[Finding]:
     limits = {"MAX_STATE_BYTES": member.reply.quota_bytes, "MAX_HISTORY_BYTES": member.setting("MAX_HISTORY_BYTES")}
     limits = {key: size for key, size in limits.items() if not member.derives(key)}
-    needed = 3 * sum(limits.values())
+    needed = COPIES_ON_DISK * sum(limits.values())
     if 0 < (size := member.metric("raftkv_disk_size_bytes")) < needed:
         problem = f"{member.name} has a disk of {show_bytes(size)}, but a full store needs over {show_bytes(needed)}"
         yield Finding.of("small_disk", problem, _advice(" and ".join(limits)), [member.id])

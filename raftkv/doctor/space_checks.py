@@ -12,11 +12,17 @@ from raftkv.doctor.finding_table import CRITICAL, WARNING
 from raftkv.doctor.report import Finding
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.key_ranges import quoted
-from raftkv.protocol.shortages import describe_shortage, shortage_fix
+from raftkv.protocol.shortages import (
+    NEARLY_FULL,
+    RESTART_FIX,
+    describe_shortage,
+    former_limit_fix,
+    is_overfull,
+    shortage_fix,
+)
 from raftkv.protocol.spared_keys import CELERY_PREFIX, DJANGO_TASKS_PREFIX, overlaps
 from raftkv.protocol.units import show_bytes
 
-_FULL: Final = 0.8
 _NAMED: Final = 3
 _DEPTH: Final = 3
 """The most USAGE scans that `_largest` makes. Three are needed to get from `django/` to one of its caches."""
@@ -26,20 +32,31 @@ _TASK_DATA: Final = b"results/", b"pieces/", b"bindings/"
 
 def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
     newest = view.newest.reply
-    if newest.quota_bytes and newest.state_bytes > _FULL * newest.quota_bytes:
+    if newest.quota_bytes and newest.state_bytes > NEARLY_FULL * newest.quota_bytes:
         part = newest.state_bytes / newest.quota_bytes
         limit = "their limit"
         fix = "raise MAX_STATE_BYTES on all members if they have the memory"
         is_derived = view.newest.derives("MAX_STATE_BYTES")
+        delete = "Delete keys"
         if shortage := view.newest.shortage("raftkv_state_limited_by"):
-            limit = f"the {show_bytes(newest.quota_bytes)} that fit {describe_shortage(shortage)}"
+            fits = view.newest.metric("raftkv_state_budget_bytes", newest.quota_bytes)
             fix = shortage_fix(shortage, "MAX_STATE_BYTES", is_derived)
+            short_of_memory = [each for each in view.responding if shortage.get(each.id) == "memory"]
+            size = newest.quota_bytes
+            if is_derived and any(each.metric("raftkv_memory_overhead_bytes") for each in short_of_memory):
+                fix = RESTART_FIX
+            elif is_derived and is_overfull(size, fits):
+                size = int(fits)
+                part = newest.state_bytes / size
+                delete = f"Delete keys until the store holds less than {show_bytes(size)}"
+                fix += f"; {former_limit_fix(view.newest.setting('MAX_STATE_BYTES'))}"
+            limit = f"the {show_bytes(size)} that fit {describe_shortage(shortage)}"
         elif is_derived and newest.quota_bytes < view.newest.setting("MAX_STATE_BYTES"):
             fix = "start the members that are down, so that the leader learns how much they can hold"
         yield Finding.of(
             "state_full",
             f"keys and values take {100 * part:.0f}% of {limit}, and at 100% writes are refused{_largest(view)}",
-            f"USAGE shows which prefixes use the space. Delete keys, give a prefix a QUOTA, or {fix}.",
+            f"USAGE shows which prefixes use the space. {delete}, give a prefix a QUOTA, or {fix}.",
             level=WARNING if round(part, 2) < 1 else CRITICAL,
         )
 
@@ -51,7 +68,7 @@ def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
     """
     for prefix, kept in sorted(view.newest.labelled("raftkv_quota_kept_bytes", "prefix").items()):
         limit = view.newest.metric("raftkv_quota_limit_bytes", prefix=prefix)
-        if kept > _FULL * limit:
+        if kept > NEARLY_FULL * limit:
             yield Finding.of(
                 "quota_full",
                 f"{_name_of(view, prefix)} takes {100 * kept / limit:.0f}% of its quota of "

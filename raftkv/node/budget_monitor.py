@@ -8,47 +8,63 @@ from __future__ import annotations
 
 import math
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
 from raftkv.config import budget
-from raftkv.config.budget import UNLIMITED, Budget
+from raftkv.config.budget import UNLIMITED, Budget, Memory
 from raftkv.config.fields import GIB
-from raftkv.node.memory import memory_limit
+from raftkv.node.memory import measure_memory
 from raftkv.replica.room import Room
 from raftkv.replica.saving import KEY_SAVING
 from raftkv.state.machine import StateMachine
-from raftkv.storage.interface import DiskUsage, LogStorage
+from raftkv.storage.interface import DiskUsage, FileSystem, LogStorage
 
 _MEMORY_INTERVAL_S: Final = 5.0
 """How often the memory limit is read again. A container's limit can change while it runs."""
 _STEADY_S: Final = 1.0
 """The disk's budget is the maximum over this many seconds, since a file system may free a deleted file's space late."""
 _RECENT_S: Final = 600.0
-"""`Budget.recent_disk` is the maximum over this many seconds."""
+"""`Budget.recent_disk` is the maximum over this many seconds, the default HISTORY_RETENTION."""
 _AMPLE_BYTES: Final = 16 * GIB
-"""If the free space exceeds this and four times the state's size, the sizes of the node's own files are not added
-up."""
+_AMPLE_COPIES: Final = 4
+"""If the member's share of the free space exceeds `_AMPLE_BYTES` and this many times the state's size, the free space
+alone holds the default limits and the present state. So the sizes of the node's own files are not added up."""
+_MOST_OBSOLETE: Final = 0.25
+"""Obsolete files are deleted slowly, to spare the syncs, while they take less than this part of the free space."""
 _LEASE_BYTES: Final = 700
 _QUEUE_BYTES: Final = 170
 _EVICTABLE_KEY_BYTES: Final = 40
+"""The memory of a lease, of a queue's index, and of a key's place in the order of eviction."""
 
 
 class BudgetMonitor:
     """Keeps this member's `budget` up to date. One thread calls `measure`. Any thread may read the attributes."""
 
     def __init__(
-        self, storage: LogStorage, machine: StateMachine, room: Room, memory: Callable[[], int] = memory_limit
+        self,
+        storage: LogStorage,
+        machine: StateMachine,
+        room: Room,
+        file_system: FileSystem,
+        memory: Callable[[], Memory] = measure_memory,
     ) -> None:
         self._storage = storage
         self._machine = machine
         self._room = room
+        self._file_system = file_system
         self._read_memory = memory
-        self.memory = 0
-        """The memory that the process may use; 0: not known."""
+        self._memory = Memory()
         self._memory_read_at = -math.inf
+        self.usable_memory = 0.0
+        """The memory that the process may allocate; 0: not known."""
+        self._uncounted = 0
+        self._peers_file_systems: dict[int, bytes] = {}
+        self._sharers = 1
+        """The number of members that are known to use this file system, including this one."""
         self._usage: DiskUsage | None = None
+        self._size = 0
         self._disk = _RecentMaximum(_STEADY_S)
         self._recent_disk = _RecentMaximum(_RECENT_S)
         self._snapshot = _RecentMaximum(_STEADY_S)
@@ -63,35 +79,78 @@ class BudgetMonitor:
         space."""
         return self._usage is not None and self._usage.obsolete + self._usage.unfinished > 0
 
-    def measure(self, now: float) -> None:
-        """Measure the memory and the disk, and update `budget` and the `Room`. Called at each tick of the `Pacer`."""
+    @property
+    def expected_memory(self) -> float:
+        """The memory that the present state explains."""
+        return budget.expected_memory(self._room.state_size, self._uncounted)
+
+    @property
+    def second_state_memory(self) -> float:
+        """The most memory that a frozen state or a snapshot from the leader takes now besides `expected_memory`."""
+        if self._room.incoming_bytes:
+            return math.inf
+        return 0.0 if self._machine.can_freeze else budget.RESIDENT_RATIO * self._room.frozen_bytes
+
+    def note_file_system(self, peer: int, id: bytes) -> None:
+        """Record the id in a peer's ping. It stays valid while the peer is down, since the peer will need its share
+        again. Safe from any thread."""
+        self._peers_file_systems[peer] = id
+
+    def measure(self, now: float, members: Iterable[int] = (), overhead: int = 0) -> None:
+        """Measure the memory and the disk, and update `budget` and the `Room`. Called at each tick of the `Pacer`.
+
+        `members` are the ids of the cluster's members. `overhead` is `MemoryRelease.overhead`.
+        """
         room = self._room
         if now >= self._memory_read_at + _MEMORY_INTERVAL_S:
             self._memory_read_at = now
-            self.memory = self._read_memory()
-        uncounted = _uncounted_bytes(self._machine)
-        room.memory = budget.memory_capacity(self.memory, uncounted)
+            self._memory = self._read_memory()
+        memory = self._memory
         room.long_key_bytes = self._machine.history.long_key_bytes()
+        self._count_sharers(members)
+        for_files = budget.memory_for_files(memory) if self._file_system.is_in_memory and memory.limit else 0
         disk = snapshot = UNLIMITED
         if (usage := self._disk_usage()) is not None:
-            for_snapshot = usage.free + usage.obsolete + usage.unfinished
-            room.measured_disk(for_snapshot)
-            self.must_clean = 4 * usage.obsolete > usage.free
-            disk = budget.disk_budget(usage.free + usage.used, KEY_SAVING * len(self._machine))
-            snapshot = budget.snapshot_budget(for_snapshot, room.state_size - room.snapshot_size)
+            free = usage.free // self._sharers
+            # While this member's files are larger than those of the others, the sum exceeds its part of the disk.
+            available = min(free + usage.used, self._size // self._sharers or UNLIMITED)
+            temporary = usage.obsolete + usage.unfinished
+            disk = budget.disk_budget(available, KEY_SAVING * len(self._machine))
+            snapshot = budget.snapshot_budget(free + temporary, room.state_size - room.snapshot_size)
+            if for_files:
+                free = min(free, max(for_files - usage.used, 0))
+                for_files = min(for_files, available)
+            room.measured_disk(usage.free + temporary, share=free + temporary)
+            self.must_clean = usage.obsolete > _MOST_OBSOLETE * free
+        self._uncounted = _uncounted_bytes(self._machine)
+        self.usable_memory = max(memory.usable - for_files, 0.0)
+        uncounted = self._uncounted + for_files
+        room.peak_budget = budget.peak_budget(memory, uncounted + overhead)
+        # Overhead only stops the growth: the budget does not fall below what the member holds.
+        lowered = max(budget.memory_budget(memory, uncounted + overhead), room.state_size)
         self.budget = Budget(
-            budget.memory_budget(self.memory, uncounted),
+            min(budget.memory_budget(memory, uncounted), lowered),
             self._disk.add(disk, now),
             self._recent_disk.add(disk, now),
             self._snapshot.add(snapshot, now),
+            overhead,
         )
+
+    def _count_sharers(self, members: Iterable[int]) -> None:
+        own = self._file_system.id
+        sharers = 1 + sum(self._peers_file_systems.get(id) == own for id in members) if own else 1
+        if sharers > self._sharers:  # the earlier measurements have counted space that belongs to others
+            for recent in self._disk, self._recent_disk, self._snapshot:
+                recent.clear()
+        self._sharers = sharers
 
     def _disk_usage(self) -> DiskUsage | None:
         """Measure the disk, and return the last successful measurement. None if there is none: some file systems always
         report 0 free bytes."""
         with suppress(OSError):
-            free, _ = self._storage.space()
-            if free > max(_AMPLE_BYTES, 4 * self._room.state_size):
+            free, self._size = self._storage.space()
+            is_ample = free / self._sharers > max(_AMPLE_BYTES, _AMPLE_COPIES * self._room.state_size)
+            if is_ample and not self._file_system.is_in_memory:
                 self._usage = DiskUsage(free)
             elif free or self._usage is not None:
                 self._usage = self._storage.disk_usage()
@@ -115,6 +174,9 @@ class _RecentMaximum:
         self._times = array("d")
         self._values = array("q")
         """The values that may still become the maximum, in falling order. `_times` says when each was added."""
+
+    def clear(self) -> None:
+        del self._times[:], self._values[:]
 
     def add(self, value: int, now: float) -> int:
         """Add a value, and return the maximum."""

@@ -49,6 +49,8 @@ class StartMode:
     DOCTOR."""
     can_restart: bool = False
     """The process starts itself again after `MustRestart`."""
+    owns_process: bool = False
+    """The node does not run inside a program, so all memory of the process is its own."""
 
 
 DEFAULT_START: Final = StartMode()

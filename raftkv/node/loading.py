@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from raftkv.config.budget import memory_capacity
-from raftkv.node.memory import memory_limit
+from raftkv.config.budget import peak_budget
+from raftkv.node.memory import measure_memory
 from raftkv.protocol.units import show_bytes
 from raftkv.replica.saving import load_snapshot
 from raftkv.state.hooks import NO_HOOKS, Hooks
@@ -26,18 +26,18 @@ def recover(
     """Return the state machine with all entries up to the storage's commit index applied. `progress` gets the number
     of entries replayed so far, and that of all entries to replay. `warn` gets a line before the state outgrows the
     memory, since a node that the system kills can say nothing."""
-    memory = memory_limit()
-    capacity = memory_capacity(memory)
-    if has_warned := storage.snapshot_bytes > capacity:
-        warn(_out_of_memory(memory))
+    memory = measure_memory()
+    budget = peak_budget(memory)
+    if has_warned := storage.snapshot_bytes > budget:
+        warn(_out_of_memory(memory.limit))
     machine = StateMachine(hooks)
     load_snapshot(storage, machine)
     total = storage.commit_index - machine.applied_index  # the snapshot contains the earlier entries
     for done in replay(machine, storage.replay()):
         progress(done, total)
-        if not has_warned and machine.largest_bytes > capacity:
+        if not has_warned and machine.largest_bytes > budget:
             has_warned = True
-            warn(_out_of_memory(memory))
+            warn(_out_of_memory(memory.limit))
     return machine
 
 

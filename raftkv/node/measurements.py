@@ -11,6 +11,7 @@ from raftkv.api.http.exposition import Metric, histogram, labels, metric, values
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.config import NodeConfig
+from raftkv.config.budget import Budget
 from raftkv.config.fitted_limits import FittedLimits
 from raftkv.config.shared import describe_shared
 from raftkv.node.checks_thread import ChecksThread
@@ -63,6 +64,11 @@ def of_limits(fitted: FittedLimits) -> Iterator[Metric]:
         ("raftkv_member_too_small", fitted.too_small),
     ):
         yield metric(name, {labels(member=id, resource=resource): 1 for id, resource in sorted(members.items())})
+    yield metric("raftkv_state_budget_bytes", fitted.state_budget)
+
+
+def of_overhead(budget: Budget | None) -> Metric:
+    return metric("raftkv_memory_overhead_bytes", budget.overhead if budget else 0)
 
 
 def of_disk(storage: LogStorage, snapshots: Snapshots) -> Iterator[Metric]:

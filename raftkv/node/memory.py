@@ -7,24 +7,46 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+from raftkv.config.budget import Memory
+
+_LIMIT_FILES: Final = {"": ("memory.max", "memory.high"), "memory": ("memory.limit_in_bytes",)}
+"""The files with a control group's limits, by controller. Version 2 has no name for it. Above `memory.high` a process
+is not killed, but is slowed down until it is useless."""
+
+
+def measure_memory(root: Path = Path("/")) -> Memory:
+    """Return the machine's memory, and the smallest limit that the system shows anywhere."""
+    machine = _physical_memory()
+    # In a container of LXC or Proxmox, only /proc/meminfo shows the limit.
+    shown = _read_figure(root / "proc/meminfo", "MemTotal:") << 10
+    return Memory(min(filter(None, [machine, shown, *_control_group_limits(root), *_rlimits()]), default=0), machine)
 
 
 def memory_limit(root: Path = Path("/")) -> int:
     """The machine's memory, or the limit of this process's container if that is less; 0 if neither is known."""
-    return min(filter(None, [_physical_memory(), *_control_group_limits(root)]), default=0)
-
-
-def is_in_container() -> bool:
-    """Whether a control group limits this process to less than the machine's memory."""
-    return memory_limit() < _physical_memory()
+    return measure_memory(root).limit
 
 
 def resident_memory() -> int:
     """The memory that this process takes now; 0 except on Linux."""
+    return _resident_and_shared()[0]
+
+
+def anonymous_memory() -> int:
+    """The part of `resident_memory` that no file backs, so that the kernel cannot drop it."""
+    resident, shared = _resident_and_shared()
+    return resident - shared
+
+
+def _resident_and_shared() -> tuple[int, int]:
     if sys.platform == "linux":
         with suppress(OSError):
-            return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    return 0
+            pages = Path("/proc/self/statm").read_bytes().split()
+            page_bytes = os.sysconf("SC_PAGE_SIZE")
+            return int(pages[1]) * page_bytes, int(pages[2]) * page_bytes
+    return 0, 0
 
 
 def _physical_memory() -> int:
@@ -34,13 +56,32 @@ def _physical_memory() -> int:
     return 0
 
 
+def _rlimits() -> Iterator[int]:
+    """The limits of `ulimit -v` and `ulimit -d`. Only Linux enforces them."""
+    if sys.platform == "linux":
+        import resource
+
+        for kind in resource.RLIMIT_AS, resource.RLIMIT_DATA:
+            yield max(resource.getrlimit(kind)[0], 0)  # -1 is no limit
+
+
 def _control_group_limits(root: Path) -> Iterator[int]:
     """The limits of the control groups (version 1 or 2) that contain this process."""
     with suppress(OSError, ValueError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():
             _, controller, name = line.split(":", 2)
-            if file := {"": "memory.max", "memory": "memory.limit_in_bytes"}.get(controller):
-                group = Path(name.lstrip("/"))
-                for each in (group, *group.parents):
-                    with suppress(OSError, ValueError):  # a container sees only some groups, and "max" is no limit
-                        yield int((root / "sys/fs/cgroup" / controller / each / file).read_text())
+            group = Path(name.lstrip("/"))
+            for each in (group, *group.parents) if controller in _LIMIT_FILES else ():
+                folder = root / "sys/fs/cgroup" / controller / each
+                for file in _LIMIT_FILES[controller]:
+                    yield _read_figure(folder / file)
+                if controller:  # version 1 also shows the limits of the outer groups that a container cannot see
+                    yield _read_figure(folder / "memory.stat", "hierarchical_memory_limit ")
+
+
+def _read_figure(path: Path, label: str = "") -> int:
+    """Return the number after the label in a file; 0 if the file or the label is missing, or the value is "max"."""
+    with suppress(OSError, ValueError, IndexError):
+        text = path.read_text()
+        return int((text.partition(label)[2] if label else text).split()[0])
+    return 0

@@ -14,6 +14,7 @@ from raftkv.config import NodeConfig
 from raftkv.config.fitted_limits import FittedLimits
 from raftkv.node import measurements
 from raftkv.node.apis import Apis
+from raftkv.node.budget_monitor import BudgetMonitor
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.deployment import describe_deployment
 from raftkv.node.disk_monitor import DiskMonitor
@@ -44,6 +45,7 @@ class Monitor:
     now: Callable[[], float]
     storage: LogStorage
     disk: DiskMonitor
+    budget: BudgetMonitor
     fitter: LimitFitter
     replica: Replica
     checks: ChecksThread
@@ -73,6 +75,7 @@ class Monitor:
             measurements.of_stall(self.disk.describe()),
             *self._space.collect(),
             *measurements.of_limits(self.fitter.fitted if self.server.host.is_leader else FittedLimits()),
+            measurements.of_overhead(self.budget.budget),
             *measurements.of_checks(self.checks, self.storage),
             measurements.of_rivals(self.founding.identity),
             measurements.of_backlog(raft),

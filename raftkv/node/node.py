@@ -64,6 +64,7 @@ from raftkv.peers.snapshot_protocol import IncomingSnapshot
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol import clock
+from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.cluster_ids import etcd_id_of
 from raftkv.protocol.versions import cluster_supports, version_of_operations
 from raftkv.raft.log import Diverged
@@ -152,6 +153,7 @@ class NodeRuntime:
         self._pause_at = math.inf
         """The time at which the current round of the replica next pauses for heartbeats."""
         self._sync_times = storage.sync_times
+        self._file_system = storage.file_system()
         self._messages = MessageLog(self.now())
         self._build_replica(progress, warn)
         if mode.is_new:
@@ -200,7 +202,7 @@ class NodeRuntime:
         self._room = self._replica.snapshots.room
         self._throttle = Throttle(self._room)
         self._gathering = Gathering()
-        self._budget: BudgetMonitor = BudgetMonitor(storage, machine, self._room)
+        self._budget: BudgetMonitor = BudgetMonitor(storage, machine, self._room, self._file_system)
         self._fitter = LimitFitter(self._config, machine)
         self.status = self._disk.status
         self.lacks_space_for = self._replica.lacks_space_for
@@ -268,6 +270,7 @@ class NodeRuntime:
             now=self.now,
             storage=self._storage,
             disk=self._disk,
+            budget=self._budget,
             fitter=self._fitter,
             replica=self._replica,
             checks=self._checks,
@@ -380,12 +383,16 @@ class NodeRuntime:
             self.state, self._storage, lambda work: self.delegate(LocalQuery(work, BlockingCaller()))
         )
         while True:
-            self._budget.measure(self.now())
+            self._budget.measure(self.now(), self.membership.addresses, release.overhead)
             self._peer_calls.budget = encode_budget(self._budget.budget)
             is_measured.set()
             if not self.server.pacer.wait():
                 return
-            release.tick(self.now(), self._budget.memory)
+            release.tick(self.now(), self._budget.usable_memory)
+            if self.founding.mode.owns_process:
+                budget = self._budget
+                second_state = math.inf if self._receiver.has_snapshot else budget.second_state_memory
+                release.measure_overhead(self.now(), budget.usable_memory, budget.expected_memory, second_state)
             if self._replica.snapshots.needs_housekeeping:
                 self.delegate(Housekeeping())
 
@@ -488,6 +495,8 @@ class NodeRuntime:
 
     def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
         self.founding.identity.pinged(request, is_admitted)
+        if is_admitted:
+            self._budget.note_file_system(request.candidate_id, request.file_system)
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
         self.founding.identity.refused(claimed_id)
@@ -616,6 +625,7 @@ class NodeRuntime:
             sender.send(message)
 
     def _connect(self, peer: int, membership: Membership) -> PeerSender:
+        is_comparable = self._file_system.is_id_unique or is_loopback(membership.addresses[peer])
         return PeerSender(
             peer,
             membership,
@@ -626,6 +636,7 @@ class NodeRuntime:
             log.warning,
             self._fail,
             needed_version=lambda: version_of_operations(self.state.cluster_version),
+            file_system=self._file_system.id if is_comparable else b"",
         )
 
     # ---- the state machine's hooks. They do nothing while the constructor replays the log. ---------------------------

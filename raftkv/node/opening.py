@@ -65,6 +65,8 @@ class Start:
     """As in `StartMode`."""
     can_restart: bool = False
     """As in `StartMode`."""
+    owns_process: bool = False
+    """As in `StartMode`."""
 
     @property
     def command(self) -> CommandLine:
@@ -120,6 +122,7 @@ def build_node(
         listens=True,
         ignored_force=start.ignored_force,
         can_restart=start.can_restart,
+        owns_process=start.owns_process,
     )
 
     def create(storage: Storage) -> NodeRuntime:

@@ -269,5 +269,5 @@ def decode_budgets(reports: Mapping[int, bytes]) -> dict[int, Budget | None]:
     for peer in reports.keys() - budgets.keys():
         with suppress(DecodeError):
             if not (found := wire.Budget.FromString(reports[peer])).is_pending:
-                budgets[peer] = Budget(found.memory, found.disk, found.recent_disk, found.snapshot)
+                budgets[peer] = Budget(found.memory, found.disk, found.recent_disk, found.snapshot, found.overhead)
     return budgets

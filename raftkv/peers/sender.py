@@ -162,14 +162,16 @@ class PeerSender:
         note: Callable[[str], None],
         fail: Callable[[BaseException], None],
         needed_version: Callable[[], int],
+        file_system: bytes = b"",
     ) -> None:
         """The functions are called by the threads of streams, or by the sending thread if a request fails at once.
 
         `replied` gets each reply. `unreachable` gets the peer's id once for all requests of a lost connection, and once
         for each dropped request with entries. `note` gets a line for the log when the peer becomes unreachable or
         reachable. `fail` gets an exception that has to stop the node. `needed_version` returns the version of the state
-        machine that a member needs for the operations in the log."""
+        machine that a member needs for the operations in the log. `file_system` is for that field of the pings."""
         self._peer = peer
+        self._file_system = file_system
         self._me = membership.me
         self.address = membership.addresses[peer]
         self._name = f"node {peer} at {self.address}"
@@ -276,7 +278,11 @@ class PeerSender:
         replica's lock, and calls this every PING_INTERVAL_S seconds. `term` is the current one."""
         address, process = self._claim
         claim = wire.RequestVoteRequest(
-            candidate_id=self._me, identity=self._identity, address=address, process=process
+            candidate_id=self._me,
+            identity=self._identity,
+            address=address,
+            process=process,
+            file_system=self._file_system,
         )
         self._control.ping(claim)
         self._abandon_entries_before(term)

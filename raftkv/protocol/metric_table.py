@@ -93,13 +93,23 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "raftkv_state_limited_by": Row(
             GAUGE,
             "On the leader: 1 for each voter whose memory or disk keeps the limit of the store from being higher. "
-            "There are no samples if a majority has room for a higher MAX_STATE_BYTES.",
+            "There are no samples if a majority can hold a higher MAX_STATE_BYTES.",
             labels="member resource",
+        ),
+        "raftkv_state_budget_bytes": Row(
+            GAUGE,
+            "On the leader: the size of keys and values that the machines of a majority can hold, whatever "
+            "MAX_STATE_BYTES is. It is 0 on other members.",
+        ),
+        "raftkv_memory_overhead_bytes": Row(
+            GAUGE,
+            "The memory that the node holds beyond what its data explains, and that a restart returns. It is 0 unless "
+            "the node is near its memory limit.",
         ),
         "raftkv_history_limited_by": Row(
             GAUGE,
             "On the leader: 1 for each voter whose memory or disk keeps the limit on the history's size from being "
-            "higher. There are no samples if a majority has room for a higher MAX_HISTORY_BYTES.",
+            "higher. There are no samples if a majority can hold a higher MAX_HISTORY_BYTES.",
             labels="member resource",
         ),
         "raftkv_member_too_small": Row(

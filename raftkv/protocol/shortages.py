@@ -5,9 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from raftkv.protocol.units import show_bytes
+
+COPIES_ON_DISK: Final = 3
+"""The copies of the state that a disk must hold: the latest snapshot, the next one, and the log between them."""
 LOG_RESERVE_BYTES: Final = 128 << 20
 """The free disk space that a member needs for its log, however small its state is. BACKUP refuses to leave it less, and
 DOCTOR warns if it has less."""
+SAME_FREE_BYTES: Final = 32 << 20
+"""By how much two readings of one disk's free space may differ, since log segments are created and deleted between
+them."""
+NEARLY_FULL: Final = 0.8
+"""From this share of the store's limit on, DOCTOR and --check warn."""
+TOLERANCE: Final = 16
+"""A limit is kept if it would change by at most 1/TOLERANCE of its value, so that few log entries are needed."""
+RESTART_FIX: Final = "do a rolling restart, which returns the memory that deleted keys have left unusable"
 _NAMES: Final = {"memory": "memory", "disk": "disk space"}
 
 
@@ -25,3 +37,16 @@ def shortage_fix(shortage: Mapping[int, str], setting: str, is_derived: bool) ->
     """Say how to get a higher limit. `is_derived`: the limit follows the machines, since `setting` is not set."""
     resources = " and ".join(name for resource, name in _NAMES.items() if resource in shortage.values())
     return f"add {resources}" + ("" if is_derived else f" before you raise {setting}")
+
+
+def former_limit_fix(default: float) -> str:
+    """Say how to undo the lowering of the store's limit."""
+    return (
+        f"to keep the former limit, set MAX_STATE_BYTES = {show_bytes(default)} on all members, which may then run out "
+        "of memory or disk space"
+    )
+
+
+def is_overfull(limit: float, budget: float) -> bool:
+    """Whether the store's limit clearly exceeds what the machines can hold, because the keys already do."""
+    return 0 < budget + budget / TOLERANCE < limit

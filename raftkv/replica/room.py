@@ -18,6 +18,17 @@ LEAST_ROOM: Final = 8 << 20
 """However full the machine is, the log may grow by this many bytes between two saves, and during one."""
 _BYTES_PER_REVISION: Final = 300
 """The memory that a write takes besides its key and its value: a change in the history, and a place in a dict."""
+_ESTIMATE_ERROR: Final = 4 / 3
+"""By this factor `Room.snapshot_size` may exceed the true size."""
+_EARLY_SAVE: Final = 1.5
+"""A save is due early once the free space is less than this many snapshots: one, and half for the writes meanwhile."""
+_HURRY_SHARES: Final = 0.1, 0.4
+_ALLOWED_SHARES: Final = 0.4, 0.8
+"""The share of the room that writes may have used when the reader of the frozen state begins, and when it ends. Beyond
+the first pair, the reader stops pausing. Beyond the second, writes wait. So a burst at the start is not delayed, the
+reader hurries well before any write waits, and a fifth of the room is left for errors of the estimates."""
+_LEAST_ROOM_SHARE: Final = 1 / 16
+"""The room is at least this share of the frozen state, so that writes go on during the long save of a large one."""
 
 
 class Room:
@@ -28,7 +39,7 @@ class Room:
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
-        self.memory = math.inf
+        self.peak_budget = math.inf
         """The most bytes of keys and history that fit into memory, without any safety margin. Any thread may set
         this."""
         self.long_key_bytes = 0
@@ -38,27 +49,40 @@ class Room:
         """The size of all entries that were applied since the start."""
         self._disk_full_at = math.inf
         """The value of `logged_bytes` at which the disk would be full."""
+        self._others_bytes = 0.0
+        """The part of the free space that is not this member's share."""
         self.incoming_bytes = 0
         """The size of the snapshot that the leader is sending; 0 if there is none. Any thread may set this."""
         self.is_frozen = False
         self._progress: Callable[[], float] = float
         self.must_hurry = False
         """Whether the reader of the frozen state has to work without pauses. Any thread may read this."""
-        self._frozen_bytes = 0
+        self.frozen_bytes = 0
+        """The `state_size` at the last freeze. Any thread may read this."""
         self._frozen_revision = 0
         self._disk_room = math.inf
         self._backlog_bytes = 0
         self._admitted_bytes = 0
 
-    def measured_disk(self, free_bytes: float) -> None:
+    def measured_disk(self, free_bytes: float, share: float = math.inf) -> None:
         """Report the space for the next snapshot: the free space, plus the obsolete and unfinished files. Safe from
-        any thread."""
+        any thread.
+
+        `share` is the part of that space that this member should use, if other members use the disk too, or if the
+        files take memory. The member exceeds it only for a snapshot, without which it could not free any space.
+        """
+        self._others_bytes = free_bytes - share if share < free_bytes else 0.0
         self._disk_full_at = self.logged_bytes + free_bytes
 
     @property
     def free_disk(self) -> float:
         """The free disk space at the last measurement, less the growth of the log since then."""
         return max(self._disk_full_at - self.logged_bytes, 0.0)
+
+    @property
+    def disk_share(self) -> float:
+        """This member's share of `free_disk`."""
+        return max(self.free_disk - self._others_bytes, 0.0)
 
     @property
     def state_size(self) -> int:
@@ -68,7 +92,7 @@ class Room:
     @property
     def spare_memory(self) -> float:
         """How many more bytes of keys and history fit into memory. Safe from any thread."""
-        return self.memory - self.state_size
+        return self.peak_budget - self.state_size
 
     @property
     def snapshot_size(self) -> int:
@@ -84,11 +108,11 @@ class Room:
 
     @property
     def lacks_snapshot_space(self) -> bool:
-        """Whether the next snapshot certainly does not fit on the disk, even if `snapshot_size` is a third too high.
+        """Whether the next snapshot certainly does not fit on the disk, even if `snapshot_size` is too high.
         False for a small snapshot, which is always worth an attempt: deleting the log that it replaces can free more
         space than it takes."""
         size = self.snapshot_size
-        return size > LEAST_ROOM and self.free_disk < 0.75 * size + LEAST_ROOM
+        return size > LEAST_ROOM and self.free_disk < size / _ESTIMATE_ERROR + LEAST_ROOM
 
     def fits_incoming(self, beside: int) -> bool:
         """Whether the leader's snapshot, if one is being sent, fits on the disk together with `beside` more bytes."""
@@ -98,30 +122,35 @@ class Room:
     def is_disk_short(self) -> bool:
         """Whether the disk will soon have no space for the next snapshot. Without a snapshot, the log could never be
         compacted to free space."""
-        free = self.free_disk
-        # The first comparison is only a shortcut for large disks.
-        return free < 2 * self.state_size + 4 * LEAST_ROOM and free < 1.5 * self.snapshot_size + 4 * LEAST_ROOM
+        share = self.disk_share
+        margin = 4 * LEAST_ROOM  # the least growth of the log before and during a save, and what `freeze` keeps free
+        if share >= 2 * self.state_size + margin:  # only a shortcut for large disks
+            return False
+        size = self.snapshot_size
+        # If a snapshot exceeds the share, the members that share the disk must not all begin to save at once.
+        free = share if share >= size + LEAST_ROOM else self.free_disk
+        return free < _EARLY_SAVE * size + margin
 
     @property
     def is_memory_short(self) -> bool:
         """Whether the last frozen state and the present state would not fit into memory together if they shared no
         data."""
-        return self._frozen_bytes + self.state_size > self.memory
+        return self.frozen_bytes + self.state_size > self.peak_budget
 
     def must_restart_for(self, size: int) -> bool:
         """Whether a second state of this size does not fit into memory, and dropping the present one would help. Safe
         from any thread."""
         present = self.state_size
-        return present + size > self.memory and present > LEAST_ROOM / 2
+        return present + size > self.peak_budget and present > LEAST_ROOM / 2
 
     def freeze(self, progress: Callable[[], float], backlog_bytes: int) -> None:
         """Record that the state is being frozen. `progress` returns the fraction of the state that its reader has
         finished. `backlog_bytes` is the size of the log entries that are not applied yet."""
         self.is_frozen = True
         self._progress = progress
-        self._frozen_bytes = self.state_size
+        self.frozen_bytes = self.state_size
         self._frozen_revision = self._machine.revision
-        self._disk_room = self.free_disk - self.snapshot_size - 2 * LEAST_ROOM
+        self._disk_room = self.disk_share - self.snapshot_size - 2 * LEAST_ROOM
         self._backlog_bytes = backlog_bytes
         self._admitted_bytes = 0
 
@@ -133,19 +162,21 @@ class Room:
     def admit(self, size: int) -> None:
         """Count entries of this size that the log gets while the state is frozen."""
         self._admitted_bytes += size
-        self.must_hurry = self._left_of(0.1 + 0.3 * self._progress()) < 0
+        self.must_hurry = self._left_of(_HURRY_SHARES) < 0
 
     def allowance(self) -> float:
         """By how many bytes the log may grow now. It is negative if the writes are ahead of the reader."""
-        return self._left_of(0.4 + 0.4 * self._progress()) if self.is_frozen else math.inf
+        return self._left_of(_ALLOWED_SHARES) if self.is_frozen else math.inf
 
-    def _left_of(self, share: float) -> float:
-        """Return how many bytes the writes since the freeze may still use, if they may use this share of the free disk
-        space and memory."""
-        least = max(LEAST_ROOM, self._frozen_bytes / 16)
+    def _left_of(self, shares: tuple[float, float]) -> float:
+        """Return how many bytes the writes since the freeze may still use. Their share of the free disk space and
+        memory grows from the first of `shares` to the second as the reader progresses."""
+        first, last = shares
+        share = first + (last - first) * self._progress()
+        least = max(LEAST_ROOM, self.frozen_bytes * _LEAST_ROOM_SHARE)
         left = share * max(self._disk_room, least) - self._admitted_bytes
         if self.is_memory_short:
             revisions = self._machine.revision - self._frozen_revision
             used = self._backlog_bytes + self._admitted_bytes + _BYTES_PER_REVISION * revisions
-            left = min(left, share * max(self.memory - self._frozen_bytes, least) - used)
+            left = min(left, share * max(self.peak_budget - self.frozen_bytes, least) - used)
         return left

@@ -465,7 +465,7 @@ class Snapshots:
         arrived, the follower would need another one, and so on. But if these entries are more than twice as large as
         the snapshot, it is cheaper to send another snapshot. On a small disk, the next snapshot needs the space more.
         """
-        spare_bytes = max(self.room.free_disk - snapshot_bytes, 0.0) / 2
+        spare_bytes = max(self.room.disk_share - snapshot_bytes, 0.0) / 2
         kept_bytes = int(min(self._policy.kept_log_bytes, spare_bytes))
         most_kept = self._storage.tail(max(kept_bytes, int(min(2 * snapshot_bytes, spare_bytes))))
         return min(self._storage.tail(kept_bytes), max(self._needed_from(), most_kept), meta.last.index + 1)

@@ -15,7 +15,7 @@ from raftkv.config.fitted_limits import FittedLimits
 from raftkv.protocol.errors import NO_SPACE
 from raftkv.protocol.key_ranges import prefix_bounds, prefix_range, quoted
 from raftkv.protocol.operations import NO_SPACE_TEXT, Result, Status
-from raftkv.protocol.shortages import describe_shortage, shortage_fix
+from raftkv.protocol.shortages import RESTART_FIX, describe_shortage, former_limit_fix, is_overfull, shortage_fix
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
@@ -189,6 +189,15 @@ class Space:
         """The error for a write that does not fit into the store. It advises a higher limit only if that would fit."""
         shortage = self._shortage()
         limit = show_bytes(self._machine.max_state_bytes)
+        fitted = self._fitted()
+        is_above_budget = is_overfull(self._machine.max_state_bytes, fitted.state_budget)
+        if shortage and self._default_limit and is_above_budget and not fitted.has_overhead:
+            fits = show_bytes(fitted.state_budget)
+            return (
+                f"the store is full ({show_bytes(self._machine.state_bytes)}, but only {fits} fit "
+                f"{describe_shortage(shortage)}): delete keys until it holds less than {fits}, or {self._store_fix()}; "
+                f"{former_limit_fix(self._default_limit)}"
+            )
         if shortage:
             limit += f", all that fits {describe_shortage(shortage)}"
         elif not self._is_lowered:
@@ -219,6 +228,8 @@ class Space:
 
     def _store_fix(self) -> str:
         if shortage := self._shortage():
+            if self._is_lowered and self._fitted().has_overhead:
+                return RESTART_FIX
             return shortage_fix(shortage, "MAX_STATE_BYTES", self._is_lowered)
         return "ask DOCTOR what limits the store" if self._is_lowered else "raise MAX_STATE_BYTES"
 

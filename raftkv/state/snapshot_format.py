@@ -34,7 +34,7 @@ from raftkv.state.history_format import HistoryDecoder, decode_leases, encode_ch
 from raftkv.state.machine import BEFORE_SETTINGS, FrozenState, require_known_version
 from raftkv.state.profiles import profiles_from_json, profiles_to_json, schemes_from_json
 from raftkv.state.quotas.quota import quotas_from_json, quotas_to_json
-from raftkv.state.record import count_index_bytes, count_state_bytes, is_record
+from raftkv.state.record import is_record, size_of, size_of_all
 from raftkv.state.sessions import SessionRecord
 from raftkv.state.term_settings import decode_settings, encode_settings
 from raftkv.state.term_starts import TermStart, TermStarts
@@ -288,6 +288,19 @@ def check(source: SnapshotContent) -> Contents:
     return Contents(meta, state["cluster_id"], keys, source.size, sessions, changes, state["term_starts"])
 
 
+def key_sizes(source: SnapshotContent) -> Iterator[tuple[bytes, int]]:
+    """Yield each key with its share of `Store.state_bytes`, without keeping any. Raises StorageError like `decode`."""
+    for kind, offset, body in _read_frames(source):
+        if kind == _RECORDS:
+            try:
+                keys, records = _split_piece(body)
+            except MALFORMED:
+                raise damaged(source.name, offset, f"a frame of kind {kind} that can't be decoded") from None
+            yield from zip(keys, map(size_of, keys, records), strict=True)
+        elif kind != _HEADER:
+            return
+
+
 def _check_start(source: SnapshotContent) -> None:
     data = source.read(0, _START_BYTES)
     start = data[: _START.size]
@@ -332,6 +345,13 @@ def _signed(value: Any) -> int:
 
 def _decode_piece(body: bytes, records: ShardedDict) -> int:
     """Add the records of a piece. Returns their share of `Store.state_bytes`."""
+    keys, found = _split_piece(body)
+    records.update(zip(keys, found, strict=True))
+    return size_of_all(keys, found)
+
+
+def _split_piece(body: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the keys of a piece, and their records."""
     (count,) = _COUNT.unpack_from(body)
     lengths = struct.unpack_from(f"<{2 * count}I", body, _COUNT.size)
     ends = list(accumulate(lengths, initial=_COUNT.size + 8 * count))
@@ -340,8 +360,7 @@ def _decode_piece(body: bytes, records: ShardedDict) -> int:
     parts = [body[start:end] for start, end in pairwise(ends)]
     if not all(map(is_record, parts[count:])):
         raise ValueError
-    records.update(zip(parts[:count], parts[count:], strict=True))
-    return count_state_bytes(count, sum(lengths)) + count_index_bytes(parts[count:])
+    return parts[:count], parts[count:]
 
 
 def _decode_sessions(body: bytes) -> Iterator[tuple[int, SessionRecord]]:

@@ -12,7 +12,9 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
+import platform
 import shutil
 import stat
 import sys
@@ -21,7 +23,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-from raftkv.storage.interface import Damaged, StorageError
+from raftkv.storage.interface import Damaged, FileSystem, StorageError
 
 if sys.platform == "win32":
     from raftkv.storage import windows as _system
@@ -101,12 +103,47 @@ class Disk(Protocol):
     def space(self, directory: str) -> tuple[int, int]:
         """How many bytes of the directory's file system are free for ordinary users, and how many it has."""
 
+    def file_system(self, directory: str) -> FileSystem:
+        """Describe the directory's file system, as far as the system tells."""
+
     def lock(self, path: str, *, shared: bool = False) -> Lock:
         """Lock a file, and create it first if it does not exist. With `shared`, it must exist, and other shared locks
         are allowed. Does not wait for a running process: raises BlockingIOError if another lock conflicts."""
 
 
 _NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+_FS_IOC_FSGETXATTR: Final = 0x801C581F
+"""Linux's request for a file's `struct fsxattr`, which has 28 bytes."""
+
+
+def _read_system_file(path: str) -> str:
+    try:
+        return Path(path).read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def _project_of(directory: str) -> int:
+    """Return the directory's project id on XFS or ext4; 0 if it has none. Each project's quota is a space of its own.
+    Some volumes of Kubernetes are such projects."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            descriptor = os.open(directory, os.O_RDONLY)
+            try:
+                return int.from_bytes(fcntl.ioctl(descriptor, _FS_IOC_FSGETXATTR, bytes(28))[12:16], sys.byteorder)
+            finally:
+                os.close(descriptor)
+    return 0
+
+
+def _is_in_memory(device: int) -> bool:
+    """Whether the file system with this device number is a tmpfs or a ramfs."""
+    if sys.platform == "linux":
+        for line in _read_system_file("/proc/self/mountinfo").splitlines():
+            mount, _, source = line.partition(" - ")
+            if mount.split()[2:3] == [f"{os.major(device)}:{os.minor(device)}"]:
+                return source.startswith(("tmpfs ", "ramfs "))
+    return False
 
 
 def _sync(descriptor: int) -> None:
@@ -310,6 +347,18 @@ class OsDisk:
     def space(self, directory: str) -> tuple[int, int]:
         usage = shutil.disk_usage(directory)
         return usage.free, usage.total
+
+    def file_system(self, directory: str) -> FileSystem:
+        try:
+            device = os.stat(directory).st_dev
+        except OSError:
+            return FileSystem()
+        # All containers of a machine see the same boot id and the same device numbers. Cloned machines have equal
+        # device numbers and may have equal names, but their boot ids differ.
+        boot_id = _read_system_file("/proc/sys/kernel/random/boot_id")
+        name = f"{boot_id or platform.node()} {device} {_project_of(directory)}"
+        id = hashlib.sha256(name.encode(errors="replace")).digest()[:8]
+        return FileSystem(id, is_id_unique=bool(boot_id), is_in_memory=_is_in_memory(device))
 
     def lock(self, path: str, *, shared: bool = False) -> Lock:
         descriptor = self._open(path, os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT)

@@ -68,6 +68,17 @@ class DiskUsage:
 
 
 @dataclass(frozen=True, slots=True)
+class FileSystem:
+    """What is known about the file system of a data directory."""
+
+    id: bytes = b""
+    """Equal for directories of one machine that draw on the same free space; empty if it is not known."""
+    is_id_unique: bool = False
+    """Whether `id` also differs from the ids on all other machines, even on clones of this one."""
+    is_in_memory: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Identity:
     """The member and cluster that a directory belongs to, and the member's knowledge of its peers."""
 
@@ -276,6 +287,9 @@ class LogStorage(LogStore, Protocol):
     def space(self) -> tuple[int, int]:
         """Return how many bytes of the file system are free, and how many it has. Safe from any thread. Raises
         OSError."""
+
+    def file_system(self) -> FileSystem:
+        """Describe the file system that has the member's files."""
 
     def disk_usage(self) -> DiskUsage:
         """Measure the member's files. Safe from any thread. Raises OSError."""

@@ -32,6 +32,7 @@ from raftkv.storage.entry_cache import EntryCache
 from raftkv.storage.file_remover import FileRemover
 from raftkv.storage.interface import (
     DiskUsage,
+    FileSystem,
     Identity,
     SnapshotReader,
     SnapshotWriter,
@@ -130,6 +131,9 @@ class Storage:
 
     def space(self) -> tuple[int, int]:
         return self._disk.space(self._directory.path)
+
+    def file_system(self) -> FileSystem:
+        return self._disk.file_system(self._directory.path)
 
     def disk_usage(self) -> DiskUsage:
         # The free space is measured before and after the sizes, so that a file that is deleted meanwhile is not missing

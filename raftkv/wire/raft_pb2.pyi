@@ -128,21 +128,23 @@ class AppendEntriesReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ..., backlog_ms: _Optional[int] = ..., sync_us: _Optional[int] = ..., budget: _Optional[bytes] = ..., earlier_stalls: _Optional[int] = ..., is_busy: bool = ...) -> None: ...
 
 class Budget(_message.Message):
-    __slots__ = ("is_pending", "memory", "disk", "recent_disk", "snapshot")
+    __slots__ = ("is_pending", "memory", "disk", "recent_disk", "snapshot", "overhead")
     IS_PENDING_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
     RECENT_DISK_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    OVERHEAD_FIELD_NUMBER: _ClassVar[int]
     is_pending: bool
     memory: int
     disk: int
     recent_disk: int
     snapshot: int
-    def __init__(self, is_pending: bool = ..., memory: _Optional[int] = ..., disk: _Optional[int] = ..., recent_disk: _Optional[int] = ..., snapshot: _Optional[int] = ...) -> None: ...
+    overhead: int
+    def __init__(self, is_pending: bool = ..., memory: _Optional[int] = ..., disk: _Optional[int] = ..., recent_disk: _Optional[int] = ..., snapshot: _Optional[int] = ..., overhead: _Optional[int] = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
-    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank", "by_operator")
+    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank", "by_operator", "file_system")
     TERM_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -156,6 +158,7 @@ class RequestVoteRequest(_message.Message):
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
     BY_OPERATOR_FIELD_NUMBER: _ClassVar[int]
+    FILE_SYSTEM_FIELD_NUMBER: _ClassVar[int]
     term: int
     candidate_id: int
     last_log_index: int
@@ -169,7 +172,8 @@ class RequestVoteRequest(_message.Message):
     process: bytes
     rank: int
     by_operator: bool
-    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ..., rank: _Optional[int] = ..., by_operator: bool = ...) -> None: ...
+    file_system: bytes
+    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ..., rank: _Optional[int] = ..., by_operator: bool = ..., file_system: _Optional[bytes] = ...) -> None: ...
 
 class ControlRequest(_message.Message):
     __slots__ = ("vote", "timeout_now", "ping")

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.config import NodeConfig
-from raftkv.config.budget import Budget, disk_budget, memory_budget, snapshot_budget
+from raftkv.config.budget import Budget, Memory, disk_budget, memory_budget, snapshot_budget
 from raftkv.config.fields import GIB, MIB
 from raftkv.config.fitted_limits import StoreUsage, fit_limits
 from raftkv.config.sources import parse_config
@@ -17,7 +17,7 @@ VOTERS = {1, 2, 3}
 def machine(memory=0, free=100 * GIB, used=0, recently_free=0):
     disk = disk_budget(free + used, 0)
     recent = max(disk, disk_budget(recently_free + used, 0))
-    return Budget(memory_budget(memory), disk, recent, snapshot_budget(free, 0))
+    return Budget(memory_budget(Memory(memory)), disk, recent, snapshot_budget(free, 0))
 
 
 SMALL, LARGE = machine(256 * MIB), machine(8 * GIB)

@@ -574,3 +574,24 @@ def test_results_of_the_checks_of_state_and_files_are_reported(metric, finding):
     seen = cluster()
     seen[1].reply.examination.metrics[metric] = 1
     assert findings(seen) == [finding]
+
+
+@pytest.mark.parametrize(
+    ("memory", "free", "settings", "limit"),
+    [
+        (256 << 20, (90e9, 91e9, 92e9), {}, "71.1 MiB, since no more fits the memory"),
+        (8 << 30, (1e9, 1e9, 1e9), {}, "63.5 MiB, since no more fits the disk space"),
+        (8 << 30, (1e9, 1.1e9, 1.2e9), {}, ""),
+        (256 << 20, (90e9, 91e9, 92e9), {"MAX_STATE_BYTES": "1073741824"}, ""),
+    ],
+)
+def test_a_store_that_an_upgrade_would_fill_is_reported_beforehand(memory, free, settings, limit):
+    seen = cluster()
+    for member, free_bytes in zip(seen, free, strict=True):
+        member.reply.state_bytes = 85 << 20
+        member.reply.quota_bytes = 1 << 30
+        member.reply.examination.deployment.memory_bytes = memory
+        member.reply.examination.metrics["raftkv_disk_free_bytes"] = free_bytes
+        member.reply.examination.settings.update(settings)
+    found = [each for each in report_on(ExaminedCluster(seen)).findings if each.name == "full_after_upgrade"]
+    assert [limit in each.problem for each in found] == ([True] if limit else [])

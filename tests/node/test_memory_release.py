@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from raftkv.node import memory_release
 from raftkv.node.memory_release import MemoryRelease
 from tests.support.memory_storage import MemoryStorage
 from tests.support.state_driver import Driver, delete, set_
@@ -87,3 +88,45 @@ def test_release_shrinks_the_tables_of_the_deleted_keys():
     before = store.table_bytes()
     store.releases[0](store.machine)
     assert store.table_bytes() < before / 2
+
+
+class Process:
+    """A process that may allocate 300 MiB, and whose state explains 150 MiB by default."""
+
+    def __init__(self, monkeypatch):
+        self.megabytes = self.after_release = 0
+        self._release = MemoryRelease(Driver().machine, MemoryStorage(), print)
+        self._ticks = itertools.count()
+        monkeypatch.setattr(memory_release, "anonymous_memory", lambda: self.megabytes << 20)
+        monkeypatch.setattr(memory_release, "_trim_heap", lambda: setattr(self, "megabytes", self.after_release))
+
+    def overhead(self, megabytes, after_release, seconds=2.0, expected=150, second_state=0):
+        self.megabytes = megabytes
+        self.after_release = after_release
+        for tick in itertools.islice(self._ticks, int(10 * seconds)):
+            self._release.measure_overhead(tick / 10, 300 << 20, expected << 20, second_state << 20)
+        return self._release.overhead >> 20
+
+
+def test_only_memory_that_stays_near_the_limit_after_a_release_is_overhead(monkeypatch):
+    process = Process(monkeypatch)
+    assert process.overhead(190, 190) == 0
+    assert process.overhead(250, 250, seconds=0.3) == 0
+    assert process.overhead(250, 160) == 0
+    assert process.overhead(250, 250, second_state=100) == 0
+    assert process.overhead(250, 240) == 90
+
+
+def test_overhead_ends_when_the_memory_falls_or_a_later_release_returns_it(monkeypatch):
+    process = Process(monkeypatch)
+    assert process.overhead(250, 250) == 100
+    assert process.overhead(220, 220, seconds=0.1) == 70
+    assert process.overhead(220, 150, seconds=60) == 0
+
+
+def test_overhead_counts_at_once_after_a_deletion_and_outlasts_a_save(monkeypatch):
+    process = Process(monkeypatch)
+    assert process.overhead(250, 250, expected=250) == 0
+    assert process.overhead(250, 250, seconds=0.1, second_state=20) == 80
+    assert process.overhead(250, 250) == 100
+    assert process.overhead(260, 260, seconds=60, second_state=50) == 100

@@ -1,6 +1,8 @@
 """What a node does with lowered limits. tests/processes/test_small_machines.py fills real machines."""
 
 import math
+import re
+from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -8,9 +10,10 @@ import pytest
 
 from raftkv import Client, NotApplied, Put, RaftNode
 from raftkv.config import NodeConfig
-from raftkv.config.budget import Budget, memory_budget
+from raftkv.config.budget import Budget, Memory, memory_budget
 from raftkv.config.fields import GIB, MIB
 from raftkv.config.fitted_limits import FittedLimits
+from raftkv.doctor.diagnosis import diagnose
 from raftkv.node.budget_monitor import BudgetMonitor
 from raftkv.node.limit_fitter import LimitFitter
 from raftkv.node.settings import service_limits
@@ -19,7 +22,7 @@ from raftkv.server.leases.limit import LeaseLimit
 from raftkv.state.machine import StateMachine
 from raftkv.state.term_settings import decode_settings
 from raftkv.storage import Storage
-from raftkv.storage.interface import DiskUsage
+from raftkv.storage.interface import DiskUsage, FileSystem
 from tests.support.compiled import plain_only
 from tests.support.memory_disk import MemoryDisk
 from tests.support.nodes import QUICK, Members, metrics_of
@@ -78,7 +81,7 @@ def test_a_lack_of_disk_space_does_not_lower_the_limit_of_leases(short_of_disk):
 def test_leases_may_use_the_memory_that_the_keys_leave_free(memory, share_of_keys, least, most):
     machine = StateMachine()
     fitter = LimitFitter(NodeConfig(), machine)
-    fitter.update({1: Budget(memory_budget(memory))}, {1}, is_leader=True)
+    fitter.update({1: Budget(memory_budget(Memory(memory)))}, {1}, is_leader=True)
     machine.max_state_bytes = fitter.fitted.state
     machine.state_bytes = int(share_of_keys * machine.max_state_bytes)
     limit = LeaseLimit(SimpleNamespace(state=machine), lambda: fitter.fitted, NodeConfig().max_state_bytes)
@@ -98,7 +101,7 @@ def test_the_first_entry_of_a_term_repeats_the_lowered_limit(short_of_disk):
 
 
 def test_a_lowered_limit_is_raised_to_the_writes_that_were_in_the_log_before_it():
-    machine, budgets = StateMachine(), {1: Budget(memory_budget(256 * MIB))}
+    machine, budgets = StateMachine(), {1: Budget(memory_budget(Memory(256 * MIB)))}
     machine.max_state_bytes, machine.state_bytes = 2 * GIB, 100 * MIB
     fitter = LimitFitter(NodeConfig(), machine)
     fitter.update(budgets, {1}, is_leader=True)
@@ -157,11 +160,15 @@ def test_buffers_follow_the_memory_unless_they_are_set():
     assert service_limits(NodeConfig(), 4 * GIB) == service_limits(NodeConfig())
 
 
+ON_DISK = FileSystem(b"disk")
+
+
 class Measured:
-    def __init__(self, usage, memory=0):
+    def __init__(self, usage, memory=0, file_system=ON_DISK):
         self.usage = usage
         self.machine = machine = StateMachine()
-        self.monitor = BudgetMonitor(self, machine, Room(machine), lambda: memory)
+        self.room = Room(machine)
+        self.monitor = BudgetMonitor(self, machine, self.room, file_system, lambda: Memory(memory))
 
     def space(self):
         return self.disk_usage().free, 0
@@ -171,8 +178,8 @@ class Measured:
             raise OSError("the file system does not say")
         return self.usage
 
-    def budget(self, now=0.0):
-        self.monitor.measure(now)
+    def budget(self, now=0.0, members=(1, 2, 3), overhead=0):
+        self.monitor.measure(now, members, overhead)
         return self.monitor.budget
 
 
@@ -221,3 +228,90 @@ def test_the_storage_tells_its_unfinished_files_from_the_others():
         writer.write(bytes(1000))
         assert storage.disk_usage() == replace(before, used=before.used + 1000, unfinished=1000)
         writer.discard()
+
+
+def test_members_that_share_a_file_system_divide_its_free_space():
+    measured = Measured(DiskUsage(3 * GIB, used=100 * MIB))
+    alone = measured.budget()
+    for peer in 2, 3:
+        measured.monitor.note_file_system(peer, ON_DISK.id)
+    assert measured.budget() == Measured(DiskUsage(GIB, used=100 * MIB)).budget()
+    assert (measured.room.disk_share, measured.room.free_disk) == (GIB, 3 * GIB)
+    measured.monitor.note_file_system(2, b"moved")
+    assert measured.budget(members=(1, 2)) == alone
+
+
+def test_members_with_unknown_file_systems_do_not_divide():
+    measured = Measured(DiskUsage(GIB), file_system=FileSystem())
+    alone = measured.budget()
+    measured.monitor.note_file_system(2, b"")
+    assert measured.budget(now=10) == alone
+
+
+def test_every_member_of_a_cluster_on_one_disk_learns_its_share(tmp_path, monkeypatch):
+    monkeypatch.setattr(Storage, "space", lambda _: (GIB, GIB))
+    with closing(Members(tmp_path, 3, QUICK)) as members:
+        members.start()
+        nodes = members.nodes.values()
+        wait_until(lambda: all(60 * MIB < node.state.max_state_bytes < 80 * MIB for node in nodes), "the limit falls")
+        wait_until(lambda: all(node._room.disk_share < GIB / 2 for node in nodes), "the followers know their shares")
+
+
+def test_files_on_a_tmpfs_take_the_memory_too():
+    measured = Measured(DiskUsage(100 * GIB), GIB, FileSystem(is_in_memory=True))
+    budget = measured.budget()
+    assert budget.scarcer == "memory"
+    assert 0.85 * GIB < 100 * MIB + 1.1 * measured.room.peak_budget + measured.room.disk_share <= 0.9 * GIB
+    assert measured.room.disk_share > 3 * budget.memory
+
+
+def test_overhead_lowers_the_budget_only_to_what_the_member_holds_and_only_while_it_lasts():
+    measured = Measured(None, 256 * MIB)
+    measured.machine.state_bytes = 30 * MIB
+    before = measured.budget()
+    assert 30 * MIB < measured.budget(overhead=40 * MIB).memory < before.memory - 25 * MIB
+    assert measured.budget(overhead=140 * MIB).memory == 30 * MIB
+    assert measured.budget() == before
+
+
+@pytest.fixture
+def shrinking(tmp_path, monkeypatch):
+    """A client of a node with 20 MB of keys, and a function that replaces the node's budget."""
+    with closing(Members(tmp_path, 1, QUICK)) as members:
+        members.start()
+        node = members.nodes[1]
+
+        def set_budget(budget):
+            monkeypatch.setattr(BudgetMonitor, "measure", lambda monitor, *_: setattr(monitor, "budget", budget))
+            wait_until(lambda: node.state.max_state_bytes < 21 * MIB, "the limit falls")
+
+        with Client(members.addresses[1], timeout=30) as client:
+            for n in range(20):
+                client.set(f"pages/{n}", bytes(1_000_000))
+            yield node, client, set_budget
+
+
+def state_full(client):
+    [finding] = [each for each in diagnose(client).findings if each.name == "state_full"]
+    return finding
+
+
+def test_a_store_above_its_budget_names_the_size_below_which_writes_resume(shrinking):
+    node, client, set_budget = shrinking
+    set_budget(Budget(16 * MIB))
+    advice = "less than 12 MiB, .*to keep the former limit, set MAX_STATE_BYTES = 2 GiB"
+    with pytest.raises(NotApplied, match=advice):
+        client.set("more", "1")
+    assert re.search(advice, state_full(client).mend)
+    for n in range(8):
+        client.delete(f"pages/{n}")
+    wait_until(lambda: node.state.max_state_bytes < 13 * MIB, "the limit follows the keys")
+    client.set("more", "1")
+
+
+def test_a_store_that_overhead_has_filled_advises_a_rolling_restart(shrinking):
+    _, client, set_budget = shrinking
+    set_budget(Budget(20 * MIB, overhead=100 * MIB))
+    with pytest.raises(NotApplied, match="rolling restart"):
+        client.set("more", "1")
+    assert "rolling restart" in state_full(client).mend

@@ -15,7 +15,7 @@ from tests.support.hung_disks import node_with_hanging_disk
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run, wait_until
 from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
-from tests.support.small_machines import MIB, SmallMachines, enlarge_disk, in_container, memory_of
+from tests.support.small_machines import MIB, SmallMachines, enlarge_disk, in_container, memory_of, small_disk
 
 pytestmark = slow_test
 
@@ -462,6 +462,11 @@ def test_a_node_returns_the_memory_of_a_deletion_that_it_has_replayed(make_clust
     peak = memory_of(node, "VmHWM")
     assert peak > empty + 150
     wait_until(lambda: memory_of(node) < empty + (peak - empty) / 3, "the memory falls")
+    wait_until(lambda: "has shrunk its files" in node.log, "the node saves a snapshot")
+    node.kill()
+    node.start()
+    assert client.get("last") == PAGE
+    assert memory_of(node, "VmHWM") < empty + (peak - empty) / 3
 
 
 def test_restore_warns_of_a_backup_that_exceeds_the_memory(make_cluster, tmp_path):
@@ -479,3 +484,42 @@ def test_restore_warns_of_a_backup_that_exceeds_the_memory(make_cluster, tmp_pat
 
     assert "of keys and history, but 256 MiB of memory hold only" in restore(256)
     assert "of memory" not in restore(512)
+
+
+def test_members_on_one_disk_do_not_run_out_of_it(make_cluster):
+    cluster = make_cluster(size=3)
+    volume = cluster[1].data_dir.with_name("volume")
+    with small_disk(volume, 1024):
+        for node in cluster.nodes:
+            (volume / str(node.id)).mkdir(mode=0o700)
+            node.data_dir.symlink_to(volume / str(node.id))
+        cluster.start()
+        client = cluster.client(timeout=60)
+        stored, refusal = write_pages(client, 5000, keys=5000)
+        assert "disk space" in str(refusal)
+        assert stored > 600
+        assert write_pages(client, 6 * stored, keys=stored - 100)[1] is None
+        cluster.kill()
+        cluster.start()
+        assert client.get("pages/0").startswith(PAGE)
+        cluster.kill()
+
+
+@long_test
+@pytest.mark.timeout(900)
+def test_large_values_after_deleted_small_keys_do_not_exhaust_the_memory(make_cluster):
+    cluster = make_cluster(size=1)
+    with SmallMachines(cluster, {1: 256}) as machines:
+        cluster.start()
+        client = cluster.client(timeout=60)
+        for size in 400, 300:
+            keys = (f"{'sessions' if n % 10 else 'users'}/{size}/{n}" for n in itertools.count())
+            pipelined((client.set_async(key, bytes(size)) for key in keys), 1000)
+            client.delete_prefix("sessions/")
+        stored, refusal = write_pages(client, 5000, keys=5000)
+        assert "rolling restart" in str(refusal)
+        write_pages(client, 2 * stored, keys=stored)
+        machines.check()
+        cluster.stop()
+        cluster.start()
+        wait_until(lambda: limit_of(cluster) > 65 * MIB, "the limit rises again")

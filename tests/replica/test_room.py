@@ -133,7 +133,7 @@ class Frozen:
     def __init__(self, memory=1 << 40, disk=1 << 40):
         _, self.snapshots = filled(20)
         self.room = self.snapshots.room
-        self.room.memory = memory
+        self.room.peak_budget = memory
         self.room.measured_disk(disk)
         self.progress = 0.0
         self.snapshots.lend(lambda: self.progress)
@@ -187,3 +187,18 @@ def test_heartbeats_and_reads_overtake_delayed_entries():
     read, waits = Query(len, Response()), FollowerWaits(3)
     assert frozen.admitted([first, second, heartbeat, check_of_arrival, read, waits]) == [first, heartbeat, read]
     assert [*frozen.throttle.delayed] == [second, check_of_arrival, waits]
+
+
+def test_a_member_that_shares_its_disk_saves_while_the_snapshot_fits_into_its_share():
+    lone, snapshots = filled(10)
+    snapshots.room.measured_disk(180 * MIB, share=60 * MIB)
+    while not lone.saver.saves:
+        lone.set("key-0", VALUE)
+    assert 20 * MIB < snapshots.room.disk_share < 50 * MIB
+
+
+def test_a_snapshot_that_exceeds_the_share_is_possible_but_is_not_saved_early():
+    _, snapshots = filled(20)
+    snapshots.room.measured_disk(200 * MIB, share=10 * MIB)
+    assert not snapshots.room.lacks_snapshot_space
+    assert not snapshots.room.is_disk_short

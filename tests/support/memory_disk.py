@@ -26,6 +26,8 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
+from raftkv.storage.interface import FileSystem
+
 SECTOR_BYTES = 512
 
 
@@ -296,6 +298,9 @@ class MemoryDisk:
 
     def allocated(self, path: str) -> int:
         return len(self._inode(path).content)
+
+    def file_system(self, directory: str) -> FileSystem:
+        return FileSystem()
 
     def space(self, directory: str) -> tuple[int, int]:
         free = self._free_bytes()

@@ -15,6 +15,8 @@ import pytest
 MIB = 1 << 20
 _CONTAINER = (
     "mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory && "
+    # `small_disk` stands for a real disk, so the node must not see that it is a tmpfs.
+    "mount --bind /dev/null /proc/$$/mountinfo && "
     'echo {} | tee /sys/fs/cgroup/memory.max >/sys/fs/cgroup/memory/memory.limit_in_bytes && exec "$@"'
 )
 

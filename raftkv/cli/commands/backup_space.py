@@ -19,16 +19,12 @@ from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.errors import NotApplied
 from raftkv.client.runtime.threads import start
-from raftkv.protocol.shortages import LOG_RESERVE_BYTES
+from raftkv.protocol.shortages import COPIES_ON_DISK, LOG_RESERVE_BYTES, SAME_FREE_BYTES
 from raftkv.rpc import timed_waits
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
-_STATES: Final = 3
-"""A node needs this many times a backup's size: for its log, its next snapshot, and a snapshot from the leader."""
-_TOLERANCE_BYTES: Final = 32 << 20
-"""By how much two readings of the free space may differ, since log segments are created and deleted between them."""
 _MAX_SHRINKAGE: Final = 2
 """An old backup that is over this many times as large as the new one is not deleted to free space: it may be the only
 copy of many keys."""
@@ -44,7 +40,7 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[
     new backup is complete, since that backup may still fail. Until then, the new backup may take half of the space that
     is reserved for the nodes.
     """
-    reserve = LOG_RESERVE_BYTES + _STATES * size
+    reserve = LOG_RESERVE_BYTES + COPIES_ON_DISK * size
     try:
         total, _, free = shutil.disk_usage(directory)
     except OSError:
@@ -97,7 +93,7 @@ def _shares_space(cluster: Cluster, member: KnownMember, directory: str) -> bool
     if reported is None:  # a node that is down needs the space to start again
         return _is_local(member.address)
     least, most = sorted((before, shutil.disk_usage(directory).free))
-    return least - _TOLERANCE_BYTES <= reported <= most + _TOLERANCE_BYTES
+    return least - SAME_FREE_BYTES <= reported <= most + SAME_FREE_BYTES
 
 
 def _is_local(address: str) -> bool:

@@ -1,13 +1,19 @@
 """`raftkv-node --check` refuses what a start would, and changes nothing."""
 
+import re
 import socket
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
+from raftkv import Client, Put
 from raftkv.cli.node import main
+from raftkv.config.budget import Memory
 from raftkv.storage import Storage
-from raftkv.storage.data_directory import RECOVERY
+from raftkv.storage.data_directory import IDENTITY, RECOVERY
+from tests.support.long_tests import slow_variants
+from tests.support.nodes import QUICK, Members
 from tests.support.programs import run_main
 from tests.support.secured_cluster import variables_in
 from tests.support.setup_folders import HOSTS, contents, set_up
@@ -77,3 +83,67 @@ def test_moved_node_passes_with_a_certificate_for_its_new_address(check):
     joins = with_one_ca("kv-0") | {"MEMBERS": "", "JOIN": "kv-1:2380"}
     assert check(**joins)[0] == 0
     assert check(**joins, CLIENT_ADVERTISE="former:2379")[0] == 2
+
+
+def pages(client):
+    for n in range(8):
+        client.set(f"pages/{n}", bytes(1_000_000))
+
+
+def small_keys(client):
+    for future in [client.set_async(f"keys/{n}", "") for n in range(40_000)]:
+        future.result()
+
+
+def jobs(client):
+    for _ in range(8):
+        client.queue("jobs").put("x" * 1_000_000)
+
+
+def transactions(client):
+    for n in range(8):
+        client.transaction([], [Put(f"pages/{n}", bytes(1_000_000))])
+
+
+def overwritten_pages(client):
+    for _ in range(8):
+        client.set("page", bytes(1_000_000))
+
+
+def deleted_pages(client):
+    pages(client)
+    client.delete_prefix("pages/")
+
+
+def finished_jobs(client):
+    jobs(client)
+    for _ in range(8):
+        client.queue("jobs").take(timeout=30).ack()
+
+
+@slow_variants
+@pytest.mark.parametrize(
+    ("load", "is_full"),
+    [
+        *((load, True) for load in (pages, small_keys, jobs, transactions)),
+        *((load, False) for load in (overwritten_pages, deleted_pages, finished_jobs)),
+    ],
+)
+def test_check_warns_if_the_keys_would_fill_the_limit_of_this_machine(tmp_path, monkeypatch, load, is_full):
+    def warning():
+        done = run_main(main, "1", members.addresses[1], "--data-dir", str(directory), "--check")
+        assert done.status == 0
+        return done.errors.decode()
+
+    with closing(Members(tmp_path, 1, replace(QUICK, snapshot_log_bytes=3 << 20))) as members:
+        members.start()
+        [directory] = [path.parent for path in tmp_path.rglob(IDENTITY)]
+        with Client(members.addresses[1], timeout=60) as client:
+            load(client)
+        size = members.nodes[1].state.state_bytes
+    assert warning() == ""
+    monkeypatch.setattr("raftkv.cli.daemon.check.measure_memory", lambda: Memory(64 << 20))
+    found = re.search(r"has about (\S+) MiB .* holds only 6 MiB.* set MAX_STATE_BYTES = 2 GiB", warning())
+    assert (float(found[1]) if found else 0) == pytest.approx(size / 2**20 if is_full else 0, rel=0.05)
+    monkeypatch.setenv("RAFTKV_MAX_STATE_BYTES", "2GiB")
+    assert warning() == ""

@@ -1,0 +1,93 @@
+"""Which memory limit and which file system a node finds, and what the manual says that it then holds."""
+
+import os
+import re
+import sys
+
+import pytest
+
+from raftkv.cli.cluster.rendering.node_settings import MIN_MEMORY, limits_for
+from raftkv.config.budget import Budget, Memory, disk_budget, memory_budget
+from raftkv.config.fields import GIB, MIB
+from raftkv.node.memory import measure_memory
+from raftkv.storage import disk
+from tests.support.processes import ROOT, run
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows this")
+
+
+@pytest.mark.parametrize(
+    ("line", "name", "text"),
+    [
+        ("0::/a/b", "proc/meminfo", "MemTotal:       4 kB\nMemFree:        1 kB"),
+        ("0::/a/b", "sys/fs/cgroup/a/memory.high", "4096"),
+        ("4:memory:/a", "sys/fs/cgroup/memory/memory.stat", "cache 1\nhierarchical_memory_limit 4096\nrss 2"),
+    ],
+)
+def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, text):
+    files = {
+        "proc/self/cgroup": line,
+        "proc/meminfo": "MemTotal: unreadable",
+        "sys/fs/cgroup/a/b/memory.max": "8192",
+        "sys/fs/cgroup/a/b/memory.high": "max",
+        name: text,
+    }
+    for path, content in files.items():
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(f"{content}\n")
+    assert measure_memory(tmp_path).limit == 4096
+
+
+@on_linux
+def test_ulimit_counts_as_a_limit():
+    program = "from raftkv.node.memory import memory_limit; print(memory_limit())"
+    done = run(["sh", "-c", 'ulimit -d 409600 && exec "$@"', "sh", sys.executable, "-c", program], ROOT)
+    assert int(done.stdout) == 400 * MIB
+
+
+def test_a_small_machine_leaves_memory_to_its_system_even_with_a_limit_just_below_its_size():
+    machine = memory_budget(Memory(460 * MIB, 460 * MIB))
+    assert machine < 0.7 * memory_budget(Memory(460 * MIB, 8 * GIB))
+    assert memory_budget(Memory(450 * MIB, 460 * MIB)) == machine
+    assert memory_budget(Memory(2 * GIB, 2 * GIB)) == memory_budget(Memory(2 * GIB, 8 * GIB))
+
+
+@on_linux
+def test_directories_have_the_same_id_only_on_the_same_file_system_of_the_same_boot(tmp_path, monkeypatch):
+    (tmp_path / "inner").mkdir()
+    found = disk.OS_DISK.file_system(str(tmp_path))
+    assert found.is_id_unique
+    assert disk.OS_DISK.file_system(str(tmp_path / "inner")) == found
+    assert disk.OS_DISK.file_system("/proc").id != found.id
+    monkeypatch.setattr(disk, "_read_system_file", lambda _: "the boot id of a clone")
+    assert disk.OS_DISK.file_system(str(tmp_path)).id != found.id
+    monkeypatch.setattr(disk, "_read_system_file", lambda _: "")
+    assert not disk.OS_DISK.file_system(str(tmp_path)).is_id_unique
+
+
+@on_linux
+@pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
+def test_a_tmpfs_is_recognized(tmp_path, monkeypatch, kind):
+    device = tmp_path.stat().st_dev
+    own = f"2 1 {os.major(device)}:{os.minor(device)} / /data rw shared:1 - {kind} none rw"
+    monkeypatch.setattr(disk, "_read_system_file", lambda _: f"1 0 999:1 / /run rw - tmpfs none rw\n{own}\n")
+    assert disk.OS_DISK.file_system(str(tmp_path)).is_in_memory == (kind == "tmpfs")
+
+
+def test_the_manual_says_how_much_the_store_holds():
+    def held(memory, space):
+        return min(Budget(memory_budget(memory), disk_budget(space, 0)).state_limit(), 2 * GIB) // MIB
+
+    table = (ROOT / "docs/operating/sizing.md").read_text("utf-8").partition("\n## ")[0]
+    rows = [line.replace(",", "").strip("| ").split(" | ") for line in re.findall(r"^\| \d.*", table, re.M)]
+    assert len(rows) > 3
+    for size, space, *figures in rows:
+        memory = int(size) * MIB
+        reported = int(0.9 * memory)
+        expected = [
+            held(Memory(memory), int(space) * MIB),
+            held(Memory(reported, reported), int(space) * MIB) if memory >= 512 * MIB else "too small",
+            limits_for(memory).state // MIB if memory >= MIN_MEMORY else "too small",
+        ]
+        assert figures == [*map(str, expected)]
+        assert limits_for(memory).disk <= int(space) * MIB
