@@ -54,7 +54,14 @@ RULES: Final = rules.RULES | {
         "index at which the write was appended may hold another entry.",
     ),
     "Progress of sessions": Rule(
-        "diss. 6.3", "A leader responds to each write, and again to each retry, since a response may be lost."
+        "diss. 6.3",
+        "A leader responds to each write, and again to each retry. A response may be lost, and an entry that was not "
+        "committed may be overwritten.",
+    ),
+    "Sessions in snapshots": Rule(
+        "diss. 6.3",
+        "The sessions are part of the state machine. A snapshot includes them, so that a node that loads it still "
+        "recognizes a retry.",
     ),
     "Snapshots": Rule(
         "7",

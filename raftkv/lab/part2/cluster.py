@@ -169,6 +169,7 @@ class Cluster(first.Cluster):
             if violation.rule != "Python" and self.hosts[id].saved_snapshot.index > self.hosts[id].saved_offset:
                 raise Violation("Saved snapshots", violation.text) from None
             raise
+        self.properties.loaded[id] = self.node(id).last_applied
 
     def _handle(self, kind: str, id: int, *arguments: object) -> Any:
         node = self.node(id)
@@ -182,6 +183,8 @@ class Cluster(first.Cluster):
         if node.last_applied < applied:
             text = f"S{id} has applied entry {applied}, and now moves its state back to entry {node.last_applied}."
             raise Violation("Old snapshots", text)
+        if node.last_applied > applied:
+            self.properties.loaded[id] = node.last_applied
         return result
 
     def _finish(self, before: State, commit_rule: str | None = None, has_applied: bool = False) -> None:

@@ -40,12 +40,21 @@ class HealedCluster(first.HealedCluster):
 
     def _stall(self) -> Violation | None:
         if violation := super()._stall():
-            return self._attributed(violation)
+            return self._dropped_write() or self._attributed(violation)
         if not self._cluster.has_sessions():
             return None
         for command in self._cluster.waiting[self._leader]:
             if self._cluster.properties.latest[command.client] == command:
                 text = f"Nothing fails any more, but S{self._leader} never responds to the write {command}."
+                return Violation("Progress of sessions", text)
+        return None
+
+    def _dropped_write(self) -> Violation | None:
+        """Find a write that the leader has not even appended, as when it takes a retry for one that is under way."""
+        cluster = self._cluster
+        for command in cluster.waiting[self._leader] if cluster.has_sessions() else ():
+            if command not in (entry.command for entry in cluster.states[self._leader].log):
+                text = f"Nothing fails any more, but S{self._leader} drops the write {command}, which its log lacks."
                 return Violation("Progress of sessions", text)
         return None
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager, nullcontext
 from typing import Final
 
 from raftkv.lab import promises as first
-from raftkv.lab.interface import AppendEntries, AppendReply, Effects
+from raftkv.lab.interface import LEADER, AppendEntries, AppendReply, Effects
 from raftkv.lab.part2.interface import Host, InstallSnapshot, Reply, Request
 from raftkv.lab.part2.properties import Properties
 from raftkv.lab.properties import State, Violation
@@ -58,7 +58,10 @@ class Promises(first.Promises):
             super().check_step(before, node, effects, rule)
         except Violation as violation:
             if violation.rule == "Stale read" and self._hosts[node.id].has_read_clock:
-                raise Violation("Leader leases", violation.text) from None
+                text = violation.text
+                if node.role == LEADER and node.log[min(node.commit, len(node.log) - 1)].term < node.term:
+                    text += " It has not yet committed an entry of its own term."
+                raise Violation("Leader leases", text) from None
             raise
 
     def _check_confirmed(self, node: State, read: int) -> None:

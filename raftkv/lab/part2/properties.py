@@ -21,6 +21,8 @@ class Properties(first.Properties):
         self.latest: dict[int, Command] = {}
         """The last write of each client. Nobody waits for a response to an earlier one."""
         self.responded: set[Command] = set()
+        self.loaded: dict[int, int] = {}
+        """For each node, the index of the snapshot that it has loaded last, or 0."""
         self.log = [Entry(0)]
         """The committed entries."""
         self._data: list[dict[str, tuple[str, int]]] = [{}]
@@ -87,7 +89,10 @@ class Properties(first.Properties):
             raise Violation("Snapshots" if node.snapshot.index else "State machine", text)
         command: object = self.log[index].command
         if isinstance(command, Command) and self.writes[command.value] < index:
-            raise Violation("Sessions", f"S{id} applies the write {command} a second time. {text}")
+            again = f"S{id} applies the write {command} a second time"
+            if self.writes[command.value] <= self.loaded[id]:
+                raise Violation("Sessions in snapshots", f"{again}, after loading a snapshot that covers it. {text}")
+            raise Violation("Sessions", f"{again}. {text}")
         raise Violation("State machine", text)
 
     def check_response(self, id: int, command: Command, result: object) -> None:

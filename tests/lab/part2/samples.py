@@ -109,6 +109,9 @@ MISTAKES = {
         "new_term_forgets_the_promise": (
             "Leader leases", "self.voted_for = None", "self.voted_for = None; self.promised_until = 0",
         ),
+        "read_before_the_no_op": (
+            "Leader leases", "has_lease and self.term_at(self.commit_index) == self.current_term", "has_lease",
+        ),
         "no_margin": ("Leader leases", MARGIN, "1"),
         "half_a_margin": ("Leader leases", MARGIN, "1 - self.clock_drift"),
         "vote_carries_a_clock_reading": (
@@ -159,6 +162,14 @@ MISTAKES = {
             "Responses", "respond(command, result)", "respond(command, self.data[command.key][1])",
         ),
         "retry_gets_no_response": ("Progress of sessions", RESPONDS, "    self.respond(command, result)"),
+        "overwritten_write_is_still_pending": (
+            "Progress of sessions",
+            *before(PROMISE_AT_START, "self.pending = set()"),
+            *before("command = entry.command", "self.pending.discard(entry.command)"),
+            APPENDS,
+            f"if self.role == LEADER and not (command and command in self.pending):{N}"
+            f"    self.pending.add(command){N}    self.log.append",
+        ),
         "responds_by_index": (
             "Responses",
             *WAITS_BY_INDEX,
@@ -225,7 +236,15 @@ MISTAKES = {
         "data_shares_the_loaded_snapshot": (
             "Snapshots", "map(dict, self.snapshot.state)", "self.snapshot.state[0], dict(self.snapshot.state[1])",
         ),
-        "snapshot_lacks_the_sessions": ("Sessions", "dict(self.sessions)", "{}"),
+        "snapshot_lacks_the_sessions": ("Sessions in snapshots", "dict(self.sessions)", "{}"),
+        "sessions_are_not_loaded_at_the_start": (
+            "Sessions in snapshots",
+            f"self.snapshot.index:{N}    self.load_snapshot()",
+            f"self.snapshot.index:{N}    self.load_snapshot(); self.sessions = {{}}",
+        ),
+        "reply_counts_for_a_later_snapshot": (
+            "Progress", "reply, request.snapshot.index)", "reply, self.snapshot.index)",
+        ),
     },
 }  # fmt: skip
 """For each stage: the pattern of the rule that the story has to cite, and the edits."""

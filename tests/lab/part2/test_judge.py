@@ -67,6 +67,14 @@ def test_stage_fails_a_solution_that_avoids_its_subject(stage, mistake):
     assert mistake in verdict.mistake
 
 
+@slow_test
+@pytest.mark.parametrize(("name", "is_named"), [("read_before_the_no_op", True), ("no_margin", False)])
+def test_stale_read_names_a_missing_no_op_only_if_it_is_missing(name, is_named):
+    mistake = check(WRONG[name], 5).mistake
+    assert "which was committed before the read" in mistake
+    assert ("has not yet committed an entry of its own term" in mistake) == is_named
+
+
 @long_test
 @pytest.mark.parametrize("name", STYLES)
 def test_solution_of_the_first_part_still_passes_with_the_empty_handlers(name):
