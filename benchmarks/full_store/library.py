@@ -63,14 +63,20 @@ def _lead(shop: Shop) -> None:
     election.resign()
 
 
-def _schedule(shop: Shop) -> None:
-    stop = threading.Event()
-    shop.client.every(f"shop/schedules/{next(shop.numbers)}", 3600, stop.set, stop=stop)
+def _every(shop: Shop) -> None:
+    shop.run_schedule(name := f"shop/schedules/{next(shop.numbers)}")
+    _forget_schedule(shop, name)
 
 
 def _cron(shop: Shop) -> None:
     stop = threading.Event()
-    shop.client.cron(f"shop/schedules/{next(shop.numbers)}", "* * * * * *", stop.set, stop=stop)
+    shop.client.cron(name := f"shop/schedules/{next(shop.numbers)}", "* * * * * *", stop.set, stop=stop)
+    _forget_schedule(shop, name)
+
+
+def _forget_schedule(shop: Shop, name: str) -> None:
+    """Otherwise the rows that list the schedules would find more of them in the full store."""
+    shop.client.delete(f"{name}/.schedule")
 
 
 def _work(shop: Shop, queue: Any) -> None:
@@ -167,7 +173,7 @@ _SMALL: Final[dict[str, Call]] = {
     "election, Election.campaign, Election.proclaim, Election.leader, Election.observe, Election.set, "
     "Election.delete, Election.compare, Election.resign": _lead,
     "run_once": lambda shop: shop.client.run_once(f"shop/once/{next(shop.numbers)}", int),
-    "every": _schedule,
+    "every": _every,
     "cron": _cron,
     "schedules": lambda shop: shop.client.schedules(),
     "queue, Queue.put, Queue.take, Job.ack": lambda shop: (shop.backlog.put(1), shop.backlog.take().ack()),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, NamedTuple
@@ -37,6 +38,8 @@ class Shop:
         self.events.update({f"{number:08}": 1 for number in range(10)})
         for number in range(10):
             client.set(f"shop/backlog/.failed/{number:08}", "1")
+        for number in range(10):
+            self.run_schedule(f"shop/reports/{number}")
         self.admin.users.add("visitor", "secret")
         self.admin.users.add_role("shop")
         self.admin.users.allow("shop", "read", prefix="shop/")
@@ -60,6 +63,11 @@ class Shop:
         while writes := [self.admin.set_async(key, "1", ttl) for key in itertools.islice(rest, _IN_FLIGHT)]:
             for write in writes:
                 write.result()
+
+    def run_schedule(self, name: str) -> None:
+        """Make the first run of a schedule, which leaves its record."""
+        stop = threading.Event()
+        self.client.every(name, _TTL_S, stop.set, stop=stop)
 
     def temporary_key(self) -> str:
         """Write the only key with the prefix shop/tmp/."""
