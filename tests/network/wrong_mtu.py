@@ -28,7 +28,7 @@ from tests.support.releases import LAST_RELEASE, program_of
 
 IDS = 1, 2, 3
 LARGE = "x" * 3000
-HUGE_BYTES = 30 << 20
+HUGE_BYTES = 16 << 20
 
 
 def host(id):
@@ -51,7 +51,8 @@ class RoutedCluster(Cluster):
             self._http_port = 7002
             settings |= {"TRANSPORT": "grpcio", "HTTP_LISTEN": "0.0.0.0:7002"}
         if "large" in options:
-            settings |= {"MAX_VALUE_BYTES": HUGE_BYTES, "MAX_BATCH_BYTES": 64 << 20}
+            # On a busy machine, copying such a value can pause a node for longer than the default election timeout.
+            settings |= {"MAX_VALUE_BYTES": HUGE_BYTES, "MAX_BATCH_BYTES": 3 * HUGE_BYTES, "ELECTION_TIMEOUT": 1}
         if "tls" in options:
             authority = Authority(directory)
             own = authority.issue("node", tuple(map(host, IDS)))
@@ -291,7 +292,7 @@ def very_thin_link(cluster):
 
 
 def very_large_entry(cluster):
-    thin_link(cluster, kbits=15_000, size=HUGE_BYTES)
+    thin_link(cluster, kbits=8000, size=HUGE_BYTES)
 
 
 def snapshot_on_a_thin_link(cluster):

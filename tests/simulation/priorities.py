@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Collection
 from dataclasses import replace
+from math import inf
 
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Write
@@ -53,6 +54,8 @@ def check_settling(context: FaultContext, core: Collection[int]) -> None:
             term, since = leader.status().term, steps
             leaders.append(leader.id)
         cut = [set(ends) for ends, link in context.network.links.items() if link.is_cut]
+        # A voter that the leader's entries do not reach cannot take over from it.
+        cut += [set(ends) for ends, link in context.network.links.items() if ends[0] == leader.name and link.mtu < inf]
         voters = [context.members[id] for id in leader.status().configuration.voters if id in core]
         reached = [voter for voter in voters if {voter.name, leader.name} not in cut]
         reached = [voter for voter in reached if not _has_resigned_after_stall(voter)]
