@@ -5,11 +5,11 @@ import pytest
 from tests.hosts.cache import HERE, NoHosts
 from tests.hosts.cluster import FORMS, Cluster
 from tests.hosts.hosts import Network
+from tests.support.tiers import is_named
 
 
 def pytest_ignore_collect(config):
-    named = [(config.invocation_params.dir / each.partition("::")[0]).resolve() for each in config.args]
-    return None if any(path.is_relative_to(HERE.resolve()) for path in named) else True
+    return None if is_named(HERE, config) else True
 
 
 def pytest_itemcollected(item):

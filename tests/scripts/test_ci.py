@@ -142,11 +142,11 @@ KINDS = {
     **{tier: f"@{tier}_test" for tier in TIERS},
     **{f"{tier}_alone": f"@{tier}_test\n@pytest.mark.alone" for tier in TIERS[1:]},
 }
-FOLDERS = "raft", "storage", "client", "new", "hosts"
+FOLDERS = "raft", "storage", "client", "new", "hosts", "vm"
 FILES = [f"tests/{folder}/test_{folder}_{n}.py" for folder in FOLDERS for n in range(4)]
 FILES += ["tests/test_packaging.py"]
 TESTS = [f"{file}::test_{kind}" for file in FILES for kind in KINDS if "packaging" not in file or "alone" not in kind]
-WITHOUT_HOSTS = [test for test in TESTS if "hosts" not in test]
+WITHOUT_HOSTS = [test for test in TESTS if not test.startswith(("tests/hosts/", "tests/vm/"))]
 
 
 @pytest.fixture(scope="module")
@@ -163,7 +163,8 @@ def selected(tmp_path_factory):
     @cache
     def collect(is_long, arguments):
         words = [word for word in shlex.split(arguments) if not word.startswith("--cov")] or ["--tier=quick"]
-        words += [] if "tests/hosts" in words else ["--ignore=tests/hosts"]  # as the conftest.py there does
+        # The conftest.py of these folders does the same.
+        words += [f"--ignore={folder}" for folder in ("tests/hosts", "tests/vm") if folder not in words]
         env = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTKV_LONG_TESTS": "1" if is_long else "0"}
         command = [sys.executable, "-m", "pytest", "-p", "tests.support.tiers", "--collect-only", "-q", *words]
         done = run(command, project, 120, env=env)
@@ -194,7 +195,9 @@ def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine,
     assert selected(machine, "3.13 long") == Counter(TESTS)
     assert {*selected(machine, "3.13").values()} == {1}
     named = {*re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))}
-    assert named == {"tests/raft", "tests/storage", "tests/hosts", "tests/test_packaging.py"}, "use a marker"
+    assert named == {f"tests/{name}" for name in ("raft", "storage", "hosts", "vm", "test_packaging.py")}, (
+        "use a marker"
+    )
 
 
 @pytest.mark.parametrize("version", ["3.10", "3.15"])

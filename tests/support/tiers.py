@@ -31,6 +31,12 @@ def pytest_ignore_collect(collection_path: Path, config):
     return None if in_quick_folder or b"quick_test" in collection_path.read_bytes() else True
 
 
+def is_named(folder, config):
+    """Whether the command line names this folder, or a part of it."""
+    named = [(config.invocation_params.dir / each.partition("::")[0]).resolve() for each in config.args]
+    return any(path.is_relative_to(folder.resolve()) for path in named)
+
+
 def pytest_collection_modifyitems(config, items):
     wanted = config.getoption("tier") or (TIERS if LONG else TIERS[:-1])
     named = tuple(argument for argument in config.args if "::" in argument)

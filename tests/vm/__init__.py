@@ -1,0 +1,1 @@
+"""The promise for small machines, under a real kernel in a virtual machine."""
