@@ -52,8 +52,9 @@ class HealedCluster(first.HealedCluster):
     def _dropped_write(self) -> Violation | None:
         """Find a write that the leader has not even appended, as when it takes a retry for one that is under way."""
         cluster = self._cluster
+        logged: list[object] = [entry.command for entry in cluster.states[self._leader].log]
         for command in cluster.waiting[self._leader] if cluster.has_sessions() else ():
-            if command not in (entry.command for entry in cluster.states[self._leader].log):
+            if command not in logged:
                 text = f"Nothing fails any more, but S{self._leader} drops the write {command}, which its log lacks."
                 return Violation("Progress of sessions", text)
         return None
