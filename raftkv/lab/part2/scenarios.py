@@ -183,6 +183,15 @@ class Scenarios(first.Scenarios):
             yield from self._commit(1, ids, self._pick((0, 1)))
         yield from (Step("install_snapshot", ids[-1], 1), Step("snapshot_reply", 1, ids[-1]))
 
+    def late_snapshot_reply(self) -> Steps:
+        """The leader takes another snapshot before it gets the reply to the one that it has sent."""
+        ids = self._cluster.ids
+        yield from self._elect(1, ids)
+        yield from self._commit(1, ids[:-1], 4)
+        yield from (step for step in self._replicate(1, ids[-1:], rounds=2) if step.kind != "snapshot_reply")
+        yield from self._commit(1, ids[:-1], 4)
+        yield from (Step("snapshot_reply", 1, ids[-1]), Step("heal"))
+
     def conflicting_suffix(self) -> Steps:
         """S1 has many entries that were never committed, and gets the snapshot of its successor."""
         ids = self._cluster.ids
@@ -215,6 +224,7 @@ _WEIGHTS: Final[dict[Callable[[Any], Steps], tuple[int, ...]]] = {
     Scenarios.retries: (0, 8, 1),
     Scenarios.lagging_follower: (0, 0, 4),
     Scenarios.overtaken_snapshot: (0, 0, 2),
+    Scenarios.late_snapshot_reply: (0, 0, 1),
     Scenarios.conflicting_suffix: (0, 0, 2),
     Scenarios.compacted_follower: (0, 0, 1),
     Scenarios.unfinished_requests: (1, 1, 0),

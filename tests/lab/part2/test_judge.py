@@ -76,6 +76,12 @@ def test_stale_read_names_a_missing_no_op_only_if_it_is_missing(name, is_named):
 
 
 @long_test
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_late_reply_to_a_snapshot_is_tried_with_other_seeds(seed):
+    assert "never commits entry" in check(WRONG["reply_counts_for_a_later_snapshot"], 7, seed=seed).mistake
+
+
+@long_test
 @pytest.mark.parametrize("name", STYLES)
 def test_solution_of_the_first_part_still_passes_with_the_empty_handlers(name):
     verdict = check(extended(STYLES[name]), 4)
