@@ -187,6 +187,10 @@ class Program:
             raise _as_solution_error(error, handler) from None
         return result, effects
 
+    def forget_effects(self, node: Server) -> None:
+        """Drop the effects that have been carried out, so that the next follow-up handler does not repeat them."""
+        node._lab_effects.clear()
+
     def quote(self, error: str) -> list[str]:
         """Return a list with the source line that an error names, or an empty list."""
         number = int(found[1]) if (found := re.match(r"Line (\d+): ", error)) else 0

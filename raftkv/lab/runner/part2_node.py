@@ -87,7 +87,7 @@ class Part2Node(RaftNode):
                 log.info("answers the read at once")
             self._report_first_commit(was_leader, commit)
             for kind, more in due_calls(raft):
-                raft._lab_effects.clear()
+                self.program.forget_effects(raft)
                 super().step(f"on_{kind}", *more)
                 match more:
                     case (int(index), Entry() as entry):
