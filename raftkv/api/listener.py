@@ -43,6 +43,7 @@ from raftkv.rpc.call import AnyCall, Call, Receiver, at_end
 from raftkv.rpc.connection import Http1Refusal, ServerConnection
 from raftkv.rpc.counting.address_limit import AddressLimit
 from raftkv.rpc.counting.calls import Calls
+from raftkv.rpc.counting.limits import RequestGate
 from raftkv.rpc.methods import Methods, Run
 from raftkv.rpc.sockets.ports import Audience, Port
 from raftkv.rpc.sockets.system import raise_descriptor_limit
@@ -77,6 +78,21 @@ stream for renewals open even if it has no leases."""
 
 
 @dataclass(frozen=True, slots=True)
+class SmallNodeLimits:
+    """The further limits for clients on a node with little memory. node/settings.py derives them."""
+
+    processed_bytes: int
+    """The most bytes of large requests that are processed at once."""
+    window: int
+    """How many bytes of a call may arrive before it is admitted, and may wait unsent in the kernel for a client."""
+    min_queue_bytes: int
+    max_queue_bytes: int
+    """The bounds of `RequestGate.queue_limit`, which follows the memory that the data leaves free."""
+    connections: int
+    other_streams: int
+
+
+@dataclass(frozen=True, slots=True)
 class ListenerLimits:
     client_threads: int
     max_waiting_calls: int
@@ -94,6 +110,7 @@ class ListenerLimits:
     """Where a server on grpcio serves HTTP; empty: nowhere."""
     call_timeout: float = math.inf
     """How long a call without a deadline may wait for its turn."""
+    of_small_node: SmallNodeLimits | None = None
 
 
 class Listener:
@@ -111,12 +128,14 @@ class Listener:
         user_of: Callable[[Any], str] | None = None,
         client_address: Callable[[], str] = str,
         has_users: Callable[[], bool] = bool,
+        spare_memory: Callable[[], float] = float,
     ) -> None:
         """`fail` has to stop the node. It gets an exception after which the node's responses could be wrong. A loop
         calls `run_queued` after it has read all data that had arrived. `speak_http1` and `speak_http2` handle the
         requests that are not gRPC, `user_of` is as in `Calls`, and `client_address` returns the address to which a
-        client is referred if it calls the port for members. `has_users` says whether authentication is on. None of the
-        functions from `run_queued` on is called before `start`."""
+        client is referred if it calls the port for members. `has_users` says whether authentication is on.
+        `spare_memory` returns how many bytes of memory the data leaves free. None of the functions from `run_queued` on
+        is called before `start`."""
         self.member_tls = None if tls is None else tls.members
         """How to connect to other members."""
         self.has_tls = tls is not None and tls.needs_clients
@@ -146,7 +165,19 @@ class Listener:
         """Does the work of a call in the same pool. An exception is handled as in any other call."""
         self.methods = Methods(self._note_bug)
         descriptors = raise_descriptor_limit()
-        connections = self._max_connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
+        connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
+        others = _OTHER_STREAMS_FOR_EACH * limits.max_streams
+        why_no_streams = f"{_OTHER_STREAMS_FOR_EACH} times MAX_CLIENT_STREAMS"
+        gate = None
+        if small := limits.of_small_node:
+            connections = min(connections, small.connections)
+            if small.other_streams < others:
+                others, why_no_streams = small.other_streams, "the node's memory allows no more"
+            queue_limit = partial(_queue_limit, small, spare_memory)
+            gate = RequestGate(
+                small.processed_bytes, small.window, queue_limit, lambda work: self.client_loop.submit(work)
+            )
+        self._max_connections = connections
         per_address = min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1))
         self._per_address = AddressLimit(per_address, connections, has_users)
         self._rpc = _server_type(limits)(
@@ -164,6 +195,7 @@ class Listener:
             partial(refusal_at, client_address=client_address),
             run_queued,
             speak_http2,
+            gate,
         )
         self.listen = self._rpc.listen
         self.listen_unix = self._rpc.listen_unix
@@ -179,7 +211,7 @@ class Listener:
         submit = self.client_loop.submit
         too_many = f"{calls} calls are in progress and {more} wait already (MAX_WAITING_CALLS)"
         share = limits.share_per_address
-        self.calls = Calls(calls, too_many, more, submit, share, limits.call_timeout)
+        self.calls = Calls(calls, too_many, more, submit, share, limits.call_timeout, gate=gate)
         self.statuses = Calls(calls, too_many, more, submit, share, limits.call_timeout)
         lasting = partial(Calls, share=share, user_of=user_of, connections=self._per_address)
         self.long_calls = lasting(calls, f"{calls} calls are in progress already (MAX_WAITING_CALLS)")
@@ -187,9 +219,7 @@ class Listener:
         waiting = _LOGINS - _LOGINS_AT_ONCE
         self.logins = Calls(_LOGINS_AT_ONCE, f"{_LOGINS} clients are logging in already", waiting, submit, share=share)
         self.streams = lasting(streams, f"{streams} clients are connected already (MAX_CLIENT_STREAMS)")
-        others = _OTHER_STREAMS_FOR_EACH * streams
-        too_many = f"{others} streams are open already ({_OTHER_STREAMS_FOR_EACH} times MAX_CLIENT_STREAMS)"
-        self._other_streams = lasting(others, too_many)
+        self._other_streams = lasting(others, f"{others} streams are open already ({why_no_streams})")
         self._unanswered: dict[AnyCall, float] = {}
         """Stream that has had no response yet -> when it was opened."""
         self._answered = timed_waits.condition()
@@ -338,6 +368,11 @@ class Listener:
         else:
             log.error("a call has failed for a reason that is a bug", exc_info=bug)
             self.bugs += 1
+
+
+def _queue_limit(limits: SmallNodeLimits, spare_memory: Callable[[], float]) -> int:
+    """A third of the spare memory: arriving and complete requests may each fill a queue, and others are admitted."""
+    return int(min(max(spare_memory() / 3, limits.min_queue_bytes), limits.max_queue_bytes))
 
 
 def _server_type(limits: ListenerLimits) -> Callable[..., rpc.RpcServer]:

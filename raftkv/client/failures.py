@@ -165,7 +165,7 @@ _KNOWN_FAILURES: Final = {
         Cause.ADDRESS_FULL, "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)"
     ),
     "too many clients are connected": MemberFailure(
-        Cause.NO_CONNECTIONS, "too many clients are connected for its limit of open files (ulimit -Hn)"
+        Cause.NO_CONNECTIONS, "too many clients are connected for its memory or its limit of open files (ulimit -Hn)"
     ),
     "the node is out of open files": MemberFailure(Cause.NO_FILES, "out of open files (ulimit -Hn)"),
 }

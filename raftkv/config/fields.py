@@ -28,7 +28,7 @@ Field = dataclasses.Field
 
 
 class Derived(int):
-    """The default of a size that a node adapts to its machine. A value that the user sets is a plain `int`, even if
+    """The default of a limit that a node adapts to its machine. A value that the user sets is a plain `int`, even if
     it is equal."""
 
 

@@ -98,8 +98,10 @@ class NodeConfig:
     max_waiting_bytes: int = size(Derived(64 * MIB), 64, TIB, "maximum size of all uncommitted writes")
     max_unsent_bytes: int = size(Derived(256 * MIB), MIB, TIB, "maximum size of all unread responses")
     call_timeout: float = seconds(5.0, 0.01, 3600, "timeout of a client call that has no deadline")
-    max_client_streams: int = number(10_000, 1, 100_000, "maximum connected clients of the Python library", "streams")
-    max_watches: int = number(100_000, 1, 100_000_000, "maximum watches on a node", "watches")
+    max_client_streams: int = number(
+        Derived(10_000), 1, 100_000, "maximum connected clients of the Python library", "streams"
+    )
+    max_watches: int = number(Derived(100_000), 1, 100_000_000, "maximum watches on a node", "watches")
     client_threads: int = number(8, 1, 1024, "threads that list keys and change the membership", "threads")
 
     # Limits for each client address

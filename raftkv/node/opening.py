@@ -17,6 +17,7 @@ from raftkv.api.listener import Listener
 from raftkv.config import NodeConfig
 from raftkv.node.founding import StartMode
 from raftkv.node.joining import RemotePeers
+from raftkv.node.memory import memory_limit
 from raftkv.node.node import Fail, NodeRuntime
 from raftkv.node.ports import plan_ports
 from raftkv.node.settings import listener_limits
@@ -168,7 +169,7 @@ def listener_for(
     """
     has_http = not falls_back("h11")
     return Listener(
-        listener_limits(config),
+        listener_limits(config, memory_limit()),
         peers,
         fail,
         tls and tls.with_members(lambda: node().member_addresses),
@@ -178,6 +179,7 @@ def listener_for(
         lambda call: node().server.callers.name_for_limits(call),
         lambda: node().server.directory.client_address(node().membership.me),
         lambda: node().server.host.state.auth.enabled,
+        lambda: node().server.response_budget.spare_memory(),
     )
 
 

@@ -8,8 +8,9 @@ from dataclasses import replace
 from time import monotonic
 from typing import Final
 
-from raftkv.api.listener import ListenerLimits
+from raftkv.api.listener import ListenerLimits, SmallNodeLimits
 from raftkv.config import NodeConfig
+from raftkv.config.budget import UNLIMITED
 from raftkv.config.fields import MIB, is_derived
 from raftkv.config.fitted_limits import FittedLimits
 from raftkv.peers.sender import SendingLimits
@@ -29,6 +30,14 @@ from raftkv.state.term_settings import TermSettings, encode_settings, encode_ver
 _ENTRY_OVERHEAD: Final = 10
 """The highest ratio of an entry's size on the wire to its payload. The shortest payload has 5 bytes, and such an entry
 takes less than 50."""
+_MUCH_MEMORY: Final = 4096 * MIB
+"""With this much memory, a node lowers none of its limits for clients."""
+_CONNECTION_BYTES: Final = 12 << 10
+_TLS_CONNECTION_BYTES: Final = 32 << 10
+"""The memory of an idle client of the Python library: its connection and its stream, in the node and in the kernel."""
+_WATCH_BYTES: Final = 600
+_STREAM_BYTES: Final = 4 << 10
+"""The memory of an idle stream of etcd's API."""
 _REPORTS_S: Final = 1.0
 """How long a new cluster delays etcd's API while it waits for a founder to report its version. The founder has voted,
 but may have died since."""
@@ -161,6 +170,12 @@ def _share_of_memory(limit: int, memory: int, least: int) -> int:
     return min(limit, max(memory // 16, least)) if memory and is_derived(limit) else limit
 
 
+def _max_watches(config: NodeConfig, memory: int) -> int:
+    """Watches may take a sixth of the memory, unless MAX_WATCHES is set."""
+    is_lowered = memory and is_derived(config.max_watches)
+    return min(config.max_watches, memory // 6 // _WATCH_BYTES) if is_lowered else config.max_watches
+
+
 def lowered_buffers(config: NodeConfig, limits: ServiceLimits, memory: int) -> str:
     """A line for the log about the limits that `service_limits` has lowered; empty if there are none."""
     names = [
@@ -193,7 +208,7 @@ def service_limits(config: NodeConfig, memory: int = 0) -> ServiceLimits:
         members=member_rules(config),
         etcd_version=config.etcd_version,
         nospace_alarm=config.nospace_alarm,
-        max_watches=config.max_watches,
+        max_watches=_max_watches(config, memory),
         slow_request=config.slow_request,
         needs_init=config.founding == "init",
         # Encoding a response briefly takes several times its size.
@@ -217,8 +232,8 @@ def sending_limits(config: NodeConfig) -> SendingLimits:
     )
 
 
-def listener_limits(config: NodeConfig) -> ListenerLimits:
-    """The limits for a node's incoming connections."""
+def listener_limits(config: NodeConfig, memory: int = 0) -> ListenerLimits:
+    """The limits for a node's incoming connections. For `memory` see `service_limits`."""
     return ListenerLimits(
         config.client_threads,
         config.max_waiting_calls,
@@ -229,4 +244,19 @@ def listener_limits(config: NodeConfig) -> ListenerLimits:
         config.transport,
         config.http_listen,
         config.call_timeout,
+        _small_node_limits(config, memory) if 0 < memory < _MUCH_MEMORY else None,
+    )
+
+
+def _small_node_limits(config: NodeConfig, memory: int) -> SmallNodeLimits:
+    """Connections may take a quarter of the memory, and so may streams, unless MAX_CLIENT_STREAMS is set."""
+    per_connection = _TLS_CONNECTION_BYTES if config.tls_cert else _CONNECTION_BYTES
+    for_clients = memory // 4 if is_derived(config.max_client_streams) else UNLIMITED
+    return SmallNodeLimits(
+        processed_bytes=memory // 64,  # processing makes four to six copies
+        window=max(memory // 8192, 64 << 10),  # a client may send 64 KiB before it has the server's settings
+        min_queue_bytes=memory // 16,
+        max_queue_bytes=_MUCH_MEMORY // 16,
+        connections=for_clients // per_connection,
+        other_streams=for_clients // _STREAM_BYTES,
     )

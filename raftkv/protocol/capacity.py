@@ -19,7 +19,7 @@ SHORTAGES: Final = {
     "watches": Shortage("watches", "cancel unused watches, or raise MAX_WATCHES"),
     "client_streams": Shortage("streams of the Python library", "close unused clients, or raise MAX_CLIENT_STREAMS"),
     "other_streams": Shortage("streams of etcd's API", "end unused streams, or raise MAX_CLIENT_STREAMS"),
-    "connections": Shortage("connections", f"close unused clients, or {_MORE_FILES}"),
+    "connections": Shortage("connections", f"close unused clients, give a small node more memory, or {_MORE_FILES}"),
     "connections_per_address": Shortage(
         "connections from one address", f"close unused clients, raise MAX_CONNECTIONS_PER_ADDRESS, or {_MORE_FILES}"
     ),

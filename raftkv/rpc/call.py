@@ -3,7 +3,8 @@ its requests.
 
 HTTP/2's flow-control window limits the bytes that a client may send in a call. The server extends it when the bytes
 have arrived. But if the receiver can't process a message yet, it calls `Call.hold`, and the window is extended only
-once it can. So a client that sends too many requests has to wait.
+once it can. So a client that sends too many requests has to wait. On a node with little memory, the window is
+small, and a client can send a larger request only when the `RequestGate` admits it.
 
 A Python function costs 0.5 us when the processor's caches are cold. So the path of a single call tests for a rare case
 before it calls the function for that case, which makes a single read a tenth faster.
@@ -18,7 +19,7 @@ from typing import Final, Protocol
 
 from raftkv.rpc import StatusCode, frames, headers, messages
 from raftkv.rpc.channel import Channel
-from raftkv.rpc.counting.limits import Limits
+from raftkv.rpc.counting.limits import TOO_MUCH, Limits, Ticket
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.http2 import Http2, Http2Stream
 from raftkv.rpc.loop import Loop
@@ -52,11 +53,12 @@ class Http2Connection(Channel):
         self.port: Port = SHARED
         """Where the server has accepted the connection."""
         self._progress_due_at = 0.0
+        self.stream_window = STREAM_WINDOW if limits.gate is None else limits.gate.window
         self.http2 = Http2[Call](
             self.out,
             headers.Reader().request,
             lambda id: Call(self, id),
-            STREAM_WINDOW,
+            self.stream_window,
             CONNECTION_WINDOW,
             limits.max_calls,
         )
@@ -83,6 +85,10 @@ class Http2Connection(Channel):
 
     def move(self, loop: Loop) -> None:
         """Let another loop read the connection from the next request on. Only the first `move` has an effect."""
+        raise NotImplementedError
+
+    def submit(self, work: Callable[[], None]) -> None:
+        """Let the thread that reads the connection call `work` soon."""
         raise NotImplementedError
 
 
@@ -163,6 +169,8 @@ class Call(Http2Stream):
         "_connection",
         "_has_capacity",
         "_has_requests",
+        "_is_paused",
+        "_low_window",
         "_taken",
         "_unreported",
         "_window_size",
@@ -175,6 +183,7 @@ class Call(Http2Stream):
         "receiver",
         "request",
         "step",
+        "ticket",
     )
 
     request: headers.RequestHeaders
@@ -206,7 +215,13 @@ class Call(Http2Stream):
         extended by this number."""
         self._unreported = 0
         """Processed bytes that have not been reported to `http2.consumed` yet."""
-        self._window_size = STREAM_WINDOW
+        self._window_size = connection.stream_window
+        self._low_window = self._window_size // 2
+        """The window is extended when it has shrunk to this size."""
+        self.ticket: Ticket | None = None
+        """The place of the arriving request at the `RequestGate`. Its bytes are not counted in `part`."""
+        self._is_paused = False
+        """The arriving request is not admitted yet, so the window is not extended."""
         self._has_requests = False
         """The receiver has got a request."""
         self._has_capacity = True
@@ -388,6 +403,8 @@ class Call(Http2Stream):
             if self.part or self.held:
                 connection.limits.arriving.change(-self.part - self.held, self.account)
                 self.held = 0
+        if self.ticket is not None:
+            self.return_ticket()
         if self.step:
             connection.limits.deadlines.remove(self, self.step)
         # The receiver and the callbacks refer to the call. Dropping them breaks this cycle of references, so the call's
@@ -400,8 +417,14 @@ class Call(Http2Stream):
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     def widen_window(self) -> None:
-        """Let the client have WIDE_STREAM_WINDOW bytes in flight. Only for the thread that reads the connection."""
-        increment, self._window_size = WIDE_STREAM_WINDOW - self._window_size, WIDE_STREAM_WINDOW
+        """Let the client have WIDE_STREAM_WINDOW bytes in flight, unless its requests have to pass the gate. Only for
+        the thread that reads the connection."""
+        if self._connection.limits.gate is None or not self._connection.account.is_limited:
+            self._widen_to(WIDE_STREAM_WINDOW)
+
+    def _widen_to(self, size: int) -> None:
+        increment, self._window_size = size - self._window_size, size
+        self._low_window = size - STREAM_WINDOW // 2
         connection = self._connection
         with connection.lock:
             if increment and not self.is_ending:
@@ -428,7 +451,10 @@ class Call(Http2Stream):
             self.held -= counted
             connection.limits.arriving.change(-counted, self.account)
             connection.http2.consumed(self, size)
+            is_due = self._is_paused and counted > 0 and not self.held
         connection.push()
+        if is_due:
+            connection.submit(self._resume_asking)
 
     def take(self, data: bytes, is_end: bool) -> None:
         """Process a piece of the requests. Only the thread that reads the connection calls this."""
@@ -452,7 +478,7 @@ class Call(Http2Stream):
             self.receiver.closed()
         else:
             self._unreported += self._taken
-            if self.window <= self._window_size - STREAM_WINDOW // 2:  # else the window need not be extended yet
+            if self.window <= self._low_window and not self._is_paused:  # else the window is not extended yet
                 connection = self._connection
                 with connection.lock:
                     connection.http2.consumed(self, self._unreported)
@@ -461,8 +487,16 @@ class Call(Http2Stream):
 
     def _take_plain(self, data: bytes) -> None:
         """Pass a piece of a non-gRPC request's body to the receiver. The receiver collects the pieces, so they count
-        towards `limits.arriving` until the call ends."""
-        self._has_capacity = self._count_part(self.part + len(data))
+        towards `limits.arriving` until the call ends, unless the request has a ticket."""
+        connection = self._connection
+        is_gated = connection.limits.gate is not None and connection.account.is_limited
+        if is_gated and self.ticket is None and self.part + len(data) >= self._low_window:
+            length = self.metadata("content-length")
+            largest = connection.limits.max_message_bytes
+            size = min(int(length), largest) if length.isdecimal() and len(length) < 20 else largest
+            if size > self._window_size and not self._take_ticket(size):
+                return
+        self._has_capacity = self._count_part(0 if self.ticket is not None else self.part + len(data))
         if self._has_capacity:
             self.receiver.received(data)
 
@@ -473,27 +507,88 @@ class Call(Http2Stream):
             for message in assembly.add(data):
                 self._has_requests = True
                 self.receiver.received(message)
+                if self.ticket is not None or self._is_paused:
+                    self.return_ticket()
         except messages.TooLarge as error:
             self.finish(StatusCode.RESOURCE_EXHAUSTED, f"Received {error}")
         except messages.Damaged as damage:
             self.finish(StatusCode.INTERNAL, str(damage))
         else:
             # The window limits what arrives, but not `held`: decompressed messages may be much larger.
-            if self._count_part(assembly.size) and self.held <= self._window_size + 2 * limit:
+            part = assembly.size if self.ticket is None else 0
+            if self._count_part(part) and self.held <= self._window_size + 2 * limit:
                 if assembly.size:
                     self._assembly = assembly
                     self._connection.report_progress()
+                    if self._connection.limits.gate is not None:
+                        self._ask_gate()
                 return
             self._refuse()
         self._count_part(0)
 
-    def _refuse(self) -> None:
-        """End the call because the limit on arriving bytes (`limits.arriving`) is reached."""
+    def _ask_gate(self) -> None:
+        """Get a ticket for the incomplete message, if it exceeds the window. A member gets the usual window instead."""
+        connection = self._connection
+        assembly = self._assembly
+        if assembly is None or self.ticket is not None or self.is_ending:
+            return
+        size = assembly.size + assembly.missing
+        if not connection.account.is_limited:
+            if self._window_size < STREAM_WINDOW:
+                self._widen_to(STREAM_WINDOW)
+        elif size > self._window_size:
+            # While the receiver can't process earlier requests, the client has to wait anyway. `release` asks again.
+            with connection.lock:
+                self._is_paused = True
+                is_holding = self.held > 0
+            if not is_holding and self._take_ticket(size):
+                self._count_part(0)
+
+    def _resume_asking(self) -> None:
+        self.attempt(self._ask_gate)
+
+    def _take_ticket(self, size: int) -> bool:
+        """Queue the arriving request at the gate. Returns False if it is refused, which ends the call."""
+        connection = self._connection
+        gate = connection.limits.gate
+        assert gate is not None
+        ticket = Ticket(size, gate.window, False, self._let_arrive)
+        with connection.lock:
+            has_entered = not self.is_over and gate.enter(ticket)
+            if has_entered:
+                self.ticket = ticket
+                self._is_paused = True
+        if not has_entered:
+            self._refuse(TOO_MUCH)
+        elif ticket.is_admitted_at_once:
+            self._let_arrive()
+        return has_entered
+
+    def _let_arrive(self) -> None:
+        """Extend the window by the rest of the admitted request."""
+        connection = self._connection
+        with connection.lock:
+            if self.ticket is not None and self._is_paused and not (self.is_ending or self.has_ended):
+                self._is_paused = False
+                connection.http2.lend(self, self.ticket.size if self._assembly is None else self._assembly.missing)
+        connection.push(may_wait=True)
+
+    def return_ticket(self) -> None:
+        """Report that the arriving request has been passed on, so that the gate can admit others."""
+        connection = self._connection
+        with connection.lock:
+            ticket, self.ticket = self.ticket, None
+            self._is_paused = False
+        if ticket is not None and connection.limits.gate is not None:
+            connection.limits.gate.leave(ticket)
+
+    def _refuse(self, problem: str = _TOO_MUCH) -> None:
+        """End the call because too many bytes are arriving."""
         if self._has_requests:
-            in_doubt = f"{_TOO_MUCH}; pending requests may have been carried out: try again later"
+            in_doubt = f"{problem}; pending requests may have been carried out: try again later"
             self.finish(StatusCode.RESOURCE_EXHAUSTED, in_doubt)
         else:
-            fail_call(self, no_effect(StatusCode.RESOURCE_EXHAUSTED, _TOO_MUCH, "try again later"))
+            fail_call(self, no_effect(StatusCode.RESOURCE_EXHAUSTED, problem, "try again later"))
 
     def _count_part(self, size: int) -> bool:
         """Set the counted size of the incomplete message. Returns False if that would exceed the limit."""

@@ -203,6 +203,8 @@ class ServerConnection(Http2Connection):
         self._is_leaving = False
         """The server is closing the connection, and ignores what still arrives."""
         self._is_responding = False
+        self._is_paused = False
+        """Whether the connection is not read, because its HTTP/1.1 request waits at the `RequestGate`."""
 
     def fileno(self) -> int:
         return self.socket.fileno()
@@ -211,7 +213,7 @@ class ServerConnection(Http2Connection):
 
     @property
     def has_calls(self) -> bool:
-        return bool(self.http2.streams) or self._is_responding
+        return bool(self.http2.streams) or self._is_responding or self._is_paused
 
     @property
     def speaks_http2(self) -> bool:
@@ -228,6 +230,18 @@ class ServerConnection(Http2Connection):
         self._is_responding = is_responding
         self.heard_at = time.monotonic()
 
+    def set_paused(self, is_paused: bool) -> None:
+        """Stop or resume reading an HTTP/1.1 connection."""
+        self._is_paused = is_paused
+        self.heard_at = time.monotonic()
+        # The kernel's buffer takes the node's memory too, and may have grown to several megabytes.
+        size = _READ_BYTES if is_paused else _BULK_READ_BYTES
+        tune(self.socket, socket.SOL_SOCKET, "SO_RCVBUF", size)
+        self._await_writable()
+
+    def submit(self, work: Callable[[], None]) -> None:
+        self.loop.submit(work)
+
     def check_liveness(self, now: float, silence_s: float) -> None:
         """Ping a silent client if it has open calls, or if data for it is still unsent. If it does not respond, end its
         calls, and if there is such data, close the connection. An HTTP/2 connection without calls stays open, so that a
@@ -238,7 +252,7 @@ class ServerConnection(Http2Connection):
         if silence < silence_s or (is_greeted and not self.has_calls and not self.out.is_blocked):
             return
         if not is_greeted:
-            may_end = self._is_leaving or (not self._is_responding and not self._has_unread())
+            may_end = self._is_leaving or not (self._is_responding or self._is_paused or self._has_unread())
             if silence > 2 * silence_s and may_end:
                 self.break_off()
         elif self.asked_at <= self.heard_at:  # on a coarse clock, the response has the same time as the ping
@@ -259,7 +273,9 @@ class ServerConnection(Http2Connection):
         if self.out.is_blocked or not hasattr(socket, "TCP_USER_TIMEOUT"):
             return False
         calls = [*self.http2.streams.values()]
-        return all(not call.part and getattr(getattr(call, "receiver", None), "is_idle", False) for call in calls)
+        if any(call.part or call.ticket for call in calls):
+            return False
+        return all(getattr(getattr(call, "receiver", None), "is_idle", False) for call in calls)
 
     def _has_unread(self) -> bool:
         """Whether data has arrived that the loop has not read. Without this check, all clients would seem silent after
@@ -330,11 +346,11 @@ class ServerConnection(Http2Connection):
     def _watch_writing(self, loop: Loop) -> None:
         # If the connection is moving, `_arrive` calls this method again in the next loop.
         if loop is self.loop and not self._is_moving and not self._is_closed:
-            loop.watch_writing(self, self.out.is_blocked)
+            loop.watch_writing(self, self.out.is_blocked, not self._is_paused)
 
     def can_write(self) -> None:
         self.heard_at = time.monotonic()  # the client reads, even if its response to a ping takes long
-        self.loop.watch_writing(self, is_watched=False)
+        self.loop.watch_writing(self, False, not self._is_paused)
         self.resume()
 
     def can_read(self, now: float) -> None:

@@ -322,6 +322,11 @@ class Http2(Generic[S]):
         stream.window += increment
         self.out.write(frames.window_update(stream.id, increment))
 
+    def lend(self, stream: S, size: int) -> None:
+        """Let the peer send this many more bytes once: the window is not extended again when they are consumed."""
+        stream.pending_window_update -= size
+        self.widen(stream, size)
+
     def update_window(self) -> None:
         """Send a window update for all bytes that have arrived on the connection, without waiting for the window to run
         low."""

@@ -156,8 +156,9 @@ class Loop:
         """Whether the loop can take one more connection."""
         return self._max_connections is None or len(self._readables) < self._max_connections
 
-    def watch_writing(self, readable: Readable, is_watched: bool) -> None:
-        self._poll.modify(readable, _READABLE | (_WRITABLE if is_watched else 0))
+    def watch_writing(self, readable: Readable, is_watched: bool, reads: bool = True) -> None:
+        """Without `reads`, `can_read` is called only if the connection fails, or if data was reported before."""
+        self._poll.modify(readable, (_READABLE if reads else 0) | (_WRITABLE if is_watched else 0))
 
     def forget(self, readable: Readable) -> None:
         self._poll.unregister(readable)

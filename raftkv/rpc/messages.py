@@ -67,6 +67,11 @@ class Assembly:
         self._missing = 0
         """The bytes of the message that have yet to arrive, once its head is complete."""
 
+    @property
+    def missing(self) -> int:
+        """The bytes of the incomplete message that have yet to arrive; 0 if its length is not known yet."""
+        return self._missing if len(self._head) == HEAD_BYTES else 0
+
     def add(self, data: bytes) -> list[bytes]:
         """Add data. Returns the messages that are complete now. Raises TooLarge and Damaged."""
         messages = []

@@ -22,7 +22,7 @@ from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, RpcMethod, ServerConnection
 from raftkv.rpc.counting.address_limit import AddressLimit
-from raftkv.rpc.counting.limits import Arriving, Deadlines, Limits
+from raftkv.rpc.counting.limits import Arriving, Deadlines, Limits, RequestGate
 from raftkv.rpc.headers import RequestHeaders
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import Account
@@ -30,7 +30,7 @@ from raftkv.rpc.sockets.connecting import close_after_fork
 from raftkv.rpc.sockets.listening import bind, bind_unix, show_host
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.sockets.spare_files import SpareFiles
-from raftkv.rpc.sockets.system import OUT_OF_FILES, tune
+from raftkv.rpc.sockets.system import OUT_OF_FILES, limit_unsent, tune
 from raftkv.rpc.tls.server import ServerTls
 
 _ARRIVING_BYTES: Final = 256 << 20
@@ -55,7 +55,7 @@ _HANDSHAKE_S: Final = 2.0
 """How long a new connection above a limit may be silent before its first call. After that, it may be closed as idle."""
 _FOR_MONITORING: Final = 8
 """This many connections to ports for monitoring are served even if clients use all other connections."""
-TOO_MANY_CLIENTS: Final = "too many clients are connected for the node's limit of open files (ulimit -Hn)"
+TOO_MANY_CLIENTS: Final = "too many clients are connected for the node's memory or its limit of open files (ulimit -Hn)"
 _NO_FILES: Final = "the node is out of open files (ulimit -Hn)"
 
 
@@ -78,13 +78,16 @@ class RpcServer:
         refusal_at: Callable[[Audience, RequestHeaders], str] = lambda audience, request: "",
         run_queued: Callable[[], None] | None = None,
         speak_http2: Callable[[Call], Receiver] | None = None,
+        gate: RequestGate | None = None,
     ) -> None:
         """`find` returns the method of a path. `fail` gets an exception that must stop the process, `note_bug` one that
         has only ended a connection. `max_calls` limits the concurrent calls of a connection. `max_message_bytes` limits
         the size of a request. Without `tls`, all connections are plain. With `run_queued`, clients get a loop of their
-        own, which calls it after it has read all data that had arrived."""
-        arriving = Arriving(max(_ARRIVING_BYTES, 2 * max_message_bytes), share_per_address, max_message_bytes)
-        self.limits = Limits(max_message_bytes, max_calls, arriving, Deadlines())
+        own, which calls it after it has read all data that had arrived. A node with little memory has a `gate`."""
+        least = 2 * max_message_bytes
+        of_clients = 0 if gate is None else max(8 * gate.limit, least)
+        arriving = Arriving(max(_ARRIVING_BYTES, least), share_per_address, max_message_bytes, of_clients)
+        self.limits = Limits(max_message_bytes, max_calls, arriving, Deadlines(), gate)
         self.find = find
         self.note_bug = note_bug
         self.speak_http1 = speak_http1 or Http1Refusal
@@ -221,11 +224,14 @@ class RpcServer:
     def usage(self) -> dict[str, tuple[int, int]]:
         """Name of a limit -> how much of it is used, and the limit."""
         of_busiest = max((len(connection.origin.connections) for connection in [*self._connections]), default=0)
-        return {
+        usage = {
             "connections": (len(self._connections), self._max_connections),
             "connections_per_address": (of_busiest, self._per_address.limit),
             "arriving_bytes": self.limits.arriving.usage(),
         }
+        if self.limits.gate is not None:
+            usage["large_request_bytes"] = self.limits.gate.usage()
+        return usage
 
     def pending_handshakes(self) -> int:
         return 0 if self.tls is None else sum(connection.is_in_handshake for connection in [*self._connections])
@@ -318,11 +324,18 @@ class RpcServer:
         if connection.loop is not self.default_loop or (request is not None and self.is_member(connection, request)):
             return ""
         connection.account = origin = connection.origin
+        self._limit_send_buffer(connection.socket)
         if self._spare_files.are_released:
             return self._refuse(connection, "open_files", _NO_FILES)
         if len(origin.connections) <= self._per_address.ceiling:
             return ""
         return self._refuse(connection, "connections_per_address", self._per_address.refusal(origin))
+
+    def _limit_send_buffer(self, opened: object) -> None:
+        """On a node with little memory, keep the kernel from buffering megabytes for a client that does not read. The
+        responses then wait in the node, which counts them."""
+        if self.limits.gate is not None:
+            limit_unsent(opened, self.limits.gate.window)
 
     def _refuse(self, connection: ServerConnection, limit: str, reason: str) -> str:
         """Count a connection as refused by this limit, and return the reason. A few connections for monitoring are

@@ -95,7 +95,7 @@ class ResponseBudget:
     def __init__(self, limit: int, share: float = 1.0, spare_memory: Callable[[], float] = lambda: math.inf) -> None:
         """`share` is the part of the budget for large responses that one address may use. `spare_memory` returns how
         many bytes of memory the stored data leaves free."""
-        self._spare_memory = spare_memory
+        self.spare_memory = spare_memory
         self._limit = limit
         self._half = limit // 2
         self._share = int(self._half * share)
@@ -131,7 +131,7 @@ class ResponseBudget:
     @property
     def largest_response(self) -> float:
         """The size of the largest response that this member can hold in memory as a whole."""
-        return max(self._limit, self._spare_memory())
+        return max(self._limit, self.spare_memory())
 
     def refusal_of(self, size: int) -> RpcError | None:
         """The error for a response that would exhaust the memory by itself; None if it fits."""

@@ -36,7 +36,15 @@ def refusal(path: Path, text: str) -> str:
 # ---- The file in the repository --------------------------------------------------------------------------------------
 
 
-DERIVED_KEYS = ["MAX_WAITING_BYTES", "MAX_UNSENT_BYTES", "MAX_STATE_BYTES", "MIN_HISTORY_BYTES", "MAX_HISTORY_BYTES"]
+DERIVED_KEYS = [
+    "MAX_WAITING_BYTES",
+    "MAX_UNSENT_BYTES",
+    "MAX_CLIENT_STREAMS",
+    "MAX_WATCHES",
+    "MAX_STATE_BYTES",
+    "MIN_HISTORY_BYTES",
+    "MAX_HISTORY_BYTES",
+]
 
 
 def all_set():

@@ -16,7 +16,7 @@ def test_response_after_the_end_does_not_change_the_status_that_the_metrics_coun
         stream.is_ending = True
 
     http2 = SimpleNamespace(end=end, send=lambda *_: None)
-    call = Call(SimpleNamespace(lock=threading.RLock(), http2=http2, push=lambda may_wait: None), 1)
+    call = Call(SimpleNamespace(lock=threading.RLock(), stream_window=1000, http2=http2, push=lambda may_wait: None), 1)
     call.finish(StatusCode.DEADLINE_EXCEEDED, "too late")
     call.respond(b"after all")
     call.finish()
@@ -25,7 +25,7 @@ def test_response_after_the_end_does_not_change_the_status_that_the_metrics_coun
 
 def test_call_on_a_blocked_connection_ends_with_it_even_if_the_socket_has_space_again_meanwhile():
     """Such a call is not reset, so its client would otherwise wait until its deadline."""
-    connection = Mock(lock=MagicMock())
+    connection = Mock(lock=MagicMock(), stream_window=1000)
     connection.out.is_blocked = True
     connection.lock.__exit__.side_effect = lambda *_: setattr(connection.out, "is_blocked", False)
     Call(connection, 1).cancel()

@@ -115,14 +115,14 @@ class Gateway:
             call = _JsonCall(response, description, request, self._run_in_background)
             response.session.at_end(call.end)
             if len(request.body) < _LARGE_BYTES:
-                _carry_out(method, call, request.body, description)
+                _carry_out(method, call, request, description)
             else:
-                call.in_background(lambda: _carry_out(method, call, request.body, description))
+                call.in_background(lambda: _carry_out(method, call, request, description))
 
 
-def _carry_out(method: RpcMethod, call: _JsonCall, body: bytes, description: MethodDescriptor) -> None:
+def _carry_out(method: RpcMethod, call: _JsonCall, request: HttpRequest, description: MethodDescriptor) -> None:
     try:
-        messages = _messages_in(body, description)
+        messages = _messages_in(request.body, description)
         receiver = method.begin(cast(Call, call))
         for message in messages:
             receiver.received(message)
@@ -132,6 +132,8 @@ def _carry_out(method: RpcMethod, call: _JsonCall, body: bytes, description: Met
         call.finish(StatusCode.UNKNOWN if description.client_streaming else StatusCode.INVALID_ARGUMENT, str(error))
     except RpcError as error:
         fail_call(call, error)
+    finally:
+        request.release_body()
 
 
 class _JsonCall(HttpCaller):

@@ -52,7 +52,10 @@ class Http2Exchange:
             return
         path, _, query = self._call.path.partition("?")
         body, self._body = bytes(self._body), bytearray()
-        request = HttpRequest(head.method.decode(), path, query, body, head.headers, self._call.common_name)
+        call = self._call
+        request = HttpRequest(
+            head.method.decode(), path, query, body, head.headers, call.common_name, call.return_ticket
+        )
         self._handle(request, Response(self, self._is_head, self._cors(request)))
 
     def at_end(self, function: Callable[[], None]) -> None:

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 import h11
 
 from raftkv.rpc.connection import ServerConnection
+from raftkv.rpc.counting.limits import TOO_MUCH, RequestGate, Ticket
 from raftkv.rpc.sockets.accounts import Account
 
 MAX_BODY_BYTES: Final = 4 << 20
+_PAUSED_BYTES: Final = 192 << 10
+"""The memory of a paused connection: one read, and the kernel's buffer."""
 
 
 class HttpRequest(NamedTuple):
@@ -24,6 +28,8 @@ class HttpRequest(NamedTuple):
     """The names are in lower case."""
     common_name: str = ""
     """The common name in the client's certificate; empty if it has presented none."""
+    release_body: Callable[[], None] = lambda: None
+    """Reports that the body has been converted, before the response. Other large requests may then arrive."""
 
 
 class HttpCaller:
@@ -141,6 +147,10 @@ class Http1Connection:
         request is read."""
         self._response: Response | None = None
         self._at_end: list[Callable[[], None]] = []
+        self._gate = connection.limits.gate
+        self._ticket: Ticket | None = None
+        """The latest request's place at the gate."""
+        self._is_paused = False
 
     @property
     def account(self) -> Account:
@@ -157,6 +167,7 @@ class Http1Connection:
             self._http.send_failed()  # h11 then begins no further request
             self._response = None
             functions, self._at_end = self._at_end, []
+            self._release(self._ticket)
         for function in functions:
             function()
 
@@ -187,6 +198,7 @@ class Http1Connection:
             if is_over:
                 self._response = None
                 self._at_end = []
+                self._release(self._ticket)
                 self.connection.set_responding(False)
             self.connection.write(data, sent)
         if is_over:
@@ -204,7 +216,8 @@ class Http1Connection:
         while (event := self._next_event()) is not None:
             if isinstance(event, h11.Request):
                 self._request = event
-                self._body.clear()
+                if self._gate is not None and not self._take_ticket(self._gate, event):
+                    return
             elif isinstance(event, h11.Data):
                 self._body += event.data
                 if len(self._body) > self._max_body_bytes:
@@ -213,6 +226,36 @@ class Http1Connection:
                     return
             elif isinstance(event, h11.EndOfMessage):
                 self._respond()
+
+    def _take_ticket(self, gate: RequestGate, request: h11.Request) -> bool:
+        """Queue a large request at the gate, and pause the connection until it is admitted. Returns False if it is
+        refused."""
+        fields = dict(request.headers)
+        size = self._max_body_bytes if b"transfer-encoding" in fields else int(fields.get(b"content-length", 0))
+        if size <= gate.window:
+            return True
+        ticket = Ticket(min(size, self._max_body_bytes), _PAUSED_BYTES, False, self._resume)
+        with self._lock:
+            if self._http.our_state is h11.ERROR:
+                return False  # the client has disconnected
+            if not gate.enter(ticket):
+                self._refuse(429, f"{TOO_MUCH}; nothing has been done: try again later")
+                return False
+            self._ticket = ticket
+            if not ticket.is_admitted_at_once:
+                self._is_paused = True
+                self.connection.set_paused(True)
+        return True
+
+    def _resume(self) -> None:
+        with self._lock:
+            if self._is_paused:
+                self._is_paused = False
+                self.connection.set_paused(False)
+
+    def _release(self, ticket: Ticket | None) -> None:
+        if self._gate is not None and ticket is not None:
+            self._gate.leave(ticket)
 
     def _next_event(self) -> h11.Event | None:
         """Return the next event. None: there is none, and this thread has to stop reading."""
@@ -242,14 +285,18 @@ class Http1Connection:
         method = self._request.method.decode()
         path, _, query = self._request.target.decode("latin-1").partition("?")
         self.connection.set_responding(True)
-        request = HttpRequest(
-            method, path, query, bytes(self._body), self._request.headers, self.connection.common_name
-        )
+        self._resume()  # a short body may have arrived with its head
+        body, self._body = bytes(self._body), bytearray()
+        release = partial(self._release, self._ticket)
+        request = HttpRequest(method, path, query, body, self._request.headers, self.connection.common_name, release)
         response = self._response = Response(self, method == "HEAD", self._cors(request))
         self._handle(request, response)
 
     def _refuse(self, status: int, text: str) -> None:
         """Respond with an error, and close the connection. The caller holds the lock."""
+        self._body = bytearray()
+        self._release(self._ticket)
+        self._resume()
         body = f"{text}\n".encode()
         state = self._http.our_state
         request = self._request

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.call import AnyCall, at_end, fail_call
 from raftkv.rpc.counting.address_limit import AddressLimit
+from raftkv.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, RequestGate, Ticket
 from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.sockets.accounts import Account
@@ -22,7 +23,6 @@ Handler = Callable[[bytes, AnyCall], None]
 """Processes the request of a call."""
 _MAX_WAITING_BYTES: Final = 64 << 20
 """The most bytes of requests that may wait for other calls to end."""
-_TOO_MANY_BYTES: Final = f"the requests that wait have too many bytes (at most {_MAX_WAITING_BYTES >> 20} MiB)"
 _LATER: Final = "try again later"
 
 
@@ -48,13 +48,16 @@ class Calls:
         queue_timeout_s: float = math.inf,
         user_of: Callable[[AnyCall], str] | None = None,
         connections: AddressLimit | None = None,
+        gate: RequestGate | None = None,
     ) -> None:
         """At most `limit` calls are processed at the same time, and `max_waiting` more may wait. `too_many` is the text
         of a refusal. If calls may wait, `submit` gets the function that starts them, and has to call it in the thread
         of an event loop. The thread that ends a call must not start others itself, because it may be applying entries
         of the Raft log, with the replica's lock held. The clients at one IP address may have at most the fraction
         `share` of the waiting calls, or of all calls if none may wait. In that case, `user_of` gives each user a
-        `UserReserve`, and `connections` counts the connections that the calls occupy."""
+        `UserReserve`, and `connections` counts the connections that the calls occupy. When its turn has come, a
+        client's request that is not small still has to pass the `gate`."""
+        self._gate = gate
         self._limit = limit
         self._too_many = too_many
         self.max_calls = limit + max_waiting
@@ -126,20 +129,29 @@ class Calls:
     def has_to_wait(self, data: bytes, call: AnyCall, handler: Handler) -> bool:
         """Whether the request of an admitted call has to wait. If so, it is passed to `handler` later, by way of
         `submit`, or refused because the node is overloaded."""
+        if self._gate is not None and len(data) > SMALL_REQUEST_BYTES and call.account.is_limited:
+            handler = partial(_pass_gate, self._gate, handler)
+            if not (call in self._waiting and self._keep(call, _Waiting(data, handler, time.monotonic()))):
+                handler(data, call)
+            return True
         return call in self._waiting and self._keep(call, _Waiting(data, handler, time.monotonic()))
 
     def _keep(self, call: AnyCall, waiting: _Waiting) -> bool:
         """Store a waiting request, or refuse it if too many bytes wait. Returns False if the call's turn has come
         meanwhile."""
+        limit = _MAX_WAITING_BYTES
+        if self._gate is not None and len(waiting.data) > SMALL_REQUEST_BYTES:
+            limit = min(limit, self._gate.queue_limit())
         with self._lock:
             if call not in self._waiting:
                 return False
-            has_capacity = self._bytes + len(waiting.data) <= _MAX_WAITING_BYTES
+            has_capacity = self._bytes + len(waiting.data) <= limit
             if has_capacity:
                 self._waiting[call] = waiting
                 self._bytes += len(waiting.data)
         if not has_capacity:
-            fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, _TOO_MANY_BYTES, _LATER))
+            problem = f"the requests that wait have too many bytes (at most {limit >> 20} MiB)"
+            fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, problem, _LATER))
         return True
 
     def wait_idle(self, seconds: float) -> None:
@@ -188,3 +200,14 @@ class Calls:
                 fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, "the node is overloaded", _LATER))
             else:
                 waiting.handler(waiting.data, call)
+
+
+def _pass_gate(gate: RequestGate, handler: Handler, data: bytes, call: AnyCall) -> None:
+    """Process a request when the gate admits it. Its ticket is returned at the end of the call."""
+    ticket = Ticket(len(data), len(data), True, partial(handler, data, call))
+    if not gate.enter(ticket):
+        fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, TOO_MUCH, _LATER))
+        return
+    at_end(call, partial(gate.leave, ticket))
+    if ticket.is_admitted_at_once:
+        handler(data, call)

@@ -7,10 +7,13 @@ listens only if it is given a second port, for HTTP.
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 import grpc
@@ -90,11 +93,22 @@ class GrpcioServer(RpcServer):
         self._server = grpc.aio.server(handlers=[_Handlers(self._serve)], options=[*options.items()])
         if any(address.startswith("[::]:") for address in addresses):  # for grpcio, this includes 0.0.0.0
             addresses = [address for address in addresses if not address.startswith("0.0.0.0:")]
+        before = _open_sockets()
         for address in addresses:
             if self.tls is not None and self.tls.clients is not None:
                 self._server.add_secure_port(address, _credentials(self.tls, self.tls.clients))
             else:
                 self._server.add_insecure_port(address)
+        if self.limits.gate is not None:
+            self._limit_send_buffers(_open_sockets() - before, {int(each.rpartition(":")[2]) for each in addresses})
+
+    def _limit_send_buffers(self, descriptors: set[int], ports: set[int]) -> None:
+        """Set the limit on those of these sockets that listen on the ports. Accepted connections inherit it. grpcio has
+        no option for it."""
+        for descriptor in descriptors:
+            with suppress(OSError), socket.socket(fileno=os.dup(descriptor)) as opened:
+                if opened.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and opened.getsockname()[1] in ports:
+                    self._limit_send_buffer(opened)
 
     def start(self) -> None:
         assert self._server is not None
@@ -154,6 +168,16 @@ class _Handlers(grpc.GenericRpcHandler):
             await self._serve(details.method, context)
 
         return grpc.stream_stream_rpc_method_handler(serve)
+
+
+def _open_sockets() -> set[int]:
+    """The descriptors of this process's sockets; none except on Linux."""
+    found = set()
+    for path in Path("/proc/self/fd").glob("*"):
+        with suppress(OSError):
+            if path.is_socket():
+                found.add(int(path.name))
+    return found
 
 
 def _close(opened: socket.socket) -> tuple[Any, ...]:

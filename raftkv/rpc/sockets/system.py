@@ -27,6 +27,8 @@ WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
 TIME_WAIT: Final = "TIME-WAIT" if sys.platform == "linux" else "TIME_WAIT"
 """How this system's tools spell the state of a recently closed connection."""
 
+_TCP_NOTSENT_LOWAT: Final = 25
+"""Linux's number of this option. Some builds of Python lack the constant."""
 _MOST_DESCRIPTORS: Final = 10_240 if sys.platform in ("darwin", "win32") else 1 << 20
 """On macOS, poll() fails with more than OPEN_MAX descriptors, and setrlimit() may refuse a higher limit. Windows has no
 limit, but each select() takes time for every socket."""
@@ -157,6 +159,14 @@ def tune(connected: Any, level: int, name: str, value: int) -> None:
     if hasattr(socket, name):
         with suppress(OSError):
             connected.setsockopt(level, getattr(socket, name), value)
+
+
+def limit_unsent(connected: Any, size: int) -> None:
+    """Let Linux buffer only about `size` bytes that it can't send yet. Unlike SO_SNDBUF, this does not limit the bytes
+    in flight, so it does not slow down a long link."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # a Unix socket
+            connected.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
 
 
 def allow_rebinding(opened: socket.socket) -> None:

@@ -1,6 +1,7 @@
 """A connection that speaks HTTP/1.1."""
 
 import re
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ class Connection:
 
     common_name = ""
     is_going_away = False
+    limits = SimpleNamespace(gate=None)
 
     def __init__(self):
         self.done = []
