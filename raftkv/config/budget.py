@@ -35,9 +35,11 @@ _KERNEL_SHARE: Final = 0.1
 the cached pages of its program and its files."""
 _SYSTEM_BYTES: Final = 160 * MIB
 """The memory that a machine needs for other programs: init, sshd, the journal, and an occasional update of packages."""
-_BASE_BYTES: Final = 100 * MIB
+_IN_FLIGHT_BYTES: Final = 34 * MIB
+"""The memory for the requests and responses in flight."""
+_BASE_BYTES: Final = (50 + 16) * MIB + _IN_FLIGHT_BYTES
 """The memory of a node without its state: up to 50 MiB for the interpreter and its modules, 16 MiB for the cache of log
-entries, and the rest for the requests and responses in flight."""
+entries, and what is in flight."""
 RESIDENT_RATIO: Final = 1.1
 """Bytes of memory for each counted byte. The allocator rounds sizes up, and hash tables grow in steps."""
 _FROZEN_RATIO: Final = 1.25
@@ -134,6 +136,15 @@ def expected_memory(counted: int, uncounted: int) -> float:
     indexes of queues.
     """
     return _BASE_BYTES + RESIDENT_RATIO * counted + uncounted
+
+
+def memory_lost_to(overhead: int) -> int:
+    """Return the memory that a node with this overhead cannot use for its state.
+
+    The overhead is what exceeds `expected_memory`. So the unusable memory has already taken the part that was meant for
+    requests in flight, which has to be set aside again. That happens gradually, so that the budget does not jump.
+    """
+    return overhead + min(overhead, _IN_FLIGHT_BYTES)
 
 
 def peak_budget(memory: Memory, uncounted: int = 0) -> int:

@@ -89,7 +89,7 @@ class BudgetMonitor:
         """The most memory that a frozen state or a snapshot from the leader takes now besides `expected_memory`."""
         if self._room.incoming_bytes:
             return math.inf
-        return 0.0 if self._machine.can_freeze else budget.RESIDENT_RATIO * self._room.frozen_bytes
+        return 0.0 if self._machine.can_freeze else budget.RESIDENT_RATIO * self._room.retained_bytes
 
     def note_file_system(self, peer: int, id: bytes) -> None:
         """Record the id in a peer's ping. It stays valid while the peer is down, since the peer will need its share
@@ -125,9 +125,12 @@ class BudgetMonitor:
         self._uncounted = _uncounted_bytes(self._machine)
         self.usable_memory = max(memory.usable - for_files, 0.0)
         uncounted = self._uncounted + for_files
-        room.peak_budget = budget.peak_budget(memory, uncounted + overhead)
-        # Overhead only stops the growth: the budget does not fall below what the member holds.
-        lowered = max(budget.memory_budget(memory, uncounted + overhead), room.state_size)
+        lost = budget.memory_lost_to(overhead)
+        room.peak_budget = budget.peak_budget(memory, uncounted + lost)
+        # Overhead only stops the growth: the budget does not fall below what the member holds. But it must not rise
+        # with that either, as the history may exceed its limit.
+        held = min(room.state_size, self.budget.memory if self.budget else UNLIMITED)
+        lowered = max(budget.memory_budget(memory, uncounted + lost), held)
         self.budget = Budget(
             min(budget.memory_budget(memory, uncounted), lowered),
             self._disk.add(disk, now),

@@ -57,8 +57,8 @@ class Room:
         self._progress: Callable[[], float] = float
         self.must_hurry = False
         """Whether the reader of the frozen state has to work without pauses. Any thread may read this."""
-        self.frozen_bytes = 0
-        """The `state_size` at the last freeze. Any thread may read this."""
+        self._frozen_bytes = 0
+        self._logged_at_freeze = 0
         self._frozen_revision = 0
         self._disk_room = math.inf
         self._backlog_bytes = 0
@@ -93,6 +93,13 @@ class Room:
     def spare_memory(self) -> float:
         """How many more bytes of keys and history fit into memory. Safe from any thread."""
         return self.peak_budget - self.state_size
+
+    @property
+    def retained_bytes(self) -> int:
+        """An upper estimate of the bytes that only the last frozen state has. Safe from any thread."""
+        revisions = self._machine.revision - self._frozen_revision
+        added = self.logged_bytes - self._logged_at_freeze + _BYTES_PER_REVISION * revisions
+        return min(max(self._frozen_bytes + added - self.state_size, 0), self._frozen_bytes)
 
     @property
     def snapshot_size(self) -> int:
@@ -135,7 +142,7 @@ class Room:
     def is_memory_short(self) -> bool:
         """Whether the last frozen state and the present state would not fit into memory together if they shared no
         data."""
-        return self.frozen_bytes + self.state_size > self.peak_budget
+        return self._frozen_bytes + self.state_size > self.peak_budget
 
     def must_restart_for(self, size: int) -> bool:
         """Whether a second state of this size does not fit into memory, and dropping the present one would help. Safe
@@ -148,8 +155,9 @@ class Room:
         finished. `backlog_bytes` is the size of the log entries that are not applied yet."""
         self.is_frozen = True
         self._progress = progress
-        self.frozen_bytes = self.state_size
+        self._frozen_bytes = self.state_size
         self._frozen_revision = self._machine.revision
+        self._logged_at_freeze = self.logged_bytes
         self._disk_room = self.disk_share - self.snapshot_size - 2 * LEAST_ROOM
         self._backlog_bytes = backlog_bytes
         self._admitted_bytes = 0
@@ -173,10 +181,10 @@ class Room:
         memory grows from the first of `shares` to the second as the reader progresses."""
         first, last = shares
         share = first + (last - first) * self._progress()
-        least = max(LEAST_ROOM, self.frozen_bytes * _LEAST_ROOM_SHARE)
+        least = max(LEAST_ROOM, self._frozen_bytes * _LEAST_ROOM_SHARE)
         left = share * max(self._disk_room, least) - self._admitted_bytes
         if self.is_memory_short:
             revisions = self._machine.revision - self._frozen_revision
             used = self._backlog_bytes + self._admitted_bytes + _BYTES_PER_REVISION * revisions
-            left = min(left, share * max(self.peak_budget - self.frozen_bytes, least) - used)
+            left = min(left, share * max(self.peak_budget - self._frozen_bytes, least) - used)
         return left

@@ -269,7 +269,9 @@ def test_overhead_lowers_the_budget_only_to_what_the_member_holds_and_only_while
     measured = Measured(None, 256 * MIB)
     measured.machine.state_bytes = 30 * MIB
     before = measured.budget()
-    assert 30 * MIB < measured.budget(overhead=40 * MIB).memory < before.memory - 25 * MIB
+    assert 30 * MIB < measured.budget(overhead=20 * MIB).memory < before.memory - 20 * MIB
+    assert measured.budget(overhead=140 * MIB).memory == 30 * MIB
+    measured.machine.state_bytes = 33 * MIB
     assert measured.budget(overhead=140 * MIB).memory == 30 * MIB
     assert measured.budget() == before
 

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from raftkv.raft.messages import AppendEntries
 from raftkv.raft.types import Entry, EntryKind, LogPosition, Proposal
 from raftkv.replica.inputs import FollowerWaits, Housekeeping, Query, Write
@@ -202,3 +204,14 @@ def test_a_snapshot_that_exceeds_the_share_is_possible_but_is_not_saved_early():
     snapshots.room.measured_disk(200 * MIB, share=10 * MIB)
     assert not snapshots.room.lacks_snapshot_space
     assert not snapshots.room.is_disk_short
+
+
+def test_a_frozen_state_retains_only_what_has_been_overwritten():
+    lone, snapshots = filled(20)
+    snapshots.lend(float)
+    for n in range(5):
+        lone.set(f"new-{n}", VALUE)
+    assert snapshots.room.retained_bytes < MIB
+    for n in range(5):
+        lone.set(f"key-{n}", VALUE)
+    assert snapshots.room.retained_bytes == pytest.approx(5 * len(VALUE), rel=0.01)
