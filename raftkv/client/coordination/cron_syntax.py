@@ -23,10 +23,14 @@ _NICKNAMES: Final = {
 _FIVE_FIELDS: Final = 'expected minute, hour, day of month, month and day of week, as in "0 3 * * *"'
 SIX_FIELDS: Final = "with six fields, the first gives the second, and the last the day of week"
 _NO_COMMAND: Final = "leave it out, since cron calls the function that you pass"
+_USE_EVERY: Final = "use client.every for an interval"
 _MAX_QUOTED: Final = 60
 _WEEKDAYS: Final = re.compile(r"(?:[0-9*?,/#l-]|(?:sun|mon|tues?|wed(?:nes)?|thu(?:rs?)?|fri|sat(?:ur)?)(?:day)?)+")
 """Matches a word that is meant as the field of weekdays, even if that field is not valid."""
 _RANGE_TO_SUNDAY: Final = re.compile(r"\b(mon|tue|wed|thu|fri|sat|0?[1-7])-(?:sun|00?)\b")
+_LONG_NAME: Final = re.compile(r"[a-z]{4}")
+_RANGE: Final = re.compile(r"\b([0-9]{1,2})-([0-9]{1,2})\b")
+_QUOTES: Final = "\"'`\u2018\u201c"
 
 
 def translate(expression: str) -> str:
@@ -47,6 +51,8 @@ def refusal(expression: str, reason: str | None) -> WrongValue:
     """Return the error for an expression that `cronsim` has refused, with its reason if it gave one."""
     detail = f" ({reason.lower()})" if reason else ""
     advice = SIX_FIELDS if len(expression.split()) == 6 else _FIVE_FIELDS
+    if (hint := _find_wrong_spelling(expression)) is not None:
+        advice = f"{hint}; {advice}"
     return WrongValue(f"the cron expression {excerpt(expression)} is not valid{detail}: {advice}")
 
 
@@ -55,9 +61,32 @@ def excerpt(text: str) -> str:
     return repr(text) if len(text) <= _MAX_QUOTED else f"{text[:_MAX_QUOTED]!r}..."
 
 
+def _find_wrong_spelling(expression: str) -> str | None:
+    """Explain the refusal of an expression whose fields look right to its author."""
+    fields = expression.lower().split()
+    if len(fields) < 5:
+        return None
+    if foreign := [character for field in fields for character in field if not character.isascii()]:
+        return f"{foreign[0]!r} is not an ASCII character, so type it again"
+    if any(_LONG_NAME.search(field) for field in fields[-2:]):
+        return 'the name of a day or a month has three letters, as in "mon"'
+    # A range of weekdays may end with Sunday as 0, so look at the translation.
+    if any(int(first) > int(last) for first, last in _RANGE.findall(translate(expression))):
+        return 'a range must ascend, so split one that wraps around, as in "22-23,0-2"'
+    return None
+
+
 def _find_mistake(words: list[str]) -> str | None:
     if not words:
         return None
+    if words[0][0] in _QUOTES:
+        return "leave out the quotes around it"
+    if words[0].lower().startswith("cron("):
+        return "leave out cron( ) and the year, which is the last field in AWS, and write weekdays as names"
+    if words[0].lower().startswith("rate("):
+        return _USE_EVERY
+    if len(words) > 5 and words[5].startswith("#"):
+        return "leave out the comment that begins with #"
     variable, equals, zone = words[0].partition("=")
     if equals and variable.upper() in ("CRON_TZ", "TZ"):
         name = zone.strip("\"'") or "Europe/Berlin"
@@ -78,7 +107,7 @@ def _find_mistake(words: list[str]) -> str | None:
 def _find_mistake_after_at(words: list[str]) -> str | None:
     nickname = words[0].lower()
     if nickname == "@every":
-        return "use client.every for an interval"
+        return _USE_EVERY
     if nickname == "@reboot":
         return "@reboot names no time; call the function when your program starts, or use client.run_once"
     if nickname not in _NICKNAMES:
