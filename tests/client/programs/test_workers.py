@@ -104,10 +104,10 @@ def test_management_command_of_django_runs_its_schedule_until_sigterm(place, sta
 
 
 CALLS_THAT_OVERLAP = """
-import time
+import os, time
 from raftkv import Client
 
-client = Client()
+client = Client(os.environ["RAFTKV_URL"])
 
 def send(mail):
     running = client.incr("limited/running")
@@ -120,6 +120,7 @@ def send(mail):
 @slow_test
 def test_workers_keep_to_the_limits_of_concurrency_and_rate_together(place, start, client, addresses):
     place["env"]["RAFTKV_URL"] = f"raftkv://{addresses[0]}"
+    place["env"]["RAFTKV_ADDRESSES"] = "not an address"  # the page asks only for the URL
     (place["cwd"] / "tasks.py").write_text(CALLS_THAT_OVERLAP)
     outputs = [start("python limited_worker.py", f"worker-{number}")[1] for number in range(4)]
     mails, began = client.queue("mails"), time.monotonic()
