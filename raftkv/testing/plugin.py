@@ -81,6 +81,11 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"raft_cluster({arguments}): arguments of RaftCluster for this test")
 
 
+def pytest_report_header() -> list[str]:
+    """Confirm the isolation, since pytest silently ignores an option in a wrong section or file."""
+    return [] if _session is None else ["raftkv: isolated, so adapters and Client() use only test clusters"]
+
+
 @pytest.fixture(scope="session")
 def raft_cluster_options() -> dict[str, Any]:
     """The arguments of `RaftCluster` for all clusters; override it in conftest.py."""

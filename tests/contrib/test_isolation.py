@@ -83,6 +83,16 @@ def test_collection_threads_children_and_exit_never_reach_the_real_cluster(run_t
     assert [*temporary.glob("raftkv-*")] == []
 
 
+@pytest.mark.parametrize(("section", "is_isolated"), [("tool.pytest.ini_options", True), ("pytest", False)])
+def test_header_says_whether_the_option_is_in_effect(start, tmp_path, section, is_isolated):
+    (tmp_path / "pytest.ini").unlink()
+    (tmp_path / "pyproject.toml").write_text(f"[{section}]\nraftkv_isolated = true\n")
+    (tmp_path / "test_it.py").write_text("def test_it(): pass")
+    tests = start("-m", "pytest", "-p", "raftkv.testing.plugin", "test_it.py", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert tests.process.wait(60) == 0, tests.output()
+    assert ("\nraftkv: isolated" in tests.output()) == is_isolated
+
+
 @slow_test
 def test_run_that_makes_no_call_starts_no_node_and_no_thread(run_tests, temporary):
     output, _ = run_tests(
