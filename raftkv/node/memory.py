@@ -56,13 +56,14 @@ def _physical_memory() -> int:
     return 0
 
 
-def _rlimits() -> Iterator[int]:
+def _rlimits() -> list[int]:
     """The limits of `ulimit -v` and `ulimit -d`. Only Linux enforces them."""
     if sys.platform == "linux":
         import resource
 
-        for kind in resource.RLIMIT_AS, resource.RLIMIT_DATA:
-            yield max(resource.getrlimit(kind)[0], 0)  # -1 is no limit
+        kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA
+        return [max(resource.getrlimit(kind)[0], 0) for kind in kinds]  # -1 is no limit
+    return []
 
 
 def _control_group_limits(root: Path) -> Iterator[int]:
