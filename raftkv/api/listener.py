@@ -88,6 +88,8 @@ class SmallNodeLimits:
     min_queue_bytes: int
     max_queue_bytes: int
     """The bounds of `RequestGate.queue_limit`, which follows the memory that the data leaves free."""
+    calls_at_once: int
+    """The most unary calls in progress. Correspondingly more may wait, so no further call is refused."""
     connections: int
     other_streams: int
 
@@ -211,7 +213,8 @@ class Listener:
         submit = self.client_loop.submit
         too_many = f"{calls} calls are in progress and {more} wait already (MAX_WAITING_CALLS)"
         share = limits.share_per_address
-        self.calls = Calls(calls, too_many, more, submit, share, limits.call_timeout, gate=gate)
+        at_once = min(calls, small.calls_at_once) if small else calls
+        self.calls = Calls(at_once, too_many, calls + more - at_once, submit, share, limits.call_timeout, gate=gate)
         self.statuses = Calls(calls, too_many, more, submit, share, limits.call_timeout)
         lasting = partial(Calls, share=share, user_of=user_of, connections=self._per_address)
         self.long_calls = lasting(calls, f"{calls} calls are in progress already (MAX_WAITING_CALLS)")

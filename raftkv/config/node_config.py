@@ -94,7 +94,7 @@ class NodeConfig:
     peer_urls: str = endpoints("the peer URLs of members with another scheme")
 
     # Waiting clients
-    max_waiting_calls: int = number(1000, 1, 1_000_000, "maximum concurrent client calls", "calls")
+    max_waiting_calls: int = number(Derived(1000), 1, 1_000_000, "maximum concurrent client calls", "calls")
     max_waiting_bytes: int = size(Derived(64 * MIB), 64, TIB, "maximum size of all uncommitted writes")
     max_unsent_bytes: int = size(Derived(256 * MIB), MIB, TIB, "maximum size of all unread responses")
     call_timeout: float = seconds(5.0, 0.01, 3600, "timeout of a client call that has no deadline")

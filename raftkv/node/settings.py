@@ -24,6 +24,7 @@ from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.server.host import BlockingCaller, Host
 from raftkv.server.limits import ServiceLimits
 from raftkv.server.member_rules import MemberRules
+from raftkv.state.etcd.responses import SMALL_BYTES
 from raftkv.state.store import MAX_READ_BYTES
 from raftkv.state.term_settings import TermSettings, encode_settings, encode_version
 
@@ -257,6 +258,8 @@ def _small_node_limits(config: NodeConfig, memory: int) -> SmallNodeLimits:
         window=max(memory // 8192, 64 << 10),  # a client may send 64 KiB before it has the server's settings
         min_queue_bytes=memory // 16,
         max_queue_bytes=_MUCH_MEMORY // 16,
+        # The response budget does not count the small response of a unary call, but the call lasts until it is sent.
+        calls_at_once=memory // 8 // SMALL_BYTES if is_derived(config.max_waiting_calls) else config.max_waiting_calls,
         connections=for_clients // per_connection,
         other_streams=for_clients // _STREAM_BYTES,
     )

@@ -37,6 +37,7 @@ def refusal(path: Path, text: str) -> str:
 
 
 DERIVED_KEYS = [
+    "MAX_WAITING_CALLS",
     "MAX_WAITING_BYTES",
     "MAX_UNSENT_BYTES",
     "MAX_CLIENT_STREAMS",

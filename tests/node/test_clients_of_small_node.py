@@ -197,7 +197,8 @@ def test_the_kernel_buffers_little_for_a_client_that_does_not_read(node):
 def test_limits_follow_the_memory_unless_they_are_set():
     assert listener_limits(NodeConfig(), 4 * GIB) == listener_limits(NodeConfig())
     plain = listener_limits(NodeConfig(), 256 * MIB).of_small_node
-    assert (plain.connections, plain.other_streams) == (5461, 16_384)
+    assert (plain.calls_at_once, plain.connections, plain.other_streams) == (512, 5461, 16_384)
+    assert listener_limits(NodeConfig(max_waiting_calls=1000), 256 * MIB).of_small_node.calls_at_once == 1000
     assert listener_limits(NodeConfig(tls_cert="node.pem"), 256 * MIB).of_small_node.connections == 2048
     assert listener_limits(NodeConfig(max_client_streams=10_000), 256 * MIB).of_small_node.connections > 1_000_000
     assert service_limits(NodeConfig(), 256 * MIB).max_watches == 74_565

@@ -23,6 +23,7 @@ Handler = Callable[[bytes, AnyCall], None]
 """Processes the request of a call."""
 _MAX_WAITING_BYTES: Final = 64 << 20
 """The most bytes of requests that may wait for other calls to end."""
+_TOO_MANY_BYTES: Final = f"the requests that wait have too many bytes (at most {_MAX_WAITING_BYTES >> 20} MiB)"
 _LATER: Final = "try again later"
 
 
@@ -141,7 +142,8 @@ class Calls:
         meanwhile."""
         limit = _MAX_WAITING_BYTES
         if self._gate is not None and len(waiting.data) > SMALL_REQUEST_BYTES:
-            limit = min(limit, self._gate.queue_limit())
+            at_gate, queue_limit = self._gate.usage()  # both queues share the gate's limit
+            limit = min(limit, queue_limit - at_gate)
         with self._lock:
             if call not in self._waiting:
                 return False
@@ -150,7 +152,7 @@ class Calls:
                 self._waiting[call] = waiting
                 self._bytes += len(waiting.data)
         if not has_capacity:
-            problem = f"the requests that wait have too many bytes (at most {limit >> 20} MiB)"
+            problem = _TOO_MANY_BYTES if limit == _MAX_WAITING_BYTES else TOO_MUCH
             fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, problem, _LATER))
         return True
 
