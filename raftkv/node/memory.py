@@ -58,12 +58,13 @@ def _physical_memory() -> int:
 
 def _rlimits() -> list[int]:
     """The limits of `ulimit -v` and `ulimit -d`. Only Linux enforces them."""
+    limits: list[int] = []
     if sys.platform == "linux":
         import resource
 
         kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA
-        return [max(resource.getrlimit(kind)[0], 0) for kind in kinds]  # -1 is no limit
-    return []
+        limits = [max(resource.getrlimit(kind)[0], 0) for kind in kinds]  # -1 is no limit
+    return limits
 
 
 def _control_group_limits(root: Path) -> Iterator[int]:
