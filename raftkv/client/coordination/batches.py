@@ -11,7 +11,6 @@ Two rules keep prefetching from harming other workers and other jobs:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.arguments import check_type
@@ -46,6 +45,8 @@ class Batch(Generic[J]):
         """All jobs, from before they are taken, so that the loop finds each of them after an interrupt."""
         self.waiting: deque[J] = deque()
         self.finished: deque[J] = deque()
+        self._size = 0
+        """How many jobs were to run when the first one began."""
         self._started = 0
         self._began = 0.0
         self._has_retry = False
@@ -62,11 +63,12 @@ class Batch(Generic[J]):
 
     def next_job(self) -> J | None:
         """Return the next job that may begin, if there is one."""
-        for job in _drain(self.waiting):
+        while job := _pop(self.waiting):
             # The time is checked here too: after a pause of the process, this may run before the background thread.
             if job.is_held() and not (self._started and now() > self._began + _SLOW_S):
                 if not self._started:
                     self._began = now()
+                    self._size = 1 + len(self.waiting)
                     if self.waiting:
                         self._renewer.later[self._settle_in_background] = self._renewer.ticks
                 self._started += 1
@@ -74,12 +76,19 @@ class Batch(Generic[J]):
             job.give_back()
         return None
 
+    def was_cut_short(self) -> bool:
+        """Whether jobs have been returned since the first one began. Call this when there is no next job."""
+        return self._started < self._size
+
     def end(self) -> list[J]:
         """Return the waiting jobs to the queue. The result has the finished jobs, which the caller acknowledges."""
         self._renewer.later.pop(self._settle_in_background, None)
-        for job in _drain(self.waiting):
+        while job := _pop(self.waiting):
             job.give_back()
-        return [*_drain(self.finished)]
+        finished = []
+        while job := _pop(self.finished):
+            finished.append(job)
+        return finished
 
     def next_size(self, largest: int) -> int:
         """Return how many jobs the next batch should have."""
@@ -94,10 +103,11 @@ class Batch(Generic[J]):
             job.give_back()  # which acknowledges a finished job
 
 
-def _drain(jobs: deque[J]) -> Iterator[J]:
-    """Remove and yield one job after the other, while another thread may do the same."""
-    while jobs:
-        try:
-            yield jobs.popleft()
-        except IndexError:
-            return
+def _pop(jobs: deque[J]) -> J | None:
+    """Remove and return the first job, while another thread may do the same.
+
+    A generator would not do: if its consumer leaves early, an interrupt during its finalization is swallowed."""
+    try:
+        return jobs.popleft() if jobs else None
+    except IndexError:
+        return None

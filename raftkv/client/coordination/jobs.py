@@ -219,18 +219,20 @@ class _JobTicket(Ticket):
         """Compare the key's lease too: after a restore, another worker may create the same key at the same revision."""
         return [*super().conditions(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
 
-    async def _return_untried(self, lease: KeptLease) -> None:
-        """Return any job that was taken with the lease. If the lease simply ended, the job would lose an attempt."""
+    async def _return_untried(self, lease: KeptLease, names: list[bytes]) -> None:
+        """Return any job of these queues that the lease holds. If the lease simply ended, the job would lose an
+        attempt."""
 
         async def return_to(name: bytes) -> None:
             await self._store.apply(*encode_arguments(ops.ReturnJob(name, lease.id)))
 
         # All at once: `close` has no time for one round trip for each queue.
-        await self._store.gather(map(return_to, self._jobs.names))
+        await self._store.gather(map(return_to, names))
 
     def mark_unstarted(self) -> None:
         """From now on, `close` returns the job without counting the attempt."""
-        self._close_with(partial(self._return_untried, self.lease))
+        names = [self._name] if self.depth else self._jobs.names  # only the take's result names the job's queue
+        self._close_with(partial(self._return_untried, self.lease, names))
 
     def mark_started(self) -> None:
         """From now on, `close` returns the job and counts the attempt."""

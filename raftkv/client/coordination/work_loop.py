@@ -36,7 +36,7 @@ V = TypeVar("V")
 _RETRY_DELAYS_S: Final = (1, 2, 4, 8, 16, 32, 60)
 """The delay after each failed attempt. The last one also applies to all further attempts."""
 _CLEANUP_S: Final = 1.0
-"""How long a loop that ends waits for the background thread to settle its jobs, plus the network's latency."""
+"""How long a loop waits for the background thread to settle its jobs, plus the network's latency."""
 _AWAITABLE: Final = (
     "the handler returns an awaitable, which a blocking queue cannot run: pass a plain function, or use AsyncClient"
 )
@@ -191,6 +191,8 @@ class WorkLoop(Generic[V]):
         while not self._is_stopped():
             if job := self._batch.next_job():
                 return job
+            if self._batch.was_cut_short():  # else later jobs could overtake those that are being returned
+                await self._await_cleanup()
             await self._replace_batch()
             if not (self._batch.waiting or self._is_stopped()):
                 await self._add_to_batch(self._new_job(), waits=True)

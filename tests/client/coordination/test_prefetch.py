@@ -1,12 +1,16 @@
 """`work` with `prefetch`, for queues and groups, threads and asyncio."""
 
 import asyncio
+import itertools
 import time
+from contextlib import ExitStack
 
 import pytest
 
 from raftkv import AsyncClient, NotApplied, WrongType, WrongValue
+from raftkv.client import coordination
 from raftkv.client.coordination import batches, jobs
+from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
 from tests.client.coordination.test_work_loop import (  # noqa: F401
     Handler,
@@ -20,6 +24,8 @@ from tests.client.coordination.test_work_loop import (  # noqa: F401
     tolerate_a_busy_machine,
     work,
 )
+from tests.support import interrupts
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
 # ruff: noqa: F811
@@ -40,6 +46,19 @@ def patient(monkeypatch):
     monkeypatch.setattr(batches, "_BATCH_S", 600.0)
     monkeypatch.setattr(batches, "_SLOW_S", 600.0)
     monkeypatch.setattr(batches.Batch, "_settle_in_background", nothing)
+
+
+@pytest.fixture
+def late_returns(monkeypatch):
+    """The background thread is slow to return the jobs that have not begun."""
+
+    async def return_late(ticket, *arguments):
+        for _ in range(20):
+            await ticket._store.leases()
+        await return_untried(ticket, *arguments)
+
+    return_untried = jobs._JobTicket._return_untried
+    monkeypatch.setattr(jobs._JobTicket, "_return_untried", return_late)
 
 
 def at(value, action):
@@ -100,8 +119,26 @@ def test_no_job_begins_long_after_its_batch(work, queue, patient, monkeypatch):
     tokens = []
     monkeypatch.setattr(batches, "_SLOW_S", -1.0)
     seen = work(Handler(12, lambda job: tokens.append(job.token)), prefetch=16)
-    assert sorted(seen) == [(number, 1) for number in range(12)]
+    assert seen == [(number, 1) for number in range(12)]
     assert all(later > earlier + 1 for earlier, later in zip(tokens, tokens[1:], strict=False))  # noqa: RUF007
+
+
+def test_later_jobs_do_not_overtake_those_that_a_slow_batch_returns(work, queue, patient, late_returns, monkeypatch):
+    handler = Handler(12, at(3, lambda _: monkeypatch.setattr(batches, "_SLOW_S", -1.0)))
+    assert work(handler, prefetch=16) == [(number, 1) for number in range(12)]
+
+
+def test_group_returns_a_prefetched_job_with_one_operation(client, name, queue, patient, monkeypatch):
+    def note(store, code, *arguments):
+        codes.append(code)
+        return apply(store, code, *arguments)
+
+    codes, apply, handler = [], RemoteStore.apply, Handler(4)
+    monkeypatch.setattr(RemoteStore, "apply", note)
+    group = client.queue_group([*(f"{name}-{number}" for number in range(20)), name])
+    group.work(handler, stop=handler.stop, prefetch=16)
+    assert codes.count(Code.RETURN_JOB) == 3
+    assert remaining(queue) == untried(4)
 
 
 def test_stop_acknowledges_the_finished_jobs_and_returns_the_others(work, queue, patient):
@@ -120,6 +157,37 @@ def test_interrupt_between_batches_loses_no_acknowledgement_and_no_attempt(work,
     with pytest.raises(Interrupt):
         work(Handler(None, at(6, lambda _: intercept(interrupt, *codes))), prefetch=16)
     assert remaining(queue) == untried(7)
+
+
+@slow_test
+@pytest.mark.timeout(300)
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_interrupt_at_any_line_ends_the_loop_and_affects_at_most_one_job(client, name, patient):
+    """The lines are those from the second job to the fourth, which begins a batch."""
+
+    def handle(job):
+        if job.value == 1:
+            tracing.enter_context(interrupts.at_line(line, lambda: fired.append(line) or interrupt(), coordination))
+        elif job.value == 3:
+            tracing.close()
+
+    for line in itertools.count(1):
+        queue, handler, fired = filled(client, f"{name}-{line}", 5), Handler(4, handle), []
+        try:
+            with ExitStack() as tracing:
+                queue.work(handler, stop=handler.stop, prefetch=2)
+        except Interrupt:
+            pass
+        else:
+            assert not fired, "the interrupt was swallowed"
+            break
+        wait_until(lambda queue=queue: not queue.stats().running, f"no job is held after line {line}")
+        taken = [*iter(lambda queue=queue: queue.take(0), None)]
+        left = [(job.value, job.attempts - 1) for job in taken]
+        for job in taken:
+            job.ack()
+        begun = len(handler.seen)
+        assert left in (untried(begun, 4), [(begun - 1, 1), *untried(begun, 4)], [(begun, 1), *untried(begun + 1, 4)])
 
 
 async def test_cancellation_costs_only_the_running_job_an_attempt(addresses, name, queue, patient):
@@ -166,18 +234,10 @@ def test_job_whose_hold_is_lost_does_not_begin(client, name, queue, patient):
 
 
 @pytest.mark.parametrize("retried", [3, 5])
-def test_job_on_a_later_attempt_is_held_alone(work, client, name, queue, patient, monkeypatch, retried):
-    """So neither can it use up other jobs' attempts, nor can they use up its last one. The returns are slow here."""
-
-    async def return_late(ticket, lease):
-        for _ in range(20):
-            await ticket._store.leases()
-        await return_untried(ticket, lease)
-
+def test_job_on_a_later_attempt_is_held_alone(work, client, name, queue, patient, late_returns, retried):
+    """So neither can it use up other jobs' attempts, nor can they use up its last one."""
     for job in [queue.take() for _ in range(retried + 1)]:
         job.release(count_attempt=job.value == retried)
-    return_untried = jobs._JobTicket._return_untried
-    monkeypatch.setattr(jobs._JobTicket, "_return_untried", return_late)
     beside = {}
 
     def handle(job):

@@ -406,8 +406,7 @@ def test_loop_empties_a_full_store(tmp_path, prefetch):
                         client.set(uuid4().hex, bytes(size))
             handler = Handler(20)
             queue.work(handler, stop=handler.stop, prefetch=prefetch)
-            assert sorted(handler.seen) == [(number, 1) for number in range(20)]
-            assert prefetch > 1 or handler.seen == sorted(handler.seen)
+            assert handler.seen == [(number, 1) for number in range(20)]
             assert queue.count() == 0
 
 
