@@ -1,8 +1,8 @@
 """All mutants, and how to find one by its name.
 
-Mutants cover the algorithm, storage, replica, state, authorization, the client's session and failover, and the rules
-for the states of a member and for founding a cluster. Other code has none: each patch has to follow every change of its
-code.
+Mutants cover the algorithm, storage, replica, state, authorization, the client's session and failover, prefetching, and
+the rules for the states of a member and for founding a cluster. Other code has none: each patch has to follow every
+change of its code.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Final
 from tests.mutants.access import ACCESS
 from tests.mutants.algorithm import ALGORITHM
 from tests.mutants.backlogs import BACKLOGS
+from tests.mutants.batching import BATCHING
 from tests.mutants.checks import CHECKS
 from tests.mutants.clients import CLIENTS
 from tests.mutants.damage import DAMAGE
@@ -68,6 +69,7 @@ MUTANTS: Final = (
     *SESSION,
     *FAILOVER,
     *EVERYDAY_DATA,
+    *BATCHING,
     *OPERATIONS,
     *DEADLINES,
     *SHARED,
