@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import time
 from contextlib import ExitStack
 
 import pytest
@@ -95,12 +94,12 @@ def test_batches_double_up_to_the_limit(work, queue, patient, options, expected)
     assert running == expected
 
 
-def test_slow_jobs_are_not_hoarded(work, queue):
+def test_slow_jobs_are_not_hoarded(work, queue, monkeypatch):
     def handle(_):
         running.append(queue.stats().running)
-        time.sleep(0.011)  # two such jobs do not fit into 20 ms
 
     running = []
+    monkeypatch.setattr(batches, "now", lambda: 0.011 * len(running))  # two such jobs do not fit into 20 ms
     work(Handler(6, handle), prefetch=16)
     assert running == [1] * 6
 
