@@ -6,6 +6,7 @@ import pytest
 
 from raftkv import Client, NotApplied
 from raftkv.__main__ import main
+from raftkv.cli.cluster.members.survey import Surveyor
 from tests.hosts.manual import blocks, commands
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
@@ -67,6 +68,7 @@ def test_init_needs_root_and_all_founders_and_founds_nothing_while_one_has_data(
     assert "member 3 does not respond" in site.init(status=1)
     site.start(3)
     assert "not that of the user root" in site.init(status=1, user="shop")
+    assert "port is for members" in site.raftkv("init", site.cluster[1].address, "--profile", site.root, status=1)
     assert "founded cluster" in site.init()
     assert "nothing to do" in site.init()
     with site.client() as root:
@@ -85,6 +87,36 @@ def test_init_needs_root_and_all_founders_and_founds_nothing_while_one_has_data(
     site.start(1, 2, 3)
     with site.client("shop", 3) as shop, pytest.raises(NotApplied, match="raftkv init"):
         shop.set("shop/order", "1")
+
+
+def test_interrupted_init_can_be_repeated_and_gives_no_password_the_role_root(tmp_path, capfd, monkeypatch):
+    def call_and_interrupt(surveyor, address, method, request):
+        response = call(surveyor, address, method, request)
+        if method.endswith("UserAdd"):
+            raise KeyboardInterrupt
+        return response
+
+    call = Surveyor.call
+    with StandaloneCluster(tmp_path / "cluster", addresses=[f"localhost:{free_port()}"]) as cluster:
+        site = Site(cluster, tmp_path, capfd)
+        site.start(1)
+        with monkeypatch.context() as patch:
+            patch.setattr(Surveyor, "call", call_and_interrupt)
+            assert main(["init", site.addresses[0], "--profile", str(site.root), "--timeout", "90"]) == 130
+        with site.client() as root:
+            assert root.users.all() == {"raftkv.backup": []}
+            assert "switched users on" in site.init()
+            assert root.users.all() == {"root": ["root"], "raftkv.backup": ["root"]}
+
+            root.users.remove("raftkv.backup")
+            root.users.add("raftkv.backup", "a known password")
+            assert "lacks the role root" in site.init(status=1)
+            root.users.disable()
+            assert "switched users on" in site.init()
+            assert root.users.all()["raftkv.backup"] == ["root"]
+        login = {"profile": site.profile("shop"), "user": "raftkv.backup", "password": "a known password"}
+        with Client(site.addresses, 60, **login) as other, pytest.raises(NotApplied, match="password"):
+            other.get("key")
 
 
 def test_app_add_issues_nothing_and_a_repetition_changes_nothing(site, monkeypatch):
@@ -107,6 +139,8 @@ def test_app_add_issues_nothing_and_a_repetition_changes_nothing(site, monkeypat
         shop.set("shop/order", "1")
         with pytest.raises(NotApplied, match="permission denied"):
             shop.get("other")
+        options = "--quota=1MiB", "--profile", site.profile("shop"), "--timeout", 60
+        assert "only a user with the role root" in site.raftkv("app", "add", "blog", *options, status=1)
         with monkeypatch.context() as patch:
             patch.setattr("raftkv.client.users.Users._change", None)
             patch.setattr(Client, "set_quota", None)

@@ -159,6 +159,11 @@ def _add_to_cluster(arguments: argparse.Namespace, root: Administrator, machines
             warnings = [*application.warnings()]
             application.create()
         except Error as error:
+            if error.code == "PERMISSION_DENIED":
+                raise Failed(
+                    f"permission denied: only a user with the role {ADMIN_USER} may add an application; give "
+                    f"{ADMIN_USER}'s profile or certificate"
+                ) from None
             raise Failed(f"{parts_of(error).reason}; correct that, and repeat the command") from None
     _warn(warnings)
     return [*application.sizes.values()]

@@ -143,7 +143,7 @@ class _Founding:
             raise NotYet("the members have elected no leader; look at their logs, and repeat the command")
         self._done += self._record.note(leader.status.cluster_id, self._has_permitted)
         address = self._address_in(found, leader.status)
-        self._provide_backup_user(address)
+        self._provide_backup_user(address, leader.has_users)
         if not leader.has_users:
             self._switch_users_on(address)
         elif self._adds_backup_user:
@@ -198,13 +198,17 @@ class _Founding:
             raise NotYet(f"no member of the cluster responds directly; give the address of {self._name(leader.id)}")
         return found.direct[leader.id if leader.id in ours else ours[0]]
 
-    def _provide_backup_user(self, address: str) -> None:
+    def _provide_backup_user(self, address: str, has_users: bool) -> None:
         """Create the user for the hourly backups with the role root, which BACKUP needs.
 
         Recovered data may have a user of that name whose password someone knows. So only a user that this command has
         added gets the role. A mark in the record lets the next run recognize that user after an interruption.
+        Without a folder there is no mark. A user without a role is then replaced, unless authentication is on already.
         """
         roles = self._roles(address, BACKUP_USER)
+        if roles is not None and not (roles or has_users or self._record.is_persistent):
+            self._change(address, "UserDelete", rpc.AuthUserDeleteRequest(name=BACKUP_USER))
+            roles = None
         if roles is None or (not roles and (self._adds_backup_user or self._record.adds_backup_user())):
             self._adds_backup_user = True
             self._record.mark_backup_user(True)

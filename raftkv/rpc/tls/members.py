@@ -46,7 +46,7 @@ _CLOSED_HANDSHAKES: Final = 3
 _IN_A_ROW_S: Final = 10.0
 """A warning is logged if a member closes _CLOSED_HANDSHAKES connections during the handshake, each within this time of
 the previous one. A single closed connection may only mean that the member has just stopped."""
-_UNKNOWN_HOST: Final = (
+UNKNOWN_HOST: Final = (
     "the certificate is not for the host of any member (a new member needs MEMBER ADD id=address first)"
 )
 
@@ -236,7 +236,7 @@ class MemberTls:
         if self._allows_plain:
             connected.is_member = False  # the caller keeps only the rights that it would have without TLS
             return Refusal()
-        return Refusal(_UNKNOWN_HOST, b"" if members is None else members.describe())
+        return Refusal(UNKNOWN_HOST, b"" if members is None else members.describe())
 
 
 def _is_for_one_of(members: Members, certificate: Certificate) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from raftkv.cli.cluster.folder import exposed_keys, read_description, write_description
 from raftkv.cli.cluster.members.survey import Survey
@@ -29,6 +29,8 @@ class NotYet(Exception):
 
 class Record:
     """The record of a cluster without a folder. It knows only what the members say, and remembers nothing."""
+
+    is_persistent: ClassVar[bool] = False
 
     def __init__(self) -> None:
         self._is_reported = False
@@ -69,6 +71,8 @@ class Record:
 
 class FolderRecord(Record):
     """The record in the folder of `raftkv setup`."""
+
+    is_persistent: ClassVar[bool] = True
 
     def __init__(self, admin: Path, abandoned: str) -> None:
         super().__init__()

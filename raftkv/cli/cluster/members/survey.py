@@ -16,6 +16,7 @@ from raftkv.client.runtime.threads import start
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.tls.members import UNKNOWN_HOST
 from raftkv.wire import raft_pb2 as wire
 
 _CALL_S: Final = 6.0
@@ -126,6 +127,8 @@ def _reason(address: str, error: RpcError) -> str:
     cause, reason, advice = member_failure(address, error.code, error.details)
     if cause is Cause.AWAITS_USERS:
         return "the profile's certificate is not that of the user root"
+    if UNKNOWN_HOST in error.details:
+        return "this port is for members; give the node's address for clients"
     if error.code is StatusCode.UNIMPLEMENTED:
         return "not the clients' port of a node, or its version is too old"
     if error.code is StatusCode.FAILED_PRECONDITION:
