@@ -141,7 +141,8 @@ _ADVICE: Final = {
     "certificate required": "give a client's certificate and its key (cert and key, --cert and --key)",
     "handshake failure": "it may ask for a client's certificate (cert and key, --cert and --key)",
     "unknown ca": "give a client's certificate that was signed by a CA in the server's TLS_CA",
-    "needs TLS": "give the CA certificate that signed the server's certificate (ca, --cacert)",
+    "needs TLS": "give the CA certificate that signed the server's certificate (ca, --cacert), "
+    "or a profile (profile, --profile)",
     _HANDSHAKE_ENDED: _CHECK_THE_PATH,
     "responds in plain text": "check the port; if it does not speak TLS at all, "
     "leave out ca, cert, key (--cacert, --cert, --key) and https://",

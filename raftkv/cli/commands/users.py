@@ -137,7 +137,8 @@ def add_password(given: tuple[bytes, ...], no_password: bool = False) -> tuple[b
     name = to_text(given[1])
     password = ask_password(f"new password of {name}: ")
     if not password:
-        raise UsageError(f"no password is given for user {name}: in a script, write {name}:password")
+        other = ", or add --no-password for a login by certificate" if _name_of(given[0]) == "ADD" else ""
+        raise UsageError(f"no password is given for user {name}: in a script, write {name}:password{other}")
     if ask_password("once more: ") != password:
         raise UsageError("you have typed two different passwords")
     return given[0], given[1] + b":" + words.to_bytes(password)

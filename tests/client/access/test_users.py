@@ -155,6 +155,8 @@ def test_asyncio_client_manages_users(cluster):
 def test_commands_of_the_program_manage_users(cluster):
     replies = {
         "USER ADD erin:secret": "OK",
+        "USER ADD job": "ERROR INVALID_ARGUMENT: no password is given for user job: in a script, write job:password, "
+        "or add --no-password for a login by certificate; nothing was done",
         "USER ADD job --no-password": "OK",
         "USER ADD job:secret --no-password": "ERROR INVALID_ARGUMENT: --no-password belongs to USER ADD name, "
         "without a password; nothing was done",
