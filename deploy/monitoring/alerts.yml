@@ -49,7 +49,8 @@ groups:
           summary: "{{ $labels.job }}: the leader's entries do not arrive at a majority, although its heartbeats do"
           description: >-
             No write can be committed. A likely cause is a wrong MTU, which drops large packets. Run `raftkv doctor`,
-            and test the members' links with `ping -M do -s 1472`.
+            and test the members' links with `ping -M do -s SIZE`, where SIZE is the interface's MTU minus 28. See
+            "Entries do not arrive" in the manual.
 
       # Five minutes leave room for a planned restart.
       - alert: RaftkvMemberDown
@@ -101,7 +102,8 @@ groups:
           summary: "the entries of the leader {{ $labels.instance }} do not arrive at member {{ $labels.peer }}"
           description: >-
             The member receives heartbeats, but it cannot help to commit writes. A likely cause is a wrong MTU, which
-            drops large packets. Test the link with `ping -M do -s 1472`.
+            drops large packets. Test the link with `ping -M do -s SIZE`, where SIZE is the interface's MTU minus 28.
+            See "Entries do not arrive" in the manual.
 
       # Another member leads now, so nothing else shows the fault. The member reports this for an hour.
       - alert: RaftkvLeaderResignedAfterStall
@@ -111,7 +113,8 @@ groups:
           summary: "{{ $labels.instance }} has stepped down as the leader, because its entries did not arrive"
           description: >-
             Writes will stall again when this member next leads. A likely cause is a wrong MTU, which drops large
-            packets. Test the member's links with `ping -M do -s 1472`.
+            packets. Test the member's links with `ping -M do -s SIZE`, where SIZE is the interface's MTU minus 28.
+            See "Entries do not arrive" in the manual.
 
       # In normal operation a member lacks the entries of some milliseconds. One that has just started, or gets a
       # snapshot, catches up within minutes.

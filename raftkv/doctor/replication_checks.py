@@ -11,8 +11,9 @@ from raftkv.doctor.view import ExaminedCluster
 
 _CAUSE: Final = "a likely cause is a wrong MTU"
 _ADVICE: Final = (
-    "Test whether large packets pass between the members, in both directions (ping -M do -s 1472 HOST for an MTU of "
-    '1500). If not, lower the MTU of their network interfaces. See "Entries do not arrive" in the manual.'
+    "Test whether large packets pass between the members, in both directions (ping -M do -s SIZE HOST, where SIZE is "
+    "the interface's MTU minus 28). If not, lower the MTU of their network interfaces. "
+    'See "Entries do not arrive" in the manual.'
 )
 
 
