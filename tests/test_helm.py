@@ -101,6 +101,12 @@ def test_only_the_members_certificate_could_pass_as_a_members():
 
 
 @needs_helm
+def test_external_issuer_may_have_any_kind():
+    issuer = {"name": "ca", "kind": "StepIssuer", "group": "certmanager.step.sm"}
+    assert rendered(tls={"issuer": issuer})["Certificate", "kv-root-tls"]["spec"]["issuerRef"] == issuer
+
+
+@needs_helm
 def test_changed_quota_gives_the_job_another_name():
     first, second = (rendered(applications=[SHOP | {"quota": quota}]).keys() for quota in ("1GiB", "2GiB"))
     assert [kind for kind, _ in first ^ second] == ["Job", "Job"]
@@ -120,6 +126,7 @@ def test_changed_quota_gives_the_job_another_name():
         ({"applications": [SHOP | {"namespace": "other"}], "tls": ISSUER}, "use a ClusterIssuer"),
         ({"applications": [SHOP], "tls": ISSUER | {"secrets": {"root": "raftkv-shop"}}}, "share the Secret"),
         ({"tls": {"secrets": {"root": "kv-peer-tls"}}}, "a Secret of their own"),
+        ({"tls": {"issuer": {"name": "ca", "kind": "clusterissuer"}}}, "Issuer or ClusterIssuer"),
         ({"founders": 2}, "/founders"),
         ({"addedMembers": 3}, "/addedMembers"),
         ({"replicas": 5}, "replicas"),
@@ -129,6 +136,7 @@ def test_changed_quota_gives_the_job_another_name():
         ({"settings": {"PEER_SCHEME": "http"}}, "the chart decides"),
         ({"settings": {"PEER_TLS_NAME": "shop"}}, "the chart decides"),
         ({"settings": {"RAFTKV_LEASES": "off"}}, "without RAFTKV_"),
+        ({"settings": {"LEASE": "off"}}, "did you mean LEASES"),
         ({"settings": {"LEASES": False}}, "/settings/LEASES"),
     ],
 )

@@ -8,7 +8,8 @@ founders: 3
 # Up to two further members, which you add to a running cluster.
 addedMembers: 0
 
-# The resources of each member. The store's limits follow its memory and its volume.
+# The resources of each member, in Kubernetes' units (4Gi, not 4GiB). The store's limits follow its memory and its
+# volume. Give it at least 256Mi of memory and 1Gi of storage; see "Sizing and limits" in the manual.
 cpu: 500m
 memory: 4Gi
 storage: 10Gi
@@ -45,5 +46,6 @@ backup:
   storage: 40Gi
 
 # Each gets a user and its quotas. With an issuer, it also gets the Secret raftkv-NAME in `namespace`.
+# Quotas have raftkv's units (1GiB, not 1Gi). The names root and kv-0, kv-1 and so on are reserved.
 # - { name: shop, quota: 1GiB, cacheQuota: 100MiB, namespace: default }
 applications: []

@@ -75,6 +75,8 @@ securityContext:
 {{- range $key, $value := .Values.settings }}
   {{- if hasPrefix "RAFTKV_" $key }}
     {{- fail (printf "settings.%s: write the key without RAFTKV_" $key) }}
+  {{- else if eq $key "LEASE" }}
+    {{- fail "settings.LEASE: a node would ignore it; did you mean LEASES?" }}
   {{- else if or (hasKey $own $key) (has $key $reserved) }}
     {{- fail (printf "settings.%s: the chart decides this setting; remove it" $key) }}
   {{- end }}

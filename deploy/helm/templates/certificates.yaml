@@ -4,6 +4,9 @@
   {{- fail "tls.secrets: root and backup each need a Secret of their own, since its common name is their user" }}
 {{- end }}
 {{- if $tls.issuer.name }}
+{{- if and (eq ($tls.issuer.group | default "cert-manager.io") "cert-manager.io") (not (has ($tls.issuer.kind | default "Issuer") (list "Issuer" "ClusterIssuer"))) }}
+  {{- fail "tls.issuer.kind: write Issuer or ClusterIssuer, or set tls.issuer.group for an external issuer" }}
+{{- end }}
 {{- $namespace := .Release.Namespace }}
 {{- $pods := print "*." (include "raftkv.domain" .) }}
 {{- $service := print "kv-client." $namespace }}
