@@ -153,6 +153,26 @@ def test_a_json_request_that_cannot_wait_is_refused(node):
 
 
 @pytest.mark.builtin_transport
+def test_a_chunked_request_waits_only_if_it_is_large(node):
+    def post(body):
+        head = b"POST /v3/kv/put HTTP/1.1\r\nHost: 127.0.0.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+        return head + b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body)
+
+    others = node.bare()
+    begin_puts(others, odd(ADMITTED))
+    large = node.connect()
+    large.sendall(post(BODY)[:70_000])
+    wait_until(lambda: node.used() == 192 << 10, "the large request waits")
+    begin_puts(others, odd(WAITING - 3, first=1001))  # no further request can wait
+    small = node.connect()
+    small.sendall(post(b'{"key": "aw=="}'))
+    assert small.recv(1000).startswith(b"HTTP/1.1 200")
+    others.socket.close()
+    large.sendall(post(BODY)[70_000:])
+    assert large.recv(1000).startswith(b"HTTP/1.1 200")
+
+
+@pytest.mark.builtin_transport
 def test_more_large_requests_than_are_admitted_all_succeed(node):
     with ExitStack() as stack:
         clients = [stack.enter_context(Client(node.address, timeout=60)) for _ in range(10)]

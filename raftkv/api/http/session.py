@@ -216,24 +216,27 @@ class Http1Connection:
         while (event := self._next_event()) is not None:
             if isinstance(event, h11.Request):
                 self._request = event
-                if self._gate is not None and not self._take_ticket(self._gate, event):
-                    return
+                self._ticket = None
+                if self._gate is not None:
+                    size = int(dict(event.headers).get(b"content-length", 0))
+                    if size > self._gate.window and not self._take_ticket(self._gate, size):
+                        return
             elif isinstance(event, h11.Data):
                 self._body += event.data
                 if len(self._body) > self._max_body_bytes:
                     with self._lock:
                         self._refuse(413, "the request is too large")
                     return
+                # A chunked request does not announce its size, and most are small.
+                gate = self._gate if self._ticket is None else None
+                if gate and len(self._body) > gate.window and not self._take_ticket(gate, self._max_body_bytes):
+                    return
             elif isinstance(event, h11.EndOfMessage):
                 self._respond()
 
-    def _take_ticket(self, gate: RequestGate, request: h11.Request) -> bool:
+    def _take_ticket(self, gate: RequestGate, size: int) -> bool:
         """Queue a large request at the gate, and pause the connection until it is admitted. Returns False if it is
         refused."""
-        fields = dict(request.headers)
-        size = self._max_body_bytes if b"transfer-encoding" in fields else int(fields.get(b"content-length", 0))
-        if size <= gate.window:
-            return True
         ticket = Ticket(min(size, self._max_body_bytes), _PAUSED_BYTES, False, self._resume)
         with self._lock:
             if self._http.our_state is h11.ERROR:
