@@ -57,17 +57,20 @@ def check_upgrade(view: ExaminedCluster) -> Iterator[Finding]:
     limit = sorted((budget.state_limit() for budget in budgets.values()), reverse=True)[len(budgets) // 2]
     if size > NEARLY_FULL * limit:
         shortage = {id: budget.scarcer for id, budget in budgets.items() if budget.state_limit() <= limit}
+        short_of_disk = [member for member in view.responding if shortage.get(member.id) == "disk"]
+        is_shared = any(_count_sharers(view, member) > 1 for member in short_of_disk)
+        guess = ", if they share one disk, as their equal free space suggests" if is_shared else ""
         yield Finding.of(
             "full_after_upgrade",
             f"keys and values take {show_bytes(size)}, but after the upgrade the store will refuse to grow beyond "
-            f"about {show_bytes(limit)}, since no more fits {describe_shortage(shortage)}",
+            f"about {show_bytes(limit)}, since no more fits {describe_shortage(shortage)}{guess}",
             f"Delete keys, or {shortage_fix(shortage, 'MAX_STATE_BYTES', is_derived=True)}; "
             f"{former_limit_fix(leader.setting('MAX_STATE_BYTES'))}.",
         )
 
 
 def _estimate_budget(view: ExaminedCluster, member: ExaminedMember) -> Budget:
-    """Estimate a member's budget from its status. Members with the same disk size and free space seem to share it."""
+    """Estimate a member's budget from its status."""
     # Imported here, as in `_check_set_limits`.
     from raftkv.config.budget import Budget, disk_budget, memory_budget
     from raftkv.replica.saving import KEY_SAVING
@@ -75,14 +78,27 @@ def _estimate_budget(view: ExaminedCluster, member: ExaminedMember) -> Budget:
     of_memory = memory_budget(_memory_of(member))
     if not (free := member.metric("raftkv_disk_free_bytes")):
         return Budget(of_memory)
-    sharers = sum(
-        each.metric("raftkv_disk_size_bytes") == member.metric("raftkv_disk_size_bytes")
-        and abs(each.metric("raftkv_disk_free_bytes") - free) <= SAME_FREE_BYTES
-        for each in view.responding
-    )
-    used = member.metric("raftkv_snapshot_size_bytes") + member.metric("raftkv_log_growth_bytes")
+    available = int(free / _count_sharers(view, member) + _size_of_files(member))
     keys = int(member.metric("etcd_debugging_mvcc_keys_total"))
-    return Budget(of_memory, disk_budget(int(free / sharers + used), KEY_SAVING * keys))
+    return Budget(of_memory, disk_budget(available, KEY_SAVING * keys))
+
+
+def _count_sharers(view: ExaminedCluster, member: ExaminedMember) -> int:
+    """Guess how many members use this member's disk, including itself."""
+    size = member.metric("raftkv_disk_size_bytes")
+    free = member.metric("raftkv_disk_free_bytes")
+    alike = [
+        each
+        for each in view.responding
+        if each.metric("raftkv_disk_size_bytes") == size
+        and abs(each.metric("raftkv_disk_free_bytes") - free) <= SAME_FREE_BYTES
+    ]
+    # Separate volumes of one size look alike too, since they hold the same data. But each holds it only once.
+    return len(alike) if sum(map(_size_of_files, alike)) <= size - free + SAME_FREE_BYTES else 1
+
+
+def _size_of_files(member: ExaminedMember) -> float:
+    return member.metric("raftkv_snapshot_size_bytes") + member.metric("raftkv_log_growth_bytes")
 
 
 def _memory_of(member: ExaminedMember) -> Memory:

@@ -581,6 +581,7 @@ def test_results_of_the_checks_of_state_and_files_are_reported(metric, finding):
     [
         (256 << 20, (90e9, 91e9, 92e9), {}, "71.1 MiB, since no more fits the memory"),
         (8 << 30, (1e9, 1e9, 1e9), {}, "63.5 MiB, since no more fits the disk space"),
+        (8 << 30, (1e9, 1e9, 1e9), {}, "if they share one disk"),
         (8 << 30, (1e9, 1.1e9, 1.2e9), {}, ""),
         (256 << 20, (90e9, 91e9, 92e9), {"MAX_STATE_BYTES": "1073741824"}, ""),
     ],
@@ -592,6 +593,19 @@ def test_a_store_that_an_upgrade_would_fill_is_reported_beforehand(memory, free,
         member.reply.quota_bytes = 1 << 30
         member.reply.examination.deployment.memory_bytes = memory
         member.reply.examination.metrics["raftkv_disk_free_bytes"] = free_bytes
+        member.reply.examination.metrics["raftkv_disk_size_bytes"] = 100e9
         member.reply.examination.settings.update(settings)
     found = [each for each in report_on(ExaminedCluster(seen)).findings if each.name == "full_after_upgrade"]
     assert [limit in each.problem for each in found] == ([True] if limit else [])
+
+
+@pytest.mark.parametrize(("disk_size", "is_reported"), [(1000e6, False), (1200e6, True)])
+def test_equal_volumes_are_not_taken_for_one_disk_if_each_holds_the_data_once(disk_size, is_reported):
+    seen = cluster()
+    for member in seen:
+        member.reply.state_bytes = 85 << 20
+        member.reply.quota_bytes = 1 << 30
+        member.reply.examination.metrics.update(
+            raftkv_disk_size_bytes=disk_size, raftkv_disk_free_bytes=900e6, raftkv_snapshot_size_bytes=90e6
+        )
+    assert ("full_after_upgrade" in [each.name for each in report_on(ExaminedCluster(seen)).findings]) == is_reported
