@@ -9,9 +9,11 @@ from __future__ import annotations
 import argparse
 import logging
 import os
+import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from functools import partial
 from subprocess import DEVNULL
 from typing import Final, TextIO
 
@@ -27,7 +29,7 @@ from raftkv.cli.arguments import (
     version,
 )
 from raftkv.cli.commands.options import is_option
-from raftkv.cli.commands.programs import Terminated, disable_fork_handlers
+from raftkv.cli.commands.programs import Terminated, caught, disable_fork_handlers, interruptible
 from raftkv.cli.commands.users import ask_password
 from raftkv.cli.program import Failed
 from raftkv.cli.responses import Value
@@ -272,14 +274,16 @@ def _run_prompt(shell: Shell, timeout: float) -> None:
 
     known = CompletionWords()
     known.remember_members(rows)
-    _run_typed_lines(shell, make_prompt(known).prompt, known.learn)
+    # prompt_toolkit reads Ctrl-C as a key, and so needs no signal.
+    _run_typed_lines(shell, partial(make_prompt(known).prompt, handle_sigint=False), known.learn)
 
 
 def _plain_prompt(text: str) -> str:
     with suppress(ImportError):
         import readline  # noqa: F401  gives `input` the arrow keys
     try:
-        return input(text)
+        with interruptible():
+            return input(text)
     except UnicodeDecodeError as error:  # a value may have any bytes
         return words.to_text(error.object)
     except (KeyboardInterrupt, EOFError):
@@ -288,22 +292,25 @@ def _plain_prompt(text: str) -> str:
 
 
 def _run_typed_lines(shell: Shell, prompt: Callable[[str], str], learn: Callable[[ParsedCommand, Value], None]) -> None:
-    while True:
-        try:
-            text = prompt("raftkv> ")
-        except KeyboardInterrupt:
-            continue  # Ctrl-C has cleared the line
-        except EOFError:
-            return
-        for line in pasted(text):
+    # Between a command and the next prompt, an interrupt would end the program.
+    with caught([signal.SIGINT]):
+        while True:
             try:
-                request = shell.run(line, learn, confirm=_confirm)
+                text = prompt("raftkv> ")
+            except KeyboardInterrupt:
+                continue  # Ctrl-C has cleared the line
+            except EOFError:
+                return
+            try:
+                with interruptible():
+                    for line in pasted(text):
+                        request = shell.run(line, learn, confirm=_confirm)
+                        if request is not None and request.command.name == "EXIT":
+                            return
             except Terminated:
                 raise
             except KeyboardInterrupt:
-                break
-            if request is not None and request.command.name == "EXIT":
-                return
+                continue
 
 
 def _confirm(effect: str) -> bool:

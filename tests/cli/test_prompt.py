@@ -133,6 +133,17 @@ def test_ctrl_c_clears_the_line(terminal, its_cluster):
     assert its_cluster.machine.get(b"k") == b"right"
 
 
+def test_ctrl_c_between_a_command_and_the_next_prompt_does_not_end_the_client(terminal):
+    say(terminal, "SET k 1")
+    for delay in range(100):
+        terminal.type("GET k" + ENTER)
+        terminal.expect("1\r\n")
+        sum(range(2000 * delay))  # up to a few milliseconds, in which the client prepares the prompt
+        terminal.type(CTRL_C + "typo" + ENTER)
+        terminal.expect("unknown command 'typo'")
+        terminal.expect(PROMPT)
+
+
 def test_ctrl_c_interrupts_a_command(terminal, its_cluster):
     say(terminal, "SET k 0")
     its_cluster.next_calls(hang_undone)

@@ -123,6 +123,23 @@ def caught(numbers: Sequence[int]) -> Iterator[list[int]]:
             signal.signal(number, handler)
 
 
+@contextmanager
+def interruptible() -> Iterator[None]:
+    """Let the first Ctrl-C in this block raise KeyboardInterrupt. Afterwards SIGINT has its former handler, so a caller
+    that has `caught` the signal gets the exception nowhere else."""
+
+    def interrupt(*_: object) -> None:
+        signal.signal(signal.SIGINT, before)  # the exception may come too late for the `finally`
+        raise KeyboardInterrupt
+
+    before = signal.getsignal(signal.SIGINT)
+    try:
+        signal.signal(signal.SIGINT, interrupt)
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
 def interrupted_by(received: Sequence[int], status: int) -> KeyboardInterrupt:
     """Return the exception to raise after these signals have ended a command."""
     return KeyboardInterrupt(status) if {*received} <= {*_FROM_TERMINAL} else Terminated(status)
