@@ -82,12 +82,14 @@ opening.Storage.persist = persist
 """
 
 BUG_IN_THE_TIMER = """
-wait = threading.Event.wait
+from raftkv.rpc import timed_waits
+Event = type(timed_waits.event())
+wait = Event.wait
 def fail_in_the_timer(self, *args):
     if threading.current_thread().name == "timer":
         raise KeyError("oh")
     return wait(self, *args)
-threading.Event.wait = fail_in_the_timer
+Event.wait = fail_in_the_timer
 """
 
 BUG_IN_THE_START = """

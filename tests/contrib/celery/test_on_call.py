@@ -151,7 +151,9 @@ def test_hung_daily_schedule_passes_to_the_standby(client, admin, prefix, backgr
         background(client.every, f"{prefix}daily", 86400, partial(pass_gate, gate.name), ttl=600)
     assert paste(await_finding(admin, prefix, "a run of the schedule", "1 waiting")) == "1"
     assert [row.waiting for row in locks(admin, prefix.encode())] == [0]
-    assert findings(admin, prefix) == []
+    # The hung run is now reported as lost, and no longer as a hold.
+    assert await_finding(admin, prefix, "lost the schedule's lock").name == "schedule_failed"
+    assert [each.name for each in findings(admin, prefix)] == ["schedule_failed"]
 
 
 def test_hung_task_is_named_set_aside_and_retried(cluster, app, worker, admin, prefix, gate):
