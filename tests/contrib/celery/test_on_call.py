@@ -152,7 +152,7 @@ def test_hung_daily_schedule_passes_to_the_standby(client, admin, prefix, backgr
     assert paste(await_finding(admin, prefix, "a run of the schedule", "1 waiting")) == "1"
     assert [row.waiting for row in locks(admin, prefix.encode())] == [0]
     # The hung run is now reported as lost, and no longer as a hold.
-    assert await_finding(admin, prefix, "lost the schedule's lock").name == "schedule_failed"
+    assert await_finding(admin, prefix, "the last run of the schedule").name == "schedule_failed"
     assert [each.name for each in findings(admin, prefix)] == ["schedule_failed"]
 
 
