@@ -23,6 +23,7 @@ HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv/hosts"
 BEFORE_MACHINE_SCRIPT = "e4a27862ec15"
 """1.3.0, which has neither raftkv-machine nor `raftkv-node --check`."""
+APT = "apt-get", "-qq", "-o", "DPkg::Lock::Timeout=600"
 _HOSTS_PYTHON = "3.13"
 _TOOLS = {"mmdebstrap": "mmdebstrap", "systemd-nspawn": "systemd-container", "ip": "iproute2", "ssh": "openssh-client"}
 _SOURCES = (
@@ -69,13 +70,17 @@ def _remove_unused(name):
             execute("rm", "-rf", "--one-file-system", lock.with_suffix(""), lock.with_suffix(".partial"), lock)
 
 
+def install_missing(tools):
+    """Install Debian's package of each program that is not on PATH. `tools` maps programs to their packages."""
+    if packages := [package for tool, package in tools.items() if not shutil.which(tool)]:
+        execute(*APT, "update", error=NoHosts)
+        execute(*APT, "install", "--no-install-recommends", *packages, error=NoHosts)
+
+
 def install_tools():
     if sys.platform != "linux" or os.geteuid() != 0 or not shutil.which("apt-get"):
         raise NoHosts("test hosts need root on Debian")
-    if packages := [package for tool, package in _TOOLS.items() if not shutil.which(tool)]:
-        apt = "apt-get", "-qq", "-o", "DPkg::Lock::Timeout=600"
-        execute(*apt, "update", error=NoHosts)
-        execute(*apt, "install", "--no-install-recommends", *packages, error=NoHosts)
+    install_missing(_TOOLS)
 
 
 @cache

@@ -12,28 +12,25 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.hosts.cache import NoHosts, cached, execute
+from tests.hosts.cache import APT, NoHosts, cached, execute, install_missing
 from tests.support.processes import ROOT
 
 _TOOLS = {"qemu-system-x86_64": "qemu-system-x86", "cpio": "cpio", "mkfs.ext4": "e2fsprogs", "modprobe": "kmod"}
 _MODULES = "virtio_pci", "virtio_blk", "9pnet_virtio", "9p", "crc32c_generic", "ext4"
 _KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off"  # emulating the mitigations is very slow
-_APT = "apt-get", "-qq", "-o", "DPkg::Lock::Timeout=600"
 
 
 def _install_tools():
     if platform.machine() != "x86_64" or not shutil.which("apt-get"):
         raise NoHosts("the virtual machine needs Debian on x86_64")
-    if packages := [package for tool, package in _TOOLS.items() if not shutil.which(tool)]:
-        execute(*_APT, "update", error=NoHosts)
-        execute(*_APT, "install", "--no-install-recommends", *packages, error=NoHosts)
+    install_missing(_TOOLS)
 
 
 def _unpack_kernel(place):
     """Leave the kernel in `place`/kernel, and the files of the initial file system in `place`/root."""
-    execute(*_APT, "update", error=NoHosts)
+    execute(*APT, "update", error=NoHosts)
     [package] = re.findall(r"Depends: (linux-image-\S+)", execute("apt-cache", "depends", "linux-image-amd64"))
-    execute("env", "-C", place, *_APT, "download", package, "busybox-static", error=NoHosts)
+    execute("env", "-C", place, *APT, "download", package, "busybox-static", error=NoHosts)
     for archive in place.glob("*.deb"):
         execute("dpkg-deb", "--extract", archive, files := place / "files")
         archive.unlink()
