@@ -236,7 +236,8 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             backlog_ms=reply.backlog_ms,
             sync_us=reply.sync_us,
             earlier_stalls=reply.earlier_stalls,
-            is_busy=reply.is_busy,
+            # A follower up to 1.8.0 cannot say that it is busy, so its long apply would look like lost entries.
+            is_busy=reply.is_busy or not reply.HasField("is_busy"),
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

@@ -114,6 +114,12 @@ def test_unknown_stall_of_a_later_release_is_ignored():
     assert request_from_wire(wire.AppendEntriesRequest(term=1, leader_id=1, stall=9), 2, 0).stall is Stall.NONE
 
 
-def test_reply_has_the_earlier_stalls_and_a_long_apply():
-    reply = AppendEntriesReply(2, 1, 1, True, 1, earlier_stalls=3, is_busy=True)
-    assert reply_from_wire(reply_to_wire(reply, b"", 0), 2, 1) == reply
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_reply_has_the_earlier_stalls_and_a_long_apply(is_busy):
+    reply = AppendEntriesReply(2, 1, 1, True, 1, earlier_stalls=3, is_busy=is_busy)
+    data = reply_to_wire(reply, b"", 0).SerializeToString()
+    assert reply_from_wire(wire.AppendEntriesReply.FromString(data), 2, 1) == reply
+
+
+def test_follower_that_cannot_report_a_long_apply_counts_as_busy():
+    assert reply_from_wire(wire.AppendEntriesReply(term=1, success=True), 2, 1).is_busy

@@ -12,6 +12,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 LAST_RELEASE = "a37963288847"
+BEFORE_STALLS = "a37963288847"
+"""1.8.0, whose followers do not report that they are busy."""
 BEFORE_FITTED_LIMITS = "f6446e6b278c"
 """1.7.0, whose limits do not follow the machine, and which lacks GetMany and the records of failed jobs."""
 BEFORE_HUNG_STATE = "cbb31d4f18e9"
