@@ -28,7 +28,8 @@ NONE = {True: 0, False: 0}
 
 
 def agree(request: wire.AppendEntriesRequest, _: grpc.ServicerContext) -> wire.AppendEntriesReply:
-    return wire.AppendEntriesReply(term=1, success=True, round=request.round, match_index=len(request.entries))
+    match_index = len(request.entries)
+    return wire.AppendEntriesReply(term=1, success=True, round=request.round, match_index=match_index, is_busy=False)
 
 
 def agree_after(held: threading.Event, bulk_alone: bool = False) -> Handler:
