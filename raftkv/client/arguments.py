@@ -82,13 +82,26 @@ def check_function(name: str, argument: object) -> None:
         raise WrongType(f"{name} must be a function, not {type(argument).__name__}")
 
 
+def _unbound(function: object) -> object:
+    """Return the callable behind a partial or a bound method."""
+    while isinstance(function, partial) or inspect.ismethod(function):
+        function = function.func if isinstance(function, partial) else function.__func__
+    return function
+
+
+def code_flags(function: object) -> int:
+    """Return the flags of the code that a call runs, such as `inspect.CO_GENERATOR`; 0 if that code is not known.
+    Unlike `inspect`, this does not believe an object that shows the code of a function which it wraps."""
+    inner = _unbound(function)
+    return inner.__code__.co_flags if type(inner) is FunctionType else 0
+
+
 def check_signature(function: Callable[..., object], count: int, requirement: str) -> None:
     """Raise WrongType if the function is sure to refuse a call with this number of positional arguments."""
-    inner: object = function
-    while isinstance(inner, partial) or inspect.ismethod(inner):
-        inner = inner.func if isinstance(inner, partial) else inner.__func__
-    # A decorator may supply arguments, and yet show the signature of the function that it wraps.
-    if hasattr(inner, "__signature__") or (hasattr(inner, "__wrapped__") and type(inner) is not FunctionType):
+    inner = _unbound(function)
+    # A decorator may supply arguments, and yet show the signature or the code of the function that it wraps.
+    is_wrapper = type(inner) is not FunctionType and (hasattr(inner, "__wrapped__") or hasattr(inner, "__code__"))
+    if is_wrapper or hasattr(inner, "__signature__"):
         return
     try:
         signature = inspect.signature(function, follow_wrapped=False)

@@ -22,7 +22,7 @@ from datetime import datetime
 from typing import Final
 from uuid import uuid4
 
-from raftkv.client.arguments import check_function, check_signature
+from raftkv.client.arguments import check_function, check_signature, code_flags
 from raftkv.client.coordination.activity import Activity
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.coordination.locks import AsyncLock
@@ -77,7 +77,9 @@ class Schedule:
     ) -> None:
         check_function("function", function)
         check_signature(function, 0, "function is called without arguments, so bind them with functools.partial")
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        flags = code_flags(function)
+        is_awaited = flags & inspect.CO_ITERABLE_COROUTINE and not renewer.for_threads
+        if flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR) and not is_awaited:
             raise WrongType("function is a generator function, so a call would not run its body")
         if renewer.for_threads and inspect.iscoroutinefunction(function):
             raise WrongType("function is a coroutine function: use an AsyncClient")

@@ -5,6 +5,7 @@ import inspect
 import sys
 import threading
 import time
+import types
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from functools import partial, wraps
@@ -283,3 +284,49 @@ def test_function_whose_arguments_are_supplied_is_accepted(client, name):
     stop.set()
     for function in decorated, injected, partial(injected), partial(Report(), 1), Report, time.time, dict:
         assert client.every(name, 1, function, stop=stop) is None
+
+
+class Decorator:
+    """Shows the attributes of the function that it wraps, but calls it in its own way."""
+
+    def __init__(self, function, call):
+        self._function = function
+        self._call = call
+
+    def __getattr__(self, name):
+        return getattr(self._function, name)
+
+    def __call__(self, *arguments):
+        self._call(self._function)
+
+
+def test_object_that_shows_another_functions_code_is_called(client, name):
+    stop = threading.Event()
+    for function, call in [
+        (lambda day, to: stop.set(), lambda function: function(1, "all")),
+        (lambda: (yield stop.set()), lambda function: next(function())),
+    ]:
+        stop.clear()
+        client.every(name, 0.05, Decorator(function, call), stop=stop)
+        assert stop.is_set()
+
+
+def test_such_an_object_is_a_handler_of_jobs_too(client, name):
+    stop = threading.Event()
+    queue = client.queue(name)
+    queue.put("job")
+    queue.work(Decorator(lambda job, to: stop.set(), lambda function: function(None, "all")), stop=stop)
+    assert queue.count() == 0
+
+
+async def test_asyncio_schedule_awaits_a_generator_based_coroutine(addresses, name):
+    stop = asyncio.Event()
+
+    @types.coroutine
+    def function():
+        yield
+        stop.set()
+
+    async with AsyncClient(addresses) as client:
+        await client.every(name, 1, function, stop=stop)
+    assert stop.is_set()
