@@ -255,7 +255,7 @@ def _small_node_limits(config: NodeConfig, memory: int) -> SmallNodeLimits:
     for_clients = memory // 4 if is_derived(config.max_client_streams) else UNLIMITED
     return SmallNodeLimits(
         processed_bytes=memory // 64,  # processing makes four to six copies
-        window=max(memory // 8192, 64 << 10),  # a client may send 64 KiB before it has the server's settings
+        window=max(memory // 4096, 64 << 10),  # a client may send 64 KiB before it has the server's settings
         min_queue_bytes=memory // 16,
         max_queue_bytes=_MUCH_MEMORY // 16,
         # The response budget does not count the small response of a unary call, but the call lasts until it is sent.

@@ -4,7 +4,7 @@ its requests.
 HTTP/2's flow-control window limits the bytes that a client may send in a call. The server extends it when the bytes
 have arrived. But if the receiver can't process a message yet, it calls `Call.hold`, and the window is extended only
 once it can. So a client that sends too many requests has to wait. On a node with little memory, the window is
-small, and a client can send a larger request only when the `RequestGate` admits it.
+small, and a client can send a larger request only when the `RequestGate` admits it, or lends it a larger window.
 
 A Python function costs 0.5 us when the processor's caches are cold. So the path of a single call tests for a rare case
 before it calls the function for that case, which makes a single read a tenth faster.
@@ -19,7 +19,7 @@ from typing import Final, Protocol
 
 from raftkv.rpc import StatusCode, frames, headers, messages
 from raftkv.rpc.channel import Channel
-from raftkv.rpc.counting.limits import TOO_MUCH, Limits, Ticket
+from raftkv.rpc.counting.limits import TOO_MUCH, Limits, Loan, RequestGate, Ticket
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.http2 import Http2, Http2Stream
 from raftkv.rpc.loop import Loop
@@ -170,6 +170,7 @@ class Call(Http2Stream):
         "_has_capacity",
         "_has_requests",
         "_is_paused",
+        "_loan",
         "_low_window",
         "_taken",
         "_unreported",
@@ -218,6 +219,7 @@ class Call(Http2Stream):
         self._window_size = connection.stream_window
         self._low_window = self._window_size // 2
         """The window is extended when it has shrunk to this size."""
+        self._loan: Loan | None = None
         self.ticket: Ticket | None = None
         """The place of the arriving request at the `RequestGate`. Its bytes are not counted in `part`."""
         self._is_paused = False
@@ -405,6 +407,8 @@ class Call(Http2Stream):
                 self.held = 0
         if self.ticket is not None:
             self.return_ticket()
+        if self._loan is not None and connection.limits.gate is not None:
+            connection.limits.gate.repay(self._loan)
         if self.step:
             connection.limits.deadlines.remove(self, self.step)
         # The receiver and the callbacks refer to the call. Dropping them breaks this cycle of references, so the call's
@@ -423,13 +427,26 @@ class Call(Http2Stream):
             self._widen_to(WIDE_STREAM_WINDOW)
 
     def _widen_to(self, size: int) -> None:
-        increment, self._window_size = size - self._window_size, size
-        self._low_window = size - STREAM_WINDOW // 2
+        increment = size - self._window_size
+        self._set_window_size(size)
         connection = self._connection
         with connection.lock:
             if increment and not self.is_ending:
                 connection.http2.widen(self, increment)
         connection.push(may_wait=True)
+
+    def _set_window_size(self, size: int) -> None:
+        self._window_size = size
+        self._low_window = size - min(size, STREAM_WINDOW) // 2
+
+    def _resize_loan(self, gate: RequestGate) -> None:
+        """Let the window of a client's stream follow its traffic. The caller holds the connection's lock, and then
+        reports `_unreported`."""
+        if self._has_requests and self._unreported > 0 and self._connection.account.is_limited and not self.is_ending:
+            self._loan = loan = self._loan or Loan()
+            change = gate.resize(loan, self._unreported, time.monotonic())
+            self._set_window_size(self._window_size + change)
+            self._unreported += change
 
     def hold(self, size: int) -> None:
         """Report that `size` bytes of requests can't be processed yet, so that the window is not extended by them. Only
@@ -481,6 +498,8 @@ class Call(Http2Stream):
             if self.window <= self._low_window and not self._is_paused:  # else the window is not extended yet
                 connection = self._connection
                 with connection.lock:
+                    if connection.limits.gate is not None:
+                        self._resize_loan(connection.limits.gate)
                     connection.http2.consumed(self, self._unreported)
                 connection.push(may_wait=True)
                 self._unreported = 0

@@ -18,6 +18,7 @@ from raftkv.node.settings import listener_limits, service_limits
 from raftkv.replica.room import Room
 from raftkv.rpc import frames, messages
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
+from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from tests.support.bare_rpc import HUGE, Bare, message
 from tests.support.etcd_calls import Calls
@@ -114,6 +115,39 @@ def test_large_requests_wait_before_they_are_refused_and_small_ones_pass(node):
     client.socket.close()
     wait_until(lambda: node.used() == node.used("arriving_bytes") == 0, "nothing is counted any more")
     assert len(begin_puts(node.bare(), odd(ADMITTED))) == ADMITTED
+
+
+class BusyStream:
+    """A stream of the library. `window` is how many bytes it may send."""
+
+    def __init__(self, client, id):
+        client.begin(id, "/RaftNode/ServeClientStream")
+        self.client, self.id, self.window = client, id, 64 << 10
+
+    def use_window(self):
+        """Send as many requests as the window allows. Returns the window after the node's updates."""
+        request = wire.ClientRequest(get=[bytes(1000)] * 15).SerializeToString()
+        count, self.window = divmod(self.window, messages.HEAD_BYTES + len(request))
+        self.client.say(message(self.id, request) * count)
+        updates = [one for one in self.client.hear_now() if (one.kind, one.stream) == (frames.WINDOW_UPDATE, self.id)]
+        self.window += sum(one.number for one in updates)
+        return self.window
+
+
+@pytest.mark.builtin_transport
+def test_busy_streams_borrow_larger_windows_from_one_allowance(node):
+    client = node.bare()
+    client.say(HUGE)
+    streams = [BusyStream(client, id) for id in odd(6)]
+    wait_until(lambda: streams[0].use_window() > 3 * MIB, "the window grows")
+    for stream in streams[1:]:
+        for _ in range(7):
+            stream.use_window()
+    assert sum(stream.window for stream in streams) <= 8 * MIB + 6 * (64 << 10)
+    assert len(begin_puts(node.bare(), odd(ADMITTED))) == ADMITTED
+    client.say(*(frames.reset(stream.id, frames.CANCEL) for stream in streams))
+    later = BusyStream(client, 101)
+    wait_until(lambda: later.use_window() > 3 * MIB, "a later stream gets the allowance")
 
 
 @pytest.mark.builtin_transport
@@ -216,6 +250,8 @@ def test_the_kernel_buffers_little_for_a_client_that_does_not_read(node):
 
 def test_limits_follow_the_memory_unless_they_are_set():
     assert listener_limits(NodeConfig(), 4 * GIB) == listener_limits(NodeConfig())
+    windows = [listener_limits(NodeConfig(), size * MIB).of_small_node.window >> 10 for size in (128, 256, 4000)]
+    assert windows == [64, 64, 1000]
     plain = listener_limits(NodeConfig(), 256 * MIB).of_small_node
     assert (plain.calls_at_once, plain.connections, plain.other_streams) == (512, 5461, 16_384)
     assert listener_limits(NodeConfig(max_waiting_calls=1000), 256 * MIB).of_small_node.calls_at_once == 1000

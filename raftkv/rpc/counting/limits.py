@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -19,6 +20,10 @@ SMALL_REQUEST_BYTES: Final = 4096
 """A complete request up to this size passes the `RequestGate` at once. The limit on calls bounds such requests."""
 _ALWAYS_ADMITTED: Final = 2
 """The `RequestGate` admits this many requests however large they are."""
+_RECENT_S: Final = 1.0
+"""The time constant with which a `Loan` forgets the bytes that have arrived."""
+_LARGEST_LOAN: Final = 8 << 20
+"""More than Linux lets a TCP connection have in flight by default."""
 TOO_MUCH: Final = "too much arrives at once for the node's memory"
 
 
@@ -76,6 +81,17 @@ class Ticket:
         self.is_admitted_at_once = False
 
 
+class Loan:
+    """The part of a stream's flow-control window that it has borrowed from the `RequestGate`."""
+
+    __slots__ = ("recent_bytes", "resized_at", "size")
+
+    def __init__(self) -> None:
+        self.size = 0
+        self.recent_bytes = 0.0
+        self.resized_at = 0.0
+
+
 class RequestGate:
     """Lets the large requests of clients take turns on a node with little memory. Safe from any thread.
 
@@ -84,6 +100,10 @@ class RequestGate:
     size, so an admitted request can always finish arriving. The *complete* request of a unary call needs another ticket
     to be processed, which takes several copies of it. Complete requests do not wait for arriving ones, whose clients
     may be slow. Each kind is admitted in order, and is refused only if too many bytes of its kind wait.
+
+    A stream of many requests would need a round trip for each window, or for each large request. So a busy stream
+    borrows a larger window from an allowance that all streams share. A request that fits into it needs no ticket to
+    arrive.
     """
 
     def __init__(
@@ -99,6 +119,8 @@ class RequestGate:
         self._lock = threading.Lock()  # guards the rest
         self._arriving = _Turns()
         self._complete = _Turns()
+        self._unlent = 2 * limit
+        """What is left of the allowance for loans."""
 
     def usage(self) -> tuple[int, int]:
         """The waiting bytes of the kind that is closer to its limit, and that limit."""
@@ -132,6 +154,28 @@ class RequestGate:
                     admitted.append(first)
         for each in admitted:
             self._submit(each.start)
+
+    def resize(self, loan: Loan, processed: int, now: float) -> int:
+        """Adapt a stream's loan after it has processed this many more bytes. Returns the change of its window.
+
+        The loan is twice the recent bytes, so it grows with each round trip while the window limits the client. It
+        leaves half of the rest of the allowance to others. HTTP/2 can't take back a part of a stream's window, so the
+        loan shrinks by at most the processed bytes.
+        """
+        loan.recent_bytes = loan.recent_bytes * math.exp((loan.resized_at - now) / _RECENT_S) + processed
+        loan.resized_at = now
+        with self._lock:
+            wanted = min(int(2 * loan.recent_bytes), (self._unlent + loan.size) // 2, _LARGEST_LOAN)
+            change = max(wanted - loan.size, -processed)
+            loan.size += change
+            self._unlent -= change
+        return change
+
+    def repay(self, loan: Loan) -> None:
+        """Return the loan of a stream that has ended."""
+        with self._lock:
+            self._unlent += loan.size
+            loan.size = 0
 
     def _fits(self, ticket: Ticket, queue_limit: int) -> bool:
         complete = self._complete

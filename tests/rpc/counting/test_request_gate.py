@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 
 from raftkv.rpc.connection import RpcMethod
-from raftkv.rpc.counting.limits import RequestGate, Ticket
+from raftkv.rpc.counting.limits import Loan, RequestGate, Ticket
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.rpc.server import RpcServer
 from tests.support.processes import wait_until
@@ -47,6 +47,17 @@ def test_complete_requests_do_not_wait_for_arriving_ones_but_hold_them_back():
     assert gate.started[4:] == ["complete"]
     gate.gate.leave(complete[1])
     assert gate.started[4:] == ["complete", "complete", "later"]
+
+
+def test_loans_share_an_allowance_and_shrink_only_by_what_has_arrived():
+    gate = Gate().gate
+    first, second = Loan(), Loan()
+    assert [gate.resize(first, size, now=0) for size in (10, 30, 90)] == [20, 60, 20]
+    assert gate.resize(second, 1000, now=0) == 50
+    assert gate.resize(first, 1000, now=0) == -25
+    assert gate.resize(first, 5, now=60) == -5  # it has been silent
+    gate.repay(first)
+    assert gate.resize(second, 1000, now=0) == 50
 
 
 def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
