@@ -49,8 +49,9 @@ def check_upgrade(view: ExaminedCluster) -> Iterator[Finding]:
         return
     size = leader.reply.state_bytes
     # Before 1.8.0, a member does not say which settings it derives, but only which differ from their defaults.
-    tells = leader.reply.examination.deployment.derived_settings or leader.reply.version.startswith("1.8.")
-    is_derived = leader.derives("MAX_STATE_BYTES") if tells else "MAX_STATE_BYTES" not in leader.settings
+    is_derived = (
+        "MAX_STATE_BYTES" not in leader.settings if _is_before_1_8(leader) else leader.derives("MAX_STATE_BYTES")
+    )
     if not is_derived or size > NEARLY_FULL * leader.reply.quota_bytes:  # `check_state_size` reports the latter
         return
     budgets = {member.id: _estimate_budget(view, member) for member in view.responding}
@@ -67,6 +68,11 @@ def check_upgrade(view: ExaminedCluster) -> Iterator[Finding]:
             f"Delete keys, or {shortage_fix(shortage, 'MAX_STATE_BYTES', is_derived=True)}; "
             f"{former_limit_fix(leader.setting('MAX_STATE_BYTES'))}.",
         )
+
+
+def _is_before_1_8(member: ExaminedMember) -> bool:
+    """Whether the member runs a release that derives no limit from its machine."""
+    return not (member.reply.examination.deployment.derived_settings or member.reply.version.startswith("1.8."))
 
 
 def _estimate_budget(view: ExaminedCluster, member: ExaminedMember) -> Budget:
@@ -107,7 +113,7 @@ def _memory_of(member: ExaminedMember) -> Memory:
     deployment = member.reply.examination.deployment
     limit = deployment.memory_bytes
     # Before 1.8.0, a member does not say whether it is in a container. But a machine's size is rarely a whole MiB.
-    is_in_container = deployment.is_in_container or limit % (1 << 20) == 0
+    is_in_container = deployment.is_in_container or (_is_before_1_8(member) and limit % (1 << 20) == 0)
     return Memory(limit, 0 if is_in_container else limit)
 
 
