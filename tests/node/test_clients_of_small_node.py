@@ -187,6 +187,13 @@ def test_a_json_request_that_cannot_wait_is_refused(node):
 
 
 @pytest.mark.builtin_transport
+def test_a_waiting_json_request_counts_for_at_most_its_size(node):
+    begin_puts(node.bare(), odd(ADMITTED + 1))
+    node.connect().sendall(b"POST /v3/kv/put HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 100000\r\n\r\n")
+    wait_until(lambda: node.used() == (64 << 10) + 100_000, "it waits")
+
+
+@pytest.mark.builtin_transport
 def test_a_chunked_request_waits_only_if_it_is_large(node):
     def post(body):
         head = b"POST /v3/kv/put HTTP/1.1\r\nHost: 127.0.0.1\r\nTransfer-Encoding: chunked\r\n\r\n"

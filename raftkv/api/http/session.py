@@ -15,7 +15,7 @@ from raftkv.rpc.sockets.accounts import Account
 
 MAX_BODY_BYTES: Final = 4 << 20
 _PAUSED_BYTES: Final = 192 << 10
-"""The memory of a paused connection: one read, and the kernel's buffer."""
+"""The most memory of a paused connection: one read, and the kernel's buffer."""
 
 
 class HttpRequest(NamedTuple):
@@ -237,7 +237,7 @@ class Http1Connection:
     def _take_ticket(self, gate: RequestGate, size: int) -> bool:
         """Queue a large request at the gate, and pause the connection until it is admitted. Returns False if it is
         refused."""
-        ticket = Ticket(min(size, self._max_body_bytes), _PAUSED_BYTES, False, self._resume)
+        ticket = Ticket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)
         with self._lock:
             if self._http.our_state is h11.ERROR:
                 return False  # the client has disconnected
