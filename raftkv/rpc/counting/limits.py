@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import threading
 import time
 from collections.abc import Callable
@@ -162,7 +161,8 @@ class RequestGate:
         leaves half of the rest of the allowance to others. HTTP/2 can't take back a part of a stream's window, so the
         loan shrinks by at most the processed bytes.
         """
-        loan.recent_bytes = loan.recent_bytes * math.exp((loan.resized_at - now) / _RECENT_S) + processed
+        # The processed bytes age too: a slow stream has taken minutes or days to send them.
+        loan.recent_bytes = (loan.recent_bytes + processed) / (1 + (now - loan.resized_at) / _RECENT_S)
         loan.resized_at = now
         with self._lock:
             wanted = min(int(2 * loan.recent_bytes), (self._unlent + loan.size) // 2, _LARGEST_LOAN)

@@ -60,6 +60,18 @@ def test_loans_share_an_allowance_and_shrink_only_by_what_has_arrived():
     assert gate.resize(second, 1000, now=0) == 50
 
 
+def test_slow_streams_leave_the_allowance_to_a_busy_one():
+    window = 64 << 10
+    gate = RequestGate(4 << 20, window, lambda: 0, lambda start: start())
+    slow, busy = [Loan() for _ in range(50)], Loan()
+    for minute in range(1, 61):
+        for loan in slow:
+            gate.resize(loan, (window + loan.size) // 2, now=60 * minute)
+    for round_trip in range(10):
+        gate.resize(busy, window + busy.size, now=3600 + 0.06 * round_trip)
+    assert busy.size > 3 << 20
+
+
 def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
     class Holding:
         def __init__(self, call):
