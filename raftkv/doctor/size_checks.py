@@ -45,7 +45,7 @@ def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
 def check_upgrade(view: ExaminedCluster) -> Iterator[Finding]:
     """Report a store of an earlier release that would be nearly full with the limit that this release derives."""
     leader = view.leader
-    if leader is None or all(member.metric("raftkv_memory_overhead_bytes", -1) >= 0 for member in view.responding):
+    if leader is None or not any(map(_is_before_1_9, view.responding)):
         return
     size = leader.reply.state_bytes
     # Before 1.8.0, a member does not say which settings it derives, but only which differ from their defaults.
@@ -70,9 +70,15 @@ def check_upgrade(view: ExaminedCluster) -> Iterator[Finding]:
         )
 
 
+def _is_before_1_9(member: ExaminedMember) -> bool:
+    return member.metric("raftkv_memory_overhead_bytes", -1) < 0
+
+
 def _is_before_1_8(member: ExaminedMember) -> bool:
     """Whether the member runs a release that derives no limit from its machine."""
-    return not (member.reply.examination.deployment.derived_settings or member.reply.version.startswith("1.8."))
+    reply = member.reply
+    is_1_8 = reply.examination.deployment.derived_settings or reply.version.startswith("1.8.")
+    return _is_before_1_9(member) and not is_1_8
 
 
 def _estimate_budget(view: ExaminedCluster, member: ExaminedMember) -> Budget:

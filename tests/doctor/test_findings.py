@@ -599,6 +599,20 @@ def test_a_store_that_an_upgrade_would_fill_is_reported_beforehand(memory, free,
     assert [limit in each.problem for each in found] == ([True] if limit else [])
 
 
+@pytest.mark.parametrize("version", ["1.8.0", "1.9.0"])
+def test_a_limit_that_is_set_to_its_default_is_not_expected_to_fall(version):
+    seen = cluster()
+    for member in seen:
+        member.reply.version = version
+        member.reply.state_bytes = 85 << 20
+        member.reply.quota_bytes = 1 << 30
+        member.reply.examination.deployment.memory_bytes = 256 << 20
+    if version == "1.9.0":
+        seen[0].reply.examination.metrics["raftkv_memory_overhead_bytes"] = 0  # only the leader is upgraded
+        seen[1].reply.version = seen[2].reply.version = "1.8.0"
+    assert "full_after_upgrade" not in [each.name for each in report_on(ExaminedCluster(seen)).findings]
+
+
 @pytest.mark.parametrize(("disk_size", "is_reported"), [(1000e6, False), (1200e6, True)])
 def test_equal_volumes_are_not_taken_for_one_disk_if_each_holds_the_data_once(disk_size, is_reported):
     seen = cluster()
