@@ -447,6 +447,8 @@ def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoRetur
             node_log.fail(f"stopped: {error}; start it again", None)
         elif isinstance(error, StorageError) or missing_package(error):
             node_log.fail(f"stopped: {missing_package(error) or error}", None)
+        elif isinstance(error, MemoryError) or error.args == ("can't start new thread",):
+            node_log.fail("stopped: the system refuses it memory or a thread; raise `ulimit -v`, `-d` or `-u`", None)
         elif isinstance(error, InvariantBroken):
             advice = "keep the data directory and report this"
             node_log.fail(f"stopped: an invariant of the algorithm is broken ({error}); {advice}", error)

@@ -6,7 +6,7 @@ from raftkv.config import NodeConfig
 from raftkv.config.fields import is_derived
 from raftkv.config.memory import EXCESS_ADVICE, describe_excess
 from raftkv.config.node_config import FIELDS
-from raftkv.node.memory import measure_memory
+from raftkv.node.memory import measure_memory, ulimit_warning
 from raftkv.wire import raft_pb2 as wire
 
 
@@ -25,9 +25,10 @@ def describe_deployment(config: NodeConfig, joins: bool, address: str, backup_ti
 
 
 def container_warnings(config: NodeConfig) -> list[str]:
-    """Return a warning if the configured limits do not fit the container's memory. DOCTOR reports the same, but can't
-    once the system has killed the node."""
+    """Return warnings if the configured limits do not fit the container's memory, or `ulimit` is too low. DOCTOR can't
+    report anything once the system has killed the node."""
     values = {name.upper(): getattr(config, name) for name in FIELDS}
     memory = measure_memory()
     excess = describe_excess(memory, values.__getitem__, lambda key: not is_derived(values[key]))
-    return [f"{excess}: {EXCESS_ADVICE}"] if excess and memory.is_in_container else []
+    of_limits = f"{excess}: {EXCESS_ADVICE}" if excess and memory.is_in_container else ""
+    return [warning for warning in (of_limits, ulimit_warning()) if warning]

@@ -10,10 +10,18 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.config.budget import Memory
+from raftkv.config.fields import MIB
+from raftkv.protocol.units import show_bytes
 
 _LIMIT_FILES: Final = {"": ("memory.max", "memory.high"), "memory": ("memory.limit_in_bytes",)}
 """The files with a control group's limits, by controller. Version 2 has no name for it. Above `memory.high` a process
 is not killed, but is slowed down until it is useless."""
+_STACKS: Final = 64
+"""How many stacks to reserve. One of five members has about 40 threads. The rest is for the threads of pools, the
+stacks that glibc caches, and other pages that are mapped but not used."""
+_STACK_IF_UNLIMITED: Final = 2 * MIB
+"""The size that glibc gives a thread's stack if `ulimit -s` is unlimited."""
+_SMALLEST_CONTAINER: Final = 256 * MIB
 
 
 def measure_memory(root: Path = Path("/")) -> Memory:
@@ -21,12 +29,26 @@ def measure_memory(root: Path = Path("/")) -> Memory:
     machine = _physical_memory()
     # In a container of LXC or Proxmox, only /proc/meminfo shows the limit.
     shown = _read_figure(root / "proc/meminfo", "MemTotal:") << 10
-    return Memory(min(filter(None, [machine, shown, *_control_group_limits(root), *_rlimits()]), default=0), machine)
+    ulimit, stacks = _ulimit_and_stacks()
+    # A node with few threads may work below this floor, so it gets a warning instead of a tiny store.
+    of_ulimit = max(ulimit - stacks, min(ulimit, _SMALLEST_CONTAINER))
+    return Memory(min(filter(None, [machine, shown, *_control_group_limits(root), of_ulimit]), default=0), machine)
 
 
 def memory_limit(root: Path = Path("/")) -> int:
     """The machine's memory, or the limit of this process's container if that is less; 0 if neither is known."""
     return measure_memory(root).limit
+
+
+def ulimit_warning() -> str:
+    """Return a warning if `ulimit` leaves less than the smallest container beside the threads' stacks; otherwise ""."""
+    ulimit, stacks = _ulimit_and_stacks()
+    if not 0 < ulimit < stacks + _SMALLEST_CONTAINER:
+        return ""
+    return (
+        f"may run out of memory, since `ulimit -v` or `-d` allows {show_bytes(ulimit)}, of which the stacks of its "
+        f"threads take up to {show_bytes(stacks)}: raise the limit to {(stacks + _SMALLEST_CONTAINER) >> 10}"
+    )
 
 
 def resident_memory() -> int:
@@ -56,15 +78,20 @@ def _physical_memory() -> int:
     return 0
 
 
-def _rlimits() -> list[int]:
-    """The limits of `ulimit -v` and `ulimit -d`. Only Linux enforces them."""
-    limits: list[int] = []
+def _ulimit_and_stacks() -> tuple[int, int]:
+    """The lower limit of `ulimit -v` and `ulimit -d`, or 0, and the part of it that the threads' stacks take.
+
+    Only Linux enforces these limits. Unlike a control group, they count the whole size of each stack, however little of
+    it is used. Smaller stacks are no remedy: Python 3.12 and 3.13 overflow one of 2 MiB on deeply nested data.
+    """
+    ulimit = stack = 0
     if sys.platform == "linux":
         import resource
 
-        kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA
-        limits = [max(resource.getrlimit(kind)[0], 0) for kind in kinds]  # -1 is no limit
-    return limits
+        kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_STACK
+        *limits, stack = (max(resource.getrlimit(kind)[0], 0) for kind in kinds)  # -1 is no limit
+        ulimit = min(filter(None, limits), default=0)
+    return ulimit, _STACKS * (stack or _STACK_IF_UNLIMITED)
 
 
 def _control_group_limits(root: Path) -> Iterator[int]:

@@ -81,6 +81,20 @@ def persist(self, *args):
 opening.Storage.persist = persist
 """
 
+NO_MEMORY = """
+def persist(self, *args):
+    raise MemoryError
+opening.Storage.persist = persist
+"""
+
+NO_THREAD = """
+def persist(self, *args):
+    threading.stack_size(1 << 50)
+    threading.Thread().start()
+opening.Storage.persist = persist
+"""
+REFUSED = "the system refuses it memory or a thread; raise `ulimit -v`, `-d` or `-u`"
+
 BUG_IN_THE_TIMER = """
 from raftkv.rpc import timed_waits
 Event = type(timed_waits.event())
@@ -103,6 +117,8 @@ opening.Storage = recover
     ("fault", "last_line"),
     [
         pytest.param(FAILING_DISK, "log-1: input/output error; look after the disk", id="disk"),
+        pytest.param(NO_MEMORY, REFUSED, id="no memory"),
+        pytest.param(NO_THREAD, REFUSED, id="no thread"),
         pytest.param(BUG_IN_A_TURN, "a bug, KeyError: 'oh'; report this with the log", id="bug in a turn"),
         pytest.param(BUG_IN_THE_TIMER, "a bug, KeyError: 'oh'; report this with the log", id="bug in the timer"),
         pytest.param(BUG_IN_THE_START, "a bug, KeyError: 'oh'; report this with the log", id="bug in the start"),
@@ -120,7 +136,7 @@ def test_error_in_any_thread_ends_the_process_with_one_line(tmp_path: Path, faul
     assert process.returncode == 1
     assert log.splitlines()[-1] == f"node 1 stopped: {last_line}"
     assert log.count("stopped:") == 1
-    assert ("Traceback" in log) == (fault is not FAILING_DISK), "a traceback is for bugs only"
+    assert ("Traceback" in log) == (fault not in (FAILING_DISK, NO_MEMORY, NO_THREAD)), "a traceback is for bugs only"
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])

@@ -39,10 +39,22 @@ def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, te
 
 
 @on_linux
-def test_ulimit_counts_as_a_limit():
-    program = "from raftkv.node.memory import memory_limit; print(memory_limit())"
-    done = run(["sh", "-c", 'ulimit -d 409600 && exec "$@"', "sh", sys.executable, "-c", program], ROOT)
-    assert int(done.stdout) == 400 * MIB
+@pytest.mark.parametrize(
+    ("flag", "limit", "stack", "usable", "advice"),
+    [
+        ("-d", 1024, 8, 512, ""),
+        ("-v", 400, 1, 336, ""),
+        ("-d", 768, 8, 256, ""),
+        ("-d", 400, 8, 256, "786432"),
+        ("-d", 200, 8, 200, "786432"),
+    ],
+)
+def test_ulimit_counts_as_a_limit_that_includes_the_stacks(flag, limit, stack, usable, advice):
+    program = "from raftkv.node import memory; print(memory.memory_limit(), memory.ulimit_warning())"
+    limits = f"ulimit {flag} {limit << 10} && ulimit -s {stack << 10}"
+    done = run(["sh", "-c", f'{limits} && exec "$@"', "sh", sys.executable, "-c", program], ROOT)
+    found, _, warning = done.stdout.strip().partition(" ")
+    assert (int(found), warning.rpartition("raise the limit to ")[2]) == (usable * MIB, advice)
 
 
 def test_a_small_machine_leaves_memory_to_its_system_even_with_a_limit_just_below_its_size():
