@@ -361,7 +361,7 @@ def test_page_only_reads_and_asks_nothing_while_it_is_hidden(visit, client):
         click(page, "nightly/")
         wait_for_text(page, ".value dl", "left")
         page.wait_for("asked.includes('doctor.json')")
-    reads = {"raft.json", "doctor.json", "v3/kv/range", "v3/lease/leases", "v3/lease/timetolive"}
+    reads = {"raft.json", "doctor.json", "lock.json", "v3/kv/range", "v3/lease/leases", "v3/lease/timetolive"}
     assert set(page.run("asked")) == reads
     page.run("""(() => {
         Object.defineProperty(document, "hidden", {value: true});
