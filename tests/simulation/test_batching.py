@@ -9,6 +9,7 @@ from tests.support.long_tests import LONG, slow_test
 
 
 @slow_test
+@pytest.mark.timeout(1200)  # the long form simulates for several minutes
 @pytest.mark.parametrize(
     ("feature", "count"),
     [

@@ -13,6 +13,7 @@ SEEDS = range(WRONG_MTU_FROM, WRONG_MTU_FROM + WRONG_MTU_EVERY * (100 if LONG el
 
 
 @slow_test
+@pytest.mark.timeout(1200)  # the long form simulates for several minutes
 @pytest.mark.parametrize("kind", [Simulation, LivenessSimulation])
 def test_stalled_leaders_step_down_and_violate_nothing(kind):
     reports = [simulate(seed, kind=kind) for seed in SEEDS]
