@@ -35,6 +35,7 @@ from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_pa
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.deployment import container_warnings
 from raftkv.node.discovery import find_address
+from raftkv.node.memory import limit_stacks
 from raftkv.node.memory_release import reserve_pools
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, check_fallbacks, locate
@@ -153,6 +154,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         print_error(f"{program.name}: {program.reword(error)}")
         return 1 if isinstance(error, StorageError) else 2
     share_freed_memory()  # before any thread starts, since each would get an arena of its own
+    limit_stacks()
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     if [*program.log_outputs] == [sys.stderr] and is_journal():
         node_log.use_journal()
@@ -448,7 +450,8 @@ def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoRetur
         elif isinstance(error, StorageError) or missing_package(error):
             node_log.fail(f"stopped: {missing_package(error) or error}", None)
         elif isinstance(error, MemoryError) or error.args == ("can't start new thread",):
-            node_log.fail("stopped: the system refuses it memory or a thread; raise `ulimit -v`, `-d` or `-u`", None)
+            advice = "raise its limits, such as `ulimit -v`, `-d` or `-u`"
+            node_log.fail(f"stopped: the system refuses it memory or a thread; {advice}", None)
         elif isinstance(error, InvariantBroken):
             advice = "keep the data directory and report this"
             node_log.fail(f"stopped: an invariant of the algorithm is broken ({error}); {advice}", error)

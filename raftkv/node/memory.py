@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +22,8 @@ _STACKS: Final = 64
 stacks that glibc caches, and other pages that are mapped but not used."""
 _STACK_IF_UNLIMITED: Final = 2 * MIB
 """The size that glibc gives a thread's stack if `ulimit -s` is unlimited."""
+_LARGEST_STACK: Final = 8 * MIB
+"""The usual `ulimit -s`. A much smaller one is not safe: Python 3.12 and 3.13 overflow 2 MiB on deeply nested data."""
 _SMALLEST_CONTAINER: Final = 256 * MIB
 
 
@@ -46,9 +49,16 @@ def ulimit_warning() -> str:
     if not 0 < ulimit < stacks + _SMALLEST_CONTAINER:
         return ""
     return (
-        f"may run out of memory, since `ulimit -v` or `-d` allows {show_bytes(ulimit)}, of which the stacks of its "
-        f"threads take up to {show_bytes(stacks)}: raise the limit to {(stacks + _SMALLEST_CONTAINER) >> 10}"
+        f"may run out of memory, since `ulimit -v` or `-d` allows {show_bytes(ulimit)}, and the stacks of its "
+        f"threads can take {show_bytes(stacks)}: raise the limit to {(stacks + _SMALLEST_CONTAINER) >> 10} KiB"
     )
+
+
+def limit_stacks() -> None:
+    """Give new threads the usual stack size if `ulimit -s` is larger and `ulimit -v` or `-d` would count the excess."""
+    ulimit, stack = _ulimit_and_stack_size()
+    if ulimit and stack > _LARGEST_STACK:
+        threading.stack_size(_LARGEST_STACK)
 
 
 def resident_memory() -> int:
@@ -82,8 +92,14 @@ def _ulimit_and_stacks() -> tuple[int, int]:
     """The lower limit of `ulimit -v` and `ulimit -d`, or 0, and the part of it that the threads' stacks take.
 
     Only Linux enforces these limits. Unlike a control group, they count the whole size of each stack, however little of
-    it is used. Smaller stacks are no remedy: Python 3.12 and 3.13 overflow one of 2 MiB on deeply nested data.
+    it is used. The result assumes that the process calls `limit_stacks`.
     """
+    ulimit, stack = _ulimit_and_stack_size()
+    return ulimit, _STACKS * min(stack or _STACK_IF_UNLIMITED, _LARGEST_STACK)
+
+
+def _ulimit_and_stack_size() -> tuple[int, int]:
+    """The lower limit of `ulimit -v` and `ulimit -d`, and that of `ulimit -s`; 0 means unlimited."""
     ulimit = stack = 0
     if sys.platform == "linux":
         import resource
@@ -91,7 +107,7 @@ def _ulimit_and_stacks() -> tuple[int, int]:
         kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_STACK
         *limits, stack = (max(resource.getrlimit(kind)[0], 0) for kind in kinds)  # -1 is no limit
         ulimit = min(filter(None, limits), default=0)
-    return ulimit, _STACKS * (stack or _STACK_IF_UNLIMITED)
+    return ulimit, stack
 
 
 def _control_group_limits(root: Path) -> Iterator[int]:

@@ -93,7 +93,7 @@ def persist(self, *args):
     threading.Thread().start()
 opening.Storage.persist = persist
 """
-REFUSED = "the system refuses it memory or a thread; raise `ulimit -v`, `-d` or `-u`"
+REFUSED = "the system refuses it memory or a thread; raise its limits, such as `ulimit -v`, `-d` or `-u`"
 
 BUG_IN_THE_TIMER = """
 from raftkv.rpc import timed_waits
@@ -137,6 +137,20 @@ def test_error_in_any_thread_ends_the_process_with_one_line(tmp_path: Path, faul
     assert log.splitlines()[-1] == f"node 1 stopped: {last_line}"
     assert log.count("stopped:") == 1
     assert ("Traceback" in log) == (fault not in (FAILING_DISK, NO_MEMORY, NO_THREAD)), "a traceback is for bugs only"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces `ulimit -v`")
+@slow_test
+def test_a_large_ulimit_for_stacks_does_not_use_up_the_address_space(tmp_path: Path):
+    limits = f"ulimit -s {256 << 10} && ulimit -v {2 << 20}"
+    program = [sys.executable, str(ROOT / "raft_node.py"), "1", f"127.0.0.1:{free_port()}"]
+    command = ["sh", "-c", f'{limits} && exec "$@"', "sh", *program]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        first_line = process.stdout.readline()
+        process.terminate()
+        _, log = process.communicate(timeout=20)
+    assert "ready" in first_line, log
+    assert "ulimit" not in log
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])

@@ -43,10 +43,11 @@ def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, te
     ("flag", "limit", "stack", "usable", "advice"),
     [
         ("-d", 1024, 8, 512, ""),
+        ("-v", 1024, 256, 512, ""),
         ("-v", 400, 1, 336, ""),
         ("-d", 768, 8, 256, ""),
-        ("-d", 400, 8, 256, "786432"),
-        ("-d", 200, 8, 200, "786432"),
+        ("-d", 400, 8, 256, "786432 KiB"),
+        ("-d", 200, 8, 200, "786432 KiB"),
     ],
 )
 def test_ulimit_counts_as_a_limit_that_includes_the_stacks(flag, limit, stack, usable, advice):
