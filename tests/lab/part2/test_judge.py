@@ -84,7 +84,10 @@ def test_late_reply_to_a_snapshot_is_tried_with_other_seeds(seed):
 @long_test
 @pytest.mark.parametrize("name", STYLES)
 def test_solution_of_the_first_part_still_passes_with_the_empty_handlers(name):
-    verdict = check(extended(STYLES[name]), 4)
+    source = STYLES[name]
+    if name == "odd":  # it compares a VoteReply with a tuple, which the manual says to change
+        source = edited("if reply == (", "if (reply.term, reply.granted) == (", source=source)
+    verdict = check(extended(source), 4)
     assert verdict.has_passed, verdict.text
 
 
