@@ -22,6 +22,8 @@ _ESTIMATE_ERROR: Final = 4 / 3
 """By this factor `Room.snapshot_size` may exceed the true size."""
 _EARLY_SAVE: Final = 1.5
 """A save is due early once the free space is less than this many snapshots: one, and half for the writes meanwhile."""
+_DISK_MARGIN: Final = 4 * LEAST_ROOM
+"""The least growth of the log before and during a save, and what `Room.freeze` keeps free."""
 _HURRY_SHARES: Final = 0.1, 0.4
 _ALLOWED_SHARES: Final = 0.4, 0.8
 """The share of the room that writes may have used when the reader of the frozen state begins, and when it ends. Beyond
@@ -73,6 +75,10 @@ class Room:
         """
         self._others_bytes = free_bytes - share if share < free_bytes else 0.0
         self._disk_full_at = self.logged_bytes + free_bytes
+
+    def expect_freed(self, size: int) -> None:
+        """Count this many more bytes as free until the next measurement."""
+        self._disk_full_at += size
 
     @property
     def free_disk(self) -> float:
@@ -130,13 +136,23 @@ class Room:
         """Whether the disk will soon have no space for the next snapshot. Without a snapshot, the log could never be
         compacted to free space."""
         share = self.disk_share
-        margin = 4 * LEAST_ROOM  # the least growth of the log before and during a save, and what `freeze` keeps free
-        if share >= 2 * self.state_size + margin:  # only a shortcut for large disks
+        if share >= 2 * self.state_size + _DISK_MARGIN:  # only a shortcut for large disks
             return False
         size = self.snapshot_size
         # If a snapshot exceeds the share, the members that share the disk must not all begin to save at once.
         free = share if share >= size + LEAST_ROOM else self.free_disk
-        return free < _EARLY_SAVE * size + margin
+        return free < _EARLY_SAVE * size + _DISK_MARGIN
+
+    def needs_held_space(self, held_bytes: int, is_saving: bool) -> bool:
+        """Whether the member can't wait any longer for the space of replaced snapshots that are still being sent.
+
+        That is so if the next snapshot does not fit without that space, and is being saved or would be due with it.
+        """
+        size = self.snapshot_size
+        if is_saving:
+            return self.free_disk < size + 2 * LEAST_ROOM
+        # At most one snapshot's size counts, or the log could fill the disk while several are held.
+        return not self.fits_snapshot and self.free_disk + min(held_bytes, size) < _EARLY_SAVE * size + _DISK_MARGIN
 
     @property
     def is_memory_short(self) -> bool:

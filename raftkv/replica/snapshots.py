@@ -166,6 +166,8 @@ class Snapshots:
         self.room.logged_bytes += growth
         self._largest_size = max(self._largest_size, self._machine.total_bytes)
         self._largest_history = max(self._largest_history, self._machine.history.size)
+        if growth and self._growth >= LEAST_ROOM:
+            self._reclaim_held_space()
         self._merge_or_save(growth, now)
         if self._save is not None and self._save.state.state_bytes > _LEAST_ALLOWANCE and not self.requests:
             self._save.is_urgent = self._is_behind(self._save)
@@ -195,6 +197,15 @@ class Snapshots:
         """Merge some keys, or begin a save if one is due."""
         self._check_space_at = 0
         self._merge_or_save(0, now)
+
+    def _reclaim_held_space(self) -> None:
+        """End the transfers and backups of replaced snapshots if the next snapshot needs their space. They can be
+        repeated, but without that snapshot the log would fill the disk and stop the member."""
+        held = self._storage.held_bytes
+        if held and self.room.needs_held_space(held, is_saving=self._save is not None):
+            self.room.expect_freed(held)  # first, so that a measurement in between is not added to
+            self._storage.revoke_held_snapshots()
+            self._note(f"stops sending an old snapshot, since the next one needs its {held} bytes of disk space")
 
     def _is_behind(self, save: Save) -> bool:
         allowance = max(save.state.state_bytes // 4, _LEAST_ALLOWANCE)

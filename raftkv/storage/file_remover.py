@@ -4,7 +4,7 @@ Deleting a large file blocks the syncs of other files: on ext4 for 45 ms at 300 
 entries. So a file is truncated step by step first, and the caller pauses in between.
 
 A snapshot may still be open for a follower or a backup when a newer one replaces it. Such a file is deleted without
-truncation: the reader can finish, and the space becomes free when it closes the file.
+truncation: the reader can finish, and the space becomes free when it closes the file. Until then, the file is *held*.
 """
 
 from __future__ import annotations
@@ -28,15 +28,34 @@ class FileRemover:
         self._readers: list[SnapshotFile] = []
         """The snapshots that are open. A closed one stays here until the next is opened. The list is never changed,
         only replaced: another thread reads it."""
+        self._holders: list[SnapshotFile] = []
+        """The readers of obsolete snapshots. Like `_readers`, it may have closed ones, and is only replaced."""
 
     def add(self, paths: Iterable[str]) -> None:
         """Add files to delete. After this, no thread may open them."""
-        self._paths.extend(paths)
+        added = list(paths)
+        holders = self._holders + [reader for reader in self._readers if reader.name in added]
+        self._holders = [reader for reader in holders if not reader.is_closed]
+        self._paths.extend(added)
 
     @property
     def paths(self) -> list[str]:
-        """The files that wait to be deleted. Safe from any thread."""
-        return list(self._paths.copy())  # this copy is atomic
+        """The files that wait to be deleted, except the held ones, whose deletion frees no space. Safe from any
+        thread."""
+        return [path for path in self._paths.copy() if not self._is_read(path)]  # this copy is atomic
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of the held files."""
+        if not self._holders:
+            return 0
+        return sum({reader.name: reader.size for reader in self._holders if not reader.is_closed}.values())
+
+    def revoke_held(self) -> None:
+        """Close the held files for their readers."""
+        holders, self._holders = self._holders, []
+        for reader in holders:
+            reader.revoke()
 
     def open_snapshot(self, path: str) -> SnapshotFile:
         """Open a snapshot that is not obsolete yet. It stays readable when it becomes obsolete. Raises StorageError."""

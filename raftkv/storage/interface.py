@@ -62,7 +62,7 @@ class DiskUsage:
     free: int
     used: int = 0
     obsolete: int = 0
-    """The part of `used` that waits to be deleted."""
+    """The part of `used` that waits to be deleted, and that no reader holds open."""
     unfinished: int = 0
     """The part of `used` in files that are being written, such as a new snapshot."""
 
@@ -172,7 +172,8 @@ class SnapshotContent(Protocol):
 
 
 class SnapshotReader(SnapshotContent, Protocol):
-    """An open snapshot. It stays readable until `close`, even if a newer one replaces it."""
+    """An open snapshot. It stays readable until `close`, even if a newer one replaces it, unless its disk space is
+    needed (`LogStorage.revoke_held_snapshots`)."""
 
     def close(self) -> None: ...
 
@@ -311,6 +312,13 @@ class LogStorage(LogStore, Protocol):
     def open_snapshot(self) -> SnapshotReader:
         """Open the latest snapshot, which must exist. Raises StorageError. If opening or reading it shows damage,
         that is reported to `damage`, too."""
+
+    @property
+    def held_bytes(self) -> int:
+        """The disk space of the snapshots that newer ones have replaced, but that are still open."""
+
+    def revoke_held_snapshots(self) -> None:
+        """Free the space of `held_bytes`. Further reads of those snapshots raise StorageError."""
 
     def adopt_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter, keep_from: int) -> None:
         """Replace the snapshot by a newer one of this member's own state, which `writer` has finished.

@@ -119,6 +119,13 @@ class MemoryStorage:
         assert self.snapshot is not None, "there is a snapshot"
         return _Bytes(self, self._snapshot)
 
+    @property
+    def held_bytes(self) -> int:
+        return 0  # its snapshots take no disk space
+
+    def revoke_held_snapshots(self) -> None:
+        pass
+
     def adopt_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter, keep_from: int) -> None:
         assert_can_adopt(cast(LogStorage, self), meta, keep_from)
         self._take_snapshot(meta, writer)

@@ -12,12 +12,13 @@ from __future__ import annotations
 import errno
 import os
 import re
+import threading
 from contextlib import suppress
 from typing import Final
 
 from raftkv.protocol.checksum import crc32c
 from raftkv.storage.disk import READ_BYTES, TEMPORARY_SUFFIX, Disk, File, disk_errors
-from raftkv.storage.interface import Damaged, SnapshotContent
+from raftkv.storage.interface import Damaged, SnapshotContent, StorageError
 
 _SYNC_BYTES: Final = 512 << 10
 """Each time this many bytes are written, they are sent to the disk. More pending data would delay syncs of the log."""
@@ -55,6 +56,9 @@ class SnapshotFile:
         """The CRC32C of the bytes written so far."""
         self.is_finished = False
         self.is_closed = False
+        self._is_revoked = False
+        self._lock = threading.Lock()
+        """Keeps `revoke` from closing the descriptor while the reader's thread uses it."""
 
     @classmethod
     def create(cls, disk: Disk, path: str, at_disks_pace: bool = True) -> SnapshotFile:
@@ -70,7 +74,9 @@ class SnapshotFile:
             return cls(disk, path, file, file.size())
 
     def read(self, offset: int, length: int) -> bytes:
-        with disk_errors(self.name):
+        with self._lock, disk_errors(self.name):
+            if self._is_revoked:
+                raise StorageError(f"{self.name}: deleted while it was being sent, since writes need its disk space")
             return self._file.read(offset, length)
 
     def write(self, data: bytes) -> None:
@@ -105,8 +111,17 @@ class SnapshotFile:
             self._disk.remove(self.name)
 
     def close(self) -> None:
-        self.is_closed = True
-        self._file.close()
+        with self._lock:
+            self.is_closed = True
+            if not self._is_revoked:
+                self._file.close()
+
+    def revoke(self) -> None:
+        """Close the file for its reader, whose further reads raise StorageError. Safe from any thread."""
+        with self._lock, suppress(OSError):
+            if not self.is_closed:
+                self.is_closed = self._is_revoked = True
+                self._file.close()
 
     def move_to(self, path: str) -> None:
         """Rename the finished file, durably. Raises StorageError."""

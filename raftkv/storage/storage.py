@@ -305,6 +305,13 @@ class Storage:
         self._refuse_if_unusable()
         return self.damage.open_snapshot(self._file_remover.open_snapshot)
 
+    @property
+    def held_bytes(self) -> int:
+        return self._file_remover.held_bytes
+
+    def revoke_held_snapshots(self) -> None:
+        self._file_remover.revoke_held()
+
     def adopt_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter, keep_from: int) -> None:
         assert_can_adopt(self, meta, keep_from)
         with self._writing:

@@ -1,5 +1,6 @@
 """With default settings, a cluster's own data exhausts neither 256 MiB of memory nor 1 GiB of disk."""
 
+import contextlib
 import itertools
 import os
 import shutil
@@ -157,6 +158,27 @@ def test_workers_empty_a_queue_that_has_filled_the_memory(make_cluster, tmp_path
         assert queue.count() == jobs - 3000
         queue.put("fits again")
         machines.check()
+
+
+def test_a_stalled_backup_does_not_make_a_full_node_run_out_of_disk_space(make_cluster, tmp_path):
+    """The backup holds its snapshot open, as does a transfer to a follower that does not respond."""
+    cluster = make_cluster(size=1)
+    with SmallMachines(cluster, disk={1: 1024}) as machines:
+        cluster.start()
+        client = cluster.client(timeout=30)
+        stored = write_pages(client, 5000, keys=5000)[0] - 100  # the last ones may have been refused
+        write_pages(client, 1000, keys=stored)  # fills the history
+        rewrites = [4 * stored]
+
+        def stall(received, _):
+            if received and rewrites:
+                assert write_pages(client, rewrites.pop(), keys=stored)[1] is None
+
+        with contextlib.suppress(NotApplied):  # whether the backup has to give way depends on the speed of the saves
+            cluster.client(timeout=60).backup(tmp_path / "stalled.raftkv", progress=stall)
+        assert not rewrites
+        machines.check()
+        assert client.backup(tmp_path / "repeated.raftkv").keys >= stored
 
 
 def test_a_neighbour_fills_the_disks_and_frees_them(make_cluster):

@@ -6,11 +6,13 @@ import pytest
 
 from raftkv.raft.messages import AppendEntries
 from raftkv.raft.types import Entry, EntryKind, LogPosition, Proposal
-from raftkv.replica.inputs import FollowerWaits, Housekeeping, Query, Write
+from raftkv.replica.inputs import FollowerWaits, Housekeeping, Query, SnapshotRequest, Write
 from raftkv.replica.saving import SnapshotFailed
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.replica.throttle import Throttle
 from raftkv.state.term_settings import TermSettings, encode_settings
+from raftkv.storage.interface import StorageError
+from raftkv.storage.storage import Storage
 from tests.support.lone_replica import OF_THREE, Response, SavingReplica
 
 MIB = 1 << 20
@@ -127,6 +129,51 @@ def test_the_leaders_snapshot_waits_for_a_save_only_if_both_do_not_fit():
     assert snapshots.is_making_space
     snapshots.room.measured_disk(100 * MIB)
     assert not snapshots.is_making_space
+
+
+@pytest.fixture
+def sending(tmp_path):
+    """A member with 10 MiB of keys, and the reader of a snapshot that a newer one has replaced."""
+    with Storage(tmp_path / "node", member_id=1, members={1: "127.0.0.1:1"}) as storage:
+        lone = SavingReplica(policy=SELDOM, storage=storage)
+        readers = []
+        for keys in 10, 1:
+            for n in range(keys):
+                lone.set(f"key-{n}", VALUE)
+            lone.run_round(SnapshotRequest(lone.machine.applied_index, readers.append))
+            lone.run_round(lone.saver.write())
+        readers[1].close()
+        lone.saver.saves.clear()
+        yield lone, readers[0]
+        readers[0].close()
+
+
+def test_an_old_snapshot_that_is_being_sent_gives_way_if_the_next_one_does_not_fit(sending):
+    lone, reader = sending
+    lone.replica.snapshots.room.measured_disk(23 * MIB)
+    for _ in range(7):
+        lone.set("key-0", VALUE)
+    assert reader.read(0, 1)
+    for _ in range(2):
+        lone.set("key-0", VALUE)
+    assert len(lone.saver.saves) == 1
+    with pytest.raises(StorageError, match="writes need its disk space"):
+        reader.read(0, 1)
+    lone.set("key-0", VALUE)
+    assert lone.storage.damage.count == 0
+
+
+def test_an_old_snapshot_is_sent_on_until_a_save_turns_out_not_to_fit(sending):
+    lone, reader = sending
+    lone.replica.snapshots.room.measured_disk(50 * MIB)
+    for _ in range(12):
+        lone.set("key-0", VALUE)
+    assert len(lone.saver.saves) == 1
+    assert reader.read(0, 1)
+    lone.replica.snapshots.room.measured_disk(20 * MIB)
+    lone.set("key-0", VALUE)
+    with pytest.raises(StorageError, match="writes need its disk space"):
+        reader.read(0, 1)
 
 
 class Frozen:

@@ -6,6 +6,7 @@ import os
 import pytest
 
 from raftkv.storage.file_remover import FileRemover
+from raftkv.storage.interface import StorageError
 from tests.support.memory_disk import MemoryDisk
 from tests.support.storages import fail_on
 
@@ -57,6 +58,28 @@ def test_open_snapshot_is_deleted_without_truncation(disk, remover):
         assert reader.read(reader.size - 1, 10) == b"\0"
     assert disk.names("/node") == [os.path.basename(OTHER)]
     assert reader.read(reader.size - 1, 10) == b"\0"
+
+
+def test_obsolete_snapshot_is_held_until_its_last_reader_closes_it(remover):
+    first, second = remover.open_snapshot(OLD), remover.open_snapshot(OLD)
+    assert remover.held_bytes == 0
+    remover.add([OLD, OTHER])
+    assert (remover.held_bytes, remover.paths) == (first.size, [OTHER])
+    first.close()
+    assert remover.held_bytes == second.size
+    second.close()
+    assert (remover.held_bytes, remover.paths) == (0, [OLD, OTHER])
+
+
+def test_only_the_readers_of_obsolete_snapshots_are_revoked(remover):
+    old, current = remover.open_snapshot(OLD), remover.open_snapshot(OTHER)
+    remover.add([OLD])
+    remover.revoke_held()
+    assert (remover.held_bytes, remover.paths) == (0, [OLD])
+    with pytest.raises(StorageError, match="writes need its disk space"):
+        old.read(0, 1)
+    old.close()
+    assert current.read(0, 1) == b"\0"
 
 
 def test_closed_snapshot_is_truncated(remover):

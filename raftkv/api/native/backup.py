@@ -5,8 +5,9 @@ the applied index, as a linearizable read, and then sends a snapshot that includ
 there is no such snapshot, the member saves one (`SnapshotRequest`). So the backup has every write that was acknowledged
 before the call. A damaged snapshot is not sent: the member saves a new one.
 
-The file stays readable while it is open, even if a newer snapshot replaces it. A slow client keeps one thread and one
-open file busy, and only one piece is in memory at a time.
+The file stays readable while it is open, even if a newer snapshot replaces it, unless the member runs out of disk space
+(replica/snapshots.py). A slow client keeps one thread and one open file busy, and only one piece is in memory at a
+time.
 """
 
 from __future__ import annotations
