@@ -28,6 +28,12 @@ _RESERVED_BYTES: Final = 8 << 20
 """A snapshot must leave about this much space free on the disk, or its own size if that is less. If it filled the disk,
 a write of the log could fail at the same time, and that stops the node."""
 
+_REVOKED: Final = (
+    "deleted while it was being sent, since writes need its disk space "
+    "(add disk space, or try again when there are fewer writes)"
+)
+"""The fix is part of the problem's text, since a backup's client does not get the advice of a StorageError."""
+
 _NAME: Final = re.compile(r"snapshot-[1-9][0-9]*")
 
 
@@ -76,7 +82,7 @@ class SnapshotFile:
     def read(self, offset: int, length: int) -> bytes:
         with self._lock, disk_errors(self.name):
             if self._is_revoked:
-                raise StorageError(f"{self.name}: deleted while it was being sent, since writes need its disk space")
+                raise StorageError(f"{self.name}: {_REVOKED}")
             return self._file.read(offset, length)
 
     def write(self, data: bytes) -> None:

@@ -14,6 +14,7 @@ import pytest
 from raftkv.api.native.backup import MAX_BACKUPS
 from raftkv.client.backup_file import BackupInfo
 from raftkv.client.client import Client
+from raftkv.client.errors import NotApplied
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode
 from raftkv.storage.disk import OS_DISK
@@ -98,6 +99,26 @@ def test_client_is_told_how_far_the_leader_has_saved(
         client.set("key", bytes(500_000))
         made = client.backup(tmp_path / "backup", saving=saving)
     assert 500_000 < reports[-1][0] <= reports[-1][1] <= made.size
+
+
+def test_client_is_told_what_to_do_if_the_leader_needs_the_space_of_its_backup(
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read = SnapshotFile.read
+
+    def revoke_after_first_piece(file: SnapshotFile, offset: int, length: int) -> bytes:
+        if offset:
+            file.revoke()
+        return read(file, offset, length)
+
+    members.start()
+    members.elect(1)
+    with Client(members.addresses.values()) as client:
+        client.set("key", bytes(500_000))
+        monkeypatch.setattr(SnapshotFile, "read", revoke_after_first_piece)
+        with pytest.raises(NotApplied, match=r"add disk space, or try again.*; no backup was made$"):
+            client.backup(tmp_path / "backup")
+    assert not list(tmp_path.glob("backup*"))
 
 
 def test_follower_refuses_a_backup(members: Members) -> None:
