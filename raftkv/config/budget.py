@@ -35,11 +35,14 @@ _KERNEL_SHARE: Final = 0.1
 the cached pages of its program and its files."""
 _SYSTEM_BYTES: Final = 160 * MIB
 """The memory that a machine needs for other programs: init, sshd, the journal, and an occasional update of packages."""
-_IN_FLIGHT_BYTES: Final = 34 * MIB
-"""The memory for the requests and responses in flight."""
-_BASE_BYTES: Final = (50 + 16) * MIB + _IN_FLIGHT_BYTES
-"""The memory of a node without its state: up to 50 MiB for the interpreter and its modules, 16 MiB for the cache of log
-entries, and what is in flight."""
+_WORKING_BYTES: Final = (34 + 16) * MIB
+"""The memory that a node needs only under load: 34 MiB for the requests and responses in flight, and 16 MiB for the
+cache of log entries."""
+_BASE_BYTES: Final = 50 * MIB + _WORKING_BYTES
+"""The memory of a node without its state. The interpreter and its modules take up to 50 MiB."""
+_WORKING_PER_OVERHEAD: Final = 4
+"""For each byte of overhead, this many of `_WORKING_BYTES` are set aside again. The first overhead that a node measures
+must already restore most of them, since large values can fill the store before the next measurement."""
 RESIDENT_RATIO: Final = 1.1
 """Bytes of memory for each counted byte. The allocator rounds sizes up, and hash tables grow in steps."""
 _FROZEN_RATIO: Final = 1.25
@@ -142,9 +145,10 @@ def memory_lost_to(overhead: int) -> int:
     """Return the memory that a node with this overhead cannot use for its state.
 
     The overhead is what exceeds `expected_memory`. So the unusable memory has already taken the part that was meant for
-    requests in flight, which has to be set aside again. That happens gradually, so that the budget does not jump.
+    requests in flight and for the cache of log entries, which has to be set aside again. That happens gradually, so
+    that a small remainder of overhead costs little.
     """
-    return overhead + min(overhead, _IN_FLIGHT_BYTES)
+    return overhead + min(_WORKING_PER_OVERHEAD * overhead, _WORKING_BYTES)
 
 
 def peak_budget(memory: Memory, uncounted: int = 0) -> int:

@@ -69,7 +69,8 @@ class MemoryRelease:
         self._measure_at = math.inf
         """When to release memory and take what remains for the overhead."""
         self._has_risen = False
-        self._last_expected = 0.0
+        self._largest_expected = 0.0
+        """The most memory that the state has explained since it last shrank by a step."""
 
     def tick(self, now: float, limit: float) -> None:
         """Release memory if that is due. `limit` is the memory that the process may allocate; 0: not known."""
@@ -93,10 +94,11 @@ class MemoryRelease:
         if has_risen != self._has_risen:
             self._has_risen = has_risen
             self._measure_at = now + (_LASTING_S if has_risen else _RETRY_S)
-        # After a deletion there is no time to wait: large values can fill the store within a second.
-        has_shrunk = has_risen and at_most < self._last_expected - step
-        self._last_expected = at_most
-        if has_shrunk or (now >= self._measure_at and (has_risen or self.overhead)):
+        # After a deletion there is no time to wait: large values can fill the store within a second. A deletion of many
+        # keys shrinks the state only a little in each tick.
+        has_shrunk = at_most < self._largest_expected - step
+        self._largest_expected = at_most if has_shrunk else max(self._largest_expected, at_most)
+        if (has_shrunk and has_risen) or (now >= self._measure_at and (has_risen or self.overhead)):
             _trim_heap()
             self.overhead = max(min(self.overhead, _excess(limit, expected)), _excess(limit, at_most))
             self._has_risen = False

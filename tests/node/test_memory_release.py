@@ -124,6 +124,13 @@ def test_overhead_ends_when_the_memory_falls_or_a_later_release_returns_it(monke
     assert process.overhead(220, 150, seconds=60) == 0
 
 
+def test_overhead_counts_at_once_during_a_deletion_that_takes_many_ticks(monkeypatch):
+    process = Process(monkeypatch)
+    overheads = [process.overhead(250, 250, seconds=0.1, expected=expected) for expected in range(250, 220, -6)]
+    assert overheads == [0, 0, 12, 12, 24]
+    assert process.overhead(290, 290, seconds=0.3, expected=226) == 24  # a large request is still not counted
+
+
 def test_overhead_counts_at_once_after_a_deletion_and_outlasts_a_save(monkeypatch):
     process = Process(monkeypatch)
     assert process.overhead(250, 250, expected=250) == 0

@@ -276,6 +276,15 @@ def test_overhead_lowers_the_budget_only_to_what_the_member_holds_and_only_while
     assert measured.budget() == before
 
 
+@pytest.mark.parametrize("overhead", [13, 20, 40])
+def test_a_member_with_overhead_keeps_memory_for_requests_and_for_the_cache_of_entries(overhead):
+    measured = Measured(None, 256 * MIB)
+    measured.budget(overhead=overhead * MIB)
+    idle = measured.monitor.expected_memory + overhead * MIB
+    for_load = measured.monitor.usable_memory - idle - 1.1 * measured.room.peak_budget
+    assert round(for_load / MIB) == 34 + 16
+
+
 @pytest.fixture
 def shrinking(tmp_path, monkeypatch):
     """A client of a node with 20 MB of keys, and a function that replaces the node's budget."""
