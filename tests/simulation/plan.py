@@ -102,6 +102,8 @@ SMALL_MACHINES_EVERY, SMALL_MACHINES_FROM = 5, 1028
 """Likewise for members that are short of memory and disk space (small_machines.py)."""
 WRONG_MTU_EVERY, WRONG_MTU_FROM = 13, 2_000_100
 """Likewise for links that lose large packets, and deliver heartbeats."""
+VIOLATED_DRIFT: Final = 0.4
+"""By what fraction a clock may run too fast or too slow if `Plan.drift_violated`."""
 BATCHING_FROM: Final = 2_000_000
 """From this seed on, leaders with slow syncs gather writes, and the programs' worker loops prefetch jobs."""
 PROGRAMS_EVERY: Final = 16
@@ -147,7 +149,8 @@ class Plan:
     """By member."""
     clock_rates: dict[int, float]
     drift_violated: bool
-    """The clocks drift more than the settings assume: reads under a lease may be stale, nothing else may go wrong."""
+    """The clocks drift more than the settings assume: reads under a lease may be stale, and a client's lease passes at
+    the rate of the leaders' clocks. Nothing else may go wrong."""
     faults: frozenset[Fault]
     fault_seconds: float
     """How long faults happen, seconds."""
@@ -413,7 +416,7 @@ def _draw_with_founders(seed: int) -> Plan:
         seed=seed,
         step=step,
         configs=_with_thrifty_timeout(_draw_configs(rng, members, step, drift, settings, contests_leadership), seed),
-        clock_rates=_draw_rates(rng, members, 0.4 if drift_violated else drift, contests_leadership),
+        clock_rates=_draw_rates(rng, members, VIOLATED_DRIFT if drift_violated else drift, contests_leadership),
         drift_violated=drift_violated,
         faults=faults | more_faults,
         fault_seconds=step

@@ -8,6 +8,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.simulation.etcd.clients import KV, Client
 from tests.simulation.etcd.connections import ClientCall
 from tests.simulation.etcd.service import LOOK_S
+from tests.simulation.plan import VIOLATED_DRIFT
 from tests.simulation.world import Violation
 
 _LEASE = "/etcdserverpb.Lease/"
@@ -128,6 +129,8 @@ class Holder(Client):
                 raise Violation(
                     f"lease {self._lease} of {self._ttl} s has had no request since {begin:.3f}, and goes on"
                 )
-        if ended_at is not None and not self._revokes and ended_at < self._since + self._ttl:
+        # A new leader deducts the log time, which its predecessor has measured on its own clock.
+        shortest = self._ttl if self.trusts_clocks else self._ttl / (1 + VIOLATED_DRIFT)
+        if ended_at is not None and not self._revokes and ended_at < self._since + shortest:
             lease = f"lease {self._lease} of {self._ttl} s"
             raise Violation(f"{lease} was kept alive at {self._since:.3f} and has ended at {ended_at:.3f}")
