@@ -430,6 +430,8 @@ def test_write_begun_without_any_member_is_definitely_not_applied(cluster: FakeC
         wait_until(lambda: not driver._connection or ((s := driver._readable) and s.wait(0)), "the stream has ended")
         # What the client believed about the leader is older than it trusts in.
         client._cluster.search._heard_at -= 10
+        # Right after a response, the client sends without reading the stream first, so the outcome would be unknown.
+        driver._supervisor.responded_at -= 10
         with pytest.raises(NotApplied, match="no member responds"):
             client.set("key", "1")
 
