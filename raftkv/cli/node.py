@@ -28,14 +28,13 @@ from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, def
 from raftkv.cli.daemon.arguments import AUTO, id_by_host_name, parse_arguments
 from raftkv.cli.daemon.check import check_start, identity_at_start, size_warnings
 from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
-from raftkv.cli.daemon.process import CAN_RESTART, restart, share_freed_memory
+from raftkv.cli.daemon.process import CAN_RESTART, limit_stacks, restart, share_freed_memory
 from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_package, require_packages_of_node
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.deployment import container_warnings
 from raftkv.node.discovery import find_address
-from raftkv.node.memory import limit_stacks
 from raftkv.node.memory_release import reserve_pools
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, check_fallbacks, locate

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -22,9 +22,39 @@ _STACKS: Final = 64
 stacks that glibc caches, and other pages that are mapped but not used."""
 _STACK_IF_UNLIMITED: Final = 2 * MIB
 """The size that glibc gives a thread's stack if `ulimit -s` is unlimited."""
-_LARGEST_STACK: Final = 8 * MIB
+LARGEST_STACK: Final = 8 * MIB
 """The usual `ulimit -s`. A much smaller one is not safe: Python 3.12 and 3.13 overflow 2 MiB on deeply nested data."""
 _SMALLEST_CONTAINER: Final = 256 * MIB
+
+
+@dataclass(frozen=True)
+class Ulimits:
+    """The limits that `ulimit` sets on a process's memory, in bytes. 0 means unlimited."""
+
+    memory: int = 0
+    """The lower of `ulimit -v` and `ulimit -d`."""
+    stack: int = 0
+    """`ulimit -s`."""
+
+    @property
+    def all_stacks(self) -> int:
+        """The part of `memory` that the threads' stacks take, provided that none is larger than LARGEST_STACK.
+
+        Unlike a control group, `ulimit` counts the whole size of each stack, however little of it is used.
+        """
+        return _STACKS * min(self.stack or _STACK_IF_UNLIMITED, LARGEST_STACK)
+
+
+def read_ulimits() -> Ulimits:
+    """Return this process's limits. Only Linux enforces them."""
+    found = Ulimits()
+    if sys.platform == "linux":
+        import resource
+
+        kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_STACK
+        *limits, stack = (max(resource.getrlimit(kind)[0], 0) for kind in kinds)  # -1 is no limit
+        found = Ulimits(min(filter(None, limits), default=0), stack)
+    return found
 
 
 def measure_memory(root: Path = Path("/")) -> Memory:
@@ -32,9 +62,9 @@ def measure_memory(root: Path = Path("/")) -> Memory:
     machine = _physical_memory()
     # In a container of LXC or Proxmox, only /proc/meminfo shows the limit.
     shown = _read_figure(root / "proc/meminfo", "MemTotal:") << 10
-    ulimit, stacks = _ulimit_and_stacks()
+    ulimits = read_ulimits()
     # A node with few threads may work below this floor, so it gets a warning instead of a tiny store.
-    of_ulimit = max(ulimit - stacks, min(ulimit, _SMALLEST_CONTAINER))
+    of_ulimit = max(ulimits.memory - ulimits.all_stacks, min(ulimits.memory, _SMALLEST_CONTAINER))
     return Memory(min(filter(None, [machine, shown, *_control_group_limits(root), of_ulimit]), default=0), machine)
 
 
@@ -45,20 +75,14 @@ def memory_limit(root: Path = Path("/")) -> int:
 
 def ulimit_warning() -> str:
     """Return a warning if `ulimit` leaves less than the smallest container beside the threads' stacks; otherwise ""."""
-    ulimit, stacks = _ulimit_and_stacks()
-    if not 0 < ulimit < stacks + _SMALLEST_CONTAINER:
+    ulimits = read_ulimits()
+    needed = ulimits.all_stacks + _SMALLEST_CONTAINER
+    if not 0 < ulimits.memory < needed:
         return ""
     return (
-        f"may run out of memory, since `ulimit -v` or `-d` allows {show_bytes(ulimit)}, and the stacks of its "
-        f"threads can take {show_bytes(stacks)}: raise the limit to {(stacks + _SMALLEST_CONTAINER) >> 10} KiB"
+        f"may run out of memory, since `ulimit -v` or `-d` allows {show_bytes(ulimits.memory)}, and the stacks of its "
+        f"threads can take {show_bytes(ulimits.all_stacks)}: raise the limit to {needed >> 10} KiB"
     )
-
-
-def limit_stacks() -> None:
-    """Give new threads the usual stack size if `ulimit -s` is larger and `ulimit -v` or `-d` would count the excess."""
-    ulimit, stack = _ulimit_and_stack_size()
-    if ulimit and stack > _LARGEST_STACK:
-        threading.stack_size(_LARGEST_STACK)
 
 
 def resident_memory() -> int:
@@ -86,28 +110,6 @@ def _physical_memory() -> int:
         with suppress(OSError, ValueError):
             return max(os.sysconf("SC_PHYS_PAGES"), 0) * os.sysconf("SC_PAGE_SIZE")
     return 0
-
-
-def _ulimit_and_stacks() -> tuple[int, int]:
-    """The lower limit of `ulimit -v` and `ulimit -d`, or 0, and the part of it that the threads' stacks take.
-
-    Only Linux enforces these limits. Unlike a control group, they count the whole size of each stack, however little of
-    it is used. The result assumes that the process calls `limit_stacks`.
-    """
-    ulimit, stack = _ulimit_and_stack_size()
-    return ulimit, _STACKS * min(stack or _STACK_IF_UNLIMITED, _LARGEST_STACK)
-
-
-def _ulimit_and_stack_size() -> tuple[int, int]:
-    """The lower limit of `ulimit -v` and `ulimit -d`, and that of `ulimit -s`; 0 means unlimited."""
-    ulimit = stack = 0
-    if sys.platform == "linux":
-        import resource
-
-        kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_STACK
-        *limits, stack = (max(resource.getrlimit(kind)[0], 0) for kind in kinds)  # -1 is no limit
-        ulimit = min(filter(None, limits), default=0)
-    return ulimit, stack
 
 
 def _control_group_limits(root: Path) -> Iterator[int]:

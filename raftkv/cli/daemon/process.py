@@ -5,8 +5,11 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
+import threading
 from contextlib import suppress
 from typing import Final
+
+from raftkv.node.memory import LARGEST_STACK, read_ulimits
 
 CAN_RESTART: Final = sys.platform != "win32"
 """Whether a node can restart itself by exec. On Windows, exec starts a new process and ends this one, so the node would
@@ -24,6 +27,13 @@ def share_freed_memory() -> None:
     if sys.platform != "win32":
         with suppress(AttributeError, OSError):  # another C library
             ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
+def limit_stacks() -> None:
+    """Give new threads the usual stack size if `ulimit -s` is larger and `ulimit -v` or `-d` would count the excess."""
+    ulimits = read_ulimits()
+    if ulimits.memory and ulimits.stack > LARGEST_STACK:
+        threading.stack_size(LARGEST_STACK)
 
 
 def restart() -> None:
