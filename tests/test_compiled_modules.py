@@ -59,17 +59,7 @@ def test_plain_classes_inherit_only_from_compiled_ones_that_allow_it() -> None:
         )
     }
     plain = [(module, node) for module, node in classes if module not in MODULES]
-
-    def final_in(module):
-        """A module may import a plain class that has the same name as a compiled one."""
-        imports = [node for node in ast.walk(trees[module]) if isinstance(node, ast.ImportFrom)]
-        imported = {(f"{node.module}".replace(".", "/") + ".py", each.name) for node in imports for each in node.names}
-        return final - {node.name for source, node in plain if (source, node.name) in imported}
-
-    suspects = [(module, node) for module, node in plain if final & {*map(ast.unparse, node.bases)}]
-    assert [
-        (module, node.name) for module, node in suspects if final_in(module) & {*map(ast.unparse, node.bases)}
-    ] == []
+    assert [(module, node.name) for module, node in plain if final & {*map(ast.unparse, node.bases)}] == []
 
 
 def test_a_second_type_is_found() -> None:

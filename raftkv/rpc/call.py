@@ -19,7 +19,7 @@ from typing import Final, Protocol
 
 from raftkv.rpc import StatusCode, frames, headers, messages
 from raftkv.rpc.channel import Channel
-from raftkv.rpc.counting.limits import TOO_MUCH, Limits, Loan, RequestGate, Ticket
+from raftkv.rpc.counting.limits import TOO_MUCH, GateTicket, Limits, Loan, RequestGate
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.http2 import Http2, Http2Stream
 from raftkv.rpc.loop import Loop
@@ -220,7 +220,7 @@ class Call(Http2Stream):
         self._low_window = self._window_size // 2
         """The window is extended when it has shrunk to this size."""
         self._loan: Loan | None = None
-        self.ticket: Ticket | None = None
+        self.ticket: GateTicket | None = None
         """The place of the arriving request at the `RequestGate`. Its bytes are not counted in `part`."""
         self._is_paused = False
         """The arriving request is not admitted yet, so the window is not extended."""
@@ -571,7 +571,7 @@ class Call(Http2Stream):
         connection = self._connection
         gate = connection.limits.gate
         assert gate is not None
-        ticket = Ticket(size, gate.window, False, self._let_arrive)
+        ticket = GateTicket(size, gate.window, False, self._let_arrive)
         with connection.lock:
             has_entered = not self.is_over and gate.enter(ticket)
             if has_entered:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol
 import h11
 
 from raftkv.rpc.connection import ServerConnection
-from raftkv.rpc.counting.limits import TOO_MUCH, RequestGate, Ticket
+from raftkv.rpc.counting.limits import TOO_MUCH, GateTicket, RequestGate
 from raftkv.rpc.sockets.accounts import Account
 
 MAX_BODY_BYTES: Final = 4 << 20
@@ -148,7 +148,7 @@ class Http1Connection:
         self._response: Response | None = None
         self._at_end: list[Callable[[], None]] = []
         self._gate = connection.limits.gate
-        self._ticket: Ticket | None = None
+        self._ticket: GateTicket | None = None
         """The latest request's place at the gate."""
         self._is_paused = False
 
@@ -237,7 +237,7 @@ class Http1Connection:
     def _take_ticket(self, gate: RequestGate, size: int) -> bool:
         """Queue a large request at the gate, and pause the connection until it is admitted. Returns False if it is
         refused."""
-        ticket = Ticket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)
+        ticket = GateTicket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)
         with self._lock:
             if self._http.our_state is h11.ERROR:
                 return False  # the client has disconnected
@@ -256,7 +256,7 @@ class Http1Connection:
                 self._is_paused = False
                 self.connection.set_paused(False)
 
-    def _release(self, ticket: Ticket | None) -> None:
+    def _release(self, ticket: GateTicket | None) -> None:
         if self._gate is not None and ticket is not None:
             self._gate.leave(ticket)
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.call import AnyCall, at_end, fail_call
 from raftkv.rpc.counting.address_limit import AddressLimit
-from raftkv.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, RequestGate, Ticket
+from raftkv.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, GateTicket, RequestGate
 from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.sockets.accounts import Account
@@ -206,7 +206,7 @@ class Calls:
 
 def _pass_gate(gate: RequestGate, handler: Handler, data: bytes, call: AnyCall) -> None:
     """Process a request when the gate admits it. Its ticket is returned at the end of the call."""
-    ticket = Ticket(len(data), len(data), True, partial(handler, data, call))
+    ticket = GateTicket(len(data), len(data), True, partial(handler, data, call))
     if not gate.enter(ticket):
         fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, TOO_MUCH, _LATER))
         return

@@ -65,7 +65,7 @@ class Arriving:
             self._client_bytes += size * (target.is_limited - source.is_limited)
 
 
-class Ticket:
+class GateTicket:
     """A request's place at the `RequestGate`."""
 
     __slots__ = ("buffered", "is_admitted_at_once", "is_complete", "size", "start")
@@ -125,7 +125,7 @@ class RequestGate:
         """The waiting bytes of the kind that is closer to its limit, and that limit."""
         return max(self._arriving.waiting_bytes, self._complete.waiting_bytes), self.queue_limit()
 
-    def enter(self, ticket: Ticket) -> bool:
+    def enter(self, ticket: GateTicket) -> bool:
         """Admit the request, or let it wait. Returns False if it is refused; otherwise `leave` has to follow."""
         turns = self._complete if ticket.is_complete else self._arriving
         queue_limit = self.queue_limit()
@@ -140,7 +140,7 @@ class RequestGate:
                 return False
         return True
 
-    def leave(self, ticket: Ticket) -> None:
+    def leave(self, ticket: GateTicket) -> None:
         """Return the ticket, and admit the requests that fit now. Doing this again has no effect."""
         queue_limit = self.queue_limit()
         admitted = []
@@ -177,7 +177,7 @@ class RequestGate:
             self._unlent += loan.size
             loan.size = 0
 
-    def _fits(self, ticket: Ticket, queue_limit: int) -> bool:
+    def _fits(self, ticket: GateTicket, queue_limit: int) -> bool:
         complete = self._complete
         if ticket.is_complete:
             return len(complete.admitted) < _ALWAYS_ADMITTED or complete.bytes + ticket.size <= self.limit
@@ -191,15 +191,15 @@ class _Turns:
     """The tickets of one kind."""
 
     def __init__(self) -> None:
-        self.admitted: set[Ticket] = set()
-        self.waiting: dict[Ticket, None] = {}
+        self.admitted: set[GateTicket] = set()
+        self.waiting: dict[GateTicket, None] = {}
         self.bytes = self.waiting_bytes = 0
 
-    def admit(self, ticket: Ticket) -> None:
+    def admit(self, ticket: GateTicket) -> None:
         self.admitted.add(ticket)
         self.bytes += ticket.size
 
-    def remove(self, ticket: Ticket) -> None:
+    def remove(self, ticket: GateTicket) -> None:
         if ticket in self.admitted:
             self.admitted.remove(ticket)
             self.bytes -= ticket.size

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 
 from raftkv.rpc.connection import RpcMethod
-from raftkv.rpc.counting.limits import Loan, RequestGate, Ticket
+from raftkv.rpc.counting.limits import GateTicket, Loan, RequestGate
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.rpc.server import RpcServer
 from tests.support.processes import wait_until
@@ -18,7 +18,7 @@ class Gate:
         self.started = []
 
     def enter(self, name, size, is_complete=False):
-        ticket = Ticket(size, size if is_complete else 10, is_complete, lambda: self.started.append(name))
+        ticket = GateTicket(size, size if is_complete else 10, is_complete, lambda: self.started.append(name))
         if not self.gate.enter(ticket):
             return None
         self.started += [name] * ticket.is_admitted_at_once
