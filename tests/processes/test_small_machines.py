@@ -16,44 +16,25 @@ from tests.support.hung_disks import node_with_hanging_disk
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run, wait_until
 from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
-from tests.support.small_machines import MIB, SmallMachines, enlarge_disk, in_container, memory_of, small_disk
+from tests.support.small_machines import (
+    MIB,
+    PAGE,
+    SMALL_DISK,
+    SMALL_MEMORY,
+    SmallMachines,
+    enlarge_disk,
+    findings,
+    in_container,
+    limit_of,
+    memory_of,
+    pipelined,
+    small_disk,
+    write_pages,
+)
 
 pytestmark = slow_test
 
 GIB = 1 << 30
-PAGE = os.urandom(100_000)
-ALL = (1, 2, 3)
-SMALL_MEMORY = dict.fromkeys(ALL, 256)
-SMALL_DISK = dict.fromkeys(ALL, 1024)
-
-
-def pipelined(futures, window):
-    """Wait for the futures, with so many in flight. Returns the number that succeed, and the first refusal, after
-    which no more are taken."""
-    pending, done, refusal = deque(), 0, None
-    futures = iter(futures)
-    while True:
-        if refusal is None:
-            pending.extend(itertools.islice(futures, window - len(pending)))
-        if not pending:
-            return done, refusal
-        if isinstance(error := pending.popleft().exception(), NotApplied):
-            refusal = refusal or error
-        else:
-            assert error is None
-            done += 1
-
-
-def write_pages(client, count, keys, prefix="pages/"):
-    return pipelined((client.set_async(f"{prefix}{n % keys}", PAGE + b"%d" % n) for n in range(count)), 100)
-
-
-def limit_of(cluster):
-    return cluster.leader().status(30).quota_bytes
-
-
-def findings(client, name, production=False):
-    return [each for each in diagnose(client, production).findings if each.name == name]
 
 
 class LargeValues:

@@ -1,18 +1,26 @@
 """Small machines are upgraded from the last release member by member, and downgraded again, while a client writes."""
 
 import itertools
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
 
-from tests.processes.test_small_machines import PAGE, SMALL_DISK, SMALL_MEMORY, findings, limit_of, write_pages
+from tests.support.background import repeating
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import restart_each
-from tests.support.small_machines import MIB, SmallMachines, small_disk
+from tests.support.small_machines import (
+    MIB,
+    PAGE,
+    SMALL_DISK,
+    SMALL_MEMORY,
+    SmallMachines,
+    findings,
+    limit_of,
+    small_disk,
+    write_pages,
+)
 
 pytestmark = [slow_test, pytest.mark.builtin_transport, pytest.mark.timeout(600)]
 
@@ -41,22 +49,15 @@ def programs(cluster, tmp_path):
 @contextmanager
 def overwriting(client, keys):
     """Overwrite the pages during the block. No write may fail, and afterwards each page has its last value."""
-    versions, has_ended = {}, threading.Event()
+    versions, counter = {}, itertools.count()
 
     def write():
-        for version in itertools.count():
-            client.set(key := f"pages/{version % keys}", PAGE[:-8] + b"%8d" % version)
-            versions[key] = version
-            if has_ended.wait(0.02):
-                return
+        version = next(counter)
+        client.set(key := f"pages/{version % keys}", PAGE[:-8] + b"%8d" % version)
+        versions[key] = version
 
-    with ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(write)
-        try:
-            yield
-        finally:
-            has_ended.set()
-        writer.result()
+    with repeating(write, pause=0.02):
+        yield
     assert len(versions) > 10
     assert {key: int(client.get(key)[-8:]) for key in versions} == versions
     assert len(client.keys("pages/")) >= keys

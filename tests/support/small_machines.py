@@ -1,18 +1,28 @@
-"""Gives real nodes a small disk, and makes them believe that they have little memory.
+"""Gives real nodes a small disk, makes them believe that they have little memory, and fills them.
 
 No real control group is used. In a mount namespace of its own, a node finds files that state its limit, and a thread
 watches its peak memory.
 """
 
 import contextlib
+import itertools
+import os
 import shutil
 import subprocess
 import threading
+from collections import deque
 from pathlib import Path
 
 import pytest
 
+from raftkv import NotApplied
+from raftkv.doctor.diagnosis import diagnose
+
 MIB = 1 << 20
+PAGE = os.urandom(100_000)
+ALL = (1, 2, 3)
+SMALL_MEMORY = dict.fromkeys(ALL, 256)
+SMALL_DISK = dict.fromkeys(ALL, 1024)
 _CONTAINER = (
     "mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory && "
     # `small_disk` stands for a real disk, so the node must not see that it is a tmpfs.
@@ -99,3 +109,32 @@ class SmallMachines:
         print(f"peak memory {self.peak_memory} MiB, peak disk {self.peak_disk} MiB")
         assert [node.id for node in self._cluster.nodes if not node.is_running] == []
         assert {id: peak for id, peak in self.peak_memory.items() if peak >= self.memory.get(id, peak + 1)} == {}
+
+
+def pipelined(futures, window):
+    """Wait for the futures, with so many in flight. Returns the number that succeed, and the first refusal, after
+    which no more are taken."""
+    pending, done, refusal = deque(), 0, None
+    futures = iter(futures)
+    while True:
+        if refusal is None:
+            pending.extend(itertools.islice(futures, window - len(pending)))
+        if not pending:
+            return done, refusal
+        if isinstance(error := pending.popleft().exception(), NotApplied):
+            refusal = refusal or error
+        else:
+            assert error is None
+            done += 1
+
+
+def write_pages(client, count, keys, prefix="pages/"):
+    return pipelined((client.set_async(f"{prefix}{n % keys}", PAGE + b"%d" % n) for n in range(count)), 100)
+
+
+def limit_of(cluster):
+    return cluster.leader().status(30).quota_bytes
+
+
+def findings(client, name, production=False):
+    return [each for each in diagnose(client, production).findings if each.name == name]

@@ -1,14 +1,13 @@
 """Blocking clients and real nodes behind a load balancer that keeps choosing a broken member."""
 
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 
 from raftkv import Client
 from raftkv.client.discovery.search import Search
 from raftkv.testing import RaftCluster
+from tests.support.background import repeating
 from tests.support.hung_disks import hung_disk, node_with_hanging_disk
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
@@ -24,21 +23,9 @@ def only_given_addresses(monkeypatch):
     monkeypatch.setattr(Search, "learn", lambda *_: None)
 
 
-@contextmanager
 def writing(client):
-    def write():
-        while not stop.wait(0.01):
-            client.set("neighbour", "busy")
-
-    stop = threading.Event()
     client.set("neighbour", "connected")
-    with ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(write)
-        try:
-            yield
-        finally:
-            stop.set()
-        writer.result()
+    return repeating(lambda: client.set("neighbour", "busy"), pause=0.01)
 
 
 @pytest.mark.parametrize("release", [BEFORE_HUNG_STATE, None])
