@@ -1,6 +1,5 @@
-"""Which memory limit and which file system a node finds, and what the manual says that it then holds."""
+"""Which memory limit a node finds, and what the manual says that it then holds."""
 
-import os
 import re
 import sys
 
@@ -10,7 +9,6 @@ from raftkv.cli.cluster.rendering.node_settings import MIN_MEMORY, limits_for
 from raftkv.config.budget import Budget, Memory, disk_budget, memory_budget
 from raftkv.config.fields import GIB, MIB
 from raftkv.node.memory import measure_memory
-from raftkv.storage import disk
 from tests.support.processes import ROOT, run
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows this")
@@ -63,28 +61,6 @@ def test_a_small_machine_leaves_memory_to_its_system_even_with_a_limit_just_belo
     assert machine < 0.7 * memory_budget(Memory(460 * MIB, 8 * GIB))
     assert memory_budget(Memory(450 * MIB, 460 * MIB)) == machine
     assert memory_budget(Memory(2 * GIB, 2 * GIB)) == memory_budget(Memory(2 * GIB, 8 * GIB))
-
-
-@on_linux
-def test_directories_have_the_same_id_only_on_the_same_file_system_of_the_same_boot(tmp_path, monkeypatch):
-    (tmp_path / "inner").mkdir()
-    found = disk.OS_DISK.file_system(str(tmp_path))
-    assert found.is_id_unique
-    assert disk.OS_DISK.file_system(str(tmp_path / "inner")) == found
-    assert disk.OS_DISK.file_system("/proc").id != found.id
-    monkeypatch.setattr(disk, "_read_system_file", lambda _: "the boot id of a clone")
-    assert disk.OS_DISK.file_system(str(tmp_path)).id != found.id
-    monkeypatch.setattr(disk, "_read_system_file", lambda _: "")
-    assert not disk.OS_DISK.file_system(str(tmp_path)).is_id_unique
-
-
-@on_linux
-@pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
-def test_a_tmpfs_is_recognized(tmp_path, monkeypatch, kind):
-    device = tmp_path.stat().st_dev
-    own = f"2 1 {os.major(device)}:{os.minor(device)} / /data rw shared:1 - {kind} none rw"
-    monkeypatch.setattr(disk, "_read_system_file", lambda _: f"1 0 999:1 / /run rw - tmpfs none rw\n{own}\n")
-    assert disk.OS_DISK.file_system(str(tmp_path)).is_in_memory == (kind == "tmpfs")
 
 
 def test_the_manual_says_how_much_the_store_holds():

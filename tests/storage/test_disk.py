@@ -17,6 +17,7 @@ from tests.support.memory_disk import MemoryDisk
 from tests.support.platforms import needs_posix
 
 ROOT = Path(__file__).parents[2]
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows this")
 
 
 @pytest.fixture
@@ -277,3 +278,30 @@ def test_file_is_shared_only_with_the_group_for_which_the_volume_is_meant(of_vol
     volume = os.stat_result((of_volume, 0, 0, 0, os.geteuid() + 1, os.getegid(), 0, 0, 0, 0))
     share_access(volume, file)
     assert file.stat().st_mode & 0o777 == of_file
+
+
+@on_linux
+def test_directories_have_the_same_id_only_on_the_same_file_system_of_the_same_boot(tmp_path, monkeypatch):
+    (tmp_path / "inner").mkdir()
+    found = OsDisk().file_system(str(tmp_path))
+    assert found.is_id_unique
+    assert OsDisk().file_system(str(tmp_path / "inner")) == found
+    assert OsDisk().file_system("/proc").id != found.id
+    monkeypatch.setattr(disk_module, "_read_system_file", lambda _: "the boot id of a clone")
+    assert OsDisk().file_system(str(tmp_path)).id != found.id
+    monkeypatch.setattr(disk_module, "_read_system_file", lambda _: "")
+    assert not OsDisk().file_system(str(tmp_path)).is_id_unique
+
+
+@on_linux
+@pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
+def test_a_tmpfs_is_recognized(tmp_path, monkeypatch, kind):
+    device = tmp_path.stat().st_dev
+    own = f"2 1 {os.major(device)}:{os.minor(device)} / /data rw shared:1 - {kind} none rw"
+    monkeypatch.setattr(disk_module, "_read_system_file", lambda _: f"1 0 999:1 / /run rw - tmpfs none rw\n{own}\n")
+    assert OsDisk().file_system(str(tmp_path)).is_in_memory == (kind == "tmpfs")
+
+
+def test_a_missing_directory_shares_its_file_system_with_no_other(tmp_path):
+    found = OsDisk().file_system(str(tmp_path / "missing"))
+    assert (found.id, found.is_in_memory) == (b"", False)

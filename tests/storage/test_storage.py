@@ -302,3 +302,25 @@ def test_metadata_of_an_earlier_term_than_the_log_are_refused():
     open_storage(old)
     disk.overwrite(f"{DIRECTORY}/metadata", old.content(f"{DIRECTORY}/metadata"))
     assert_refused(disk, "metadata: says term 0, though the log has entries of term 2")
+
+
+# ---- the use of the disk ---------------------------------------------------------------------------------------------
+
+
+def test_disk_usage_tells_which_files_will_free_their_space():
+    capacity, size = 1 << 20, 10_000
+    disk = MemoryDisk(capacity)
+    storage = open_storage(disk)
+    append(storage, entries(1, 3))
+    compact(storage, 1, bytes(size), keep_from=1)
+    reader = storage.open_snapshot()
+    compact(storage, 2, bytes(size), keep_from=1)
+    save_snapshot(storage, bytes(2 * size))
+    usage = storage.disk_usage()
+    assert usage.free + usage.used == capacity
+    assert (storage.held_bytes // size, usage.obsolete, usage.unfinished // size) == (1, 0, 2)
+    storage.revoke_held_snapshots()
+    assert (storage.held_bytes, storage.disk_usage().obsolete // size) == (0, 1)
+    reader.close()
+    remove_leftovers(storage)
+    assert (storage.disk_usage().free - usage.free) // size == 1
