@@ -9,9 +9,8 @@ from raftkv.cli.cluster.rendering.node_settings import MIN_MEMORY, limits_for
 from raftkv.config.budget import Budget, Memory, disk_budget, memory_budget
 from raftkv.config.fields import GIB, MIB
 from raftkv.node.memory import measure_memory
+from tests.support.platforms import needs_linux
 from tests.support.processes import ROOT, run
-
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows this")
 
 
 @pytest.mark.parametrize(
@@ -36,7 +35,7 @@ def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, te
     assert measure_memory(tmp_path).limit == 4096
 
 
-@on_linux
+@needs_linux
 @pytest.mark.parametrize(
     ("flag", "limit", "stack", "usable", "advice"),
     [

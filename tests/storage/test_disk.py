@@ -14,10 +14,9 @@ import pytest
 from raftkv.storage import disk as disk_module
 from raftkv.storage.disk import OsDisk, replace_file, share_access
 from tests.support.memory_disk import MemoryDisk
-from tests.support.platforms import needs_posix
+from tests.support.platforms import needs_linux, needs_posix
 
 ROOT = Path(__file__).parents[2]
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows this")
 
 
 @pytest.fixture
@@ -280,7 +279,7 @@ def test_file_is_shared_only_with_the_group_for_which_the_volume_is_meant(of_vol
     assert file.stat().st_mode & 0o777 == of_file
 
 
-@on_linux
+@needs_linux
 def test_directories_have_the_same_id_only_on_the_same_file_system_of_the_same_boot(tmp_path, monkeypatch):
     (tmp_path / "inner").mkdir()
     found = OsDisk().file_system(str(tmp_path))
@@ -293,7 +292,7 @@ def test_directories_have_the_same_id_only_on_the_same_file_system_of_the_same_b
     assert not OsDisk().file_system(str(tmp_path)).is_id_unique
 
 
-@on_linux
+@needs_linux
 @pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
 def test_a_tmpfs_is_recognized(tmp_path, monkeypatch, kind):
     device = tmp_path.stat().st_dev

@@ -2,7 +2,7 @@
 
 import errno
 import itertools
-from contextlib import closing, suppress
+from contextlib import suppress
 
 import pytest
 
@@ -16,7 +16,7 @@ OLD, NEW = entries(1, 3, payload=b"old"), entries(1, 2, payload=b"new")
 
 
 def opened(directory):
-    return closing(Storage(str(directory), member_id=1, members=MEMBERS))
+    return Storage(str(directory), member_id=1, members=MEMBERS)
 
 
 def write(directory, log):
