@@ -1,4 +1,4 @@
-"""Small machines are upgraded from the last release member by member, and downgraded again, while a client writes."""
+"""Small machines are upgraded from an earlier release member by member, and downgraded again, while a client writes."""
 
 import itertools
 from contextlib import contextmanager
@@ -8,7 +8,7 @@ import pytest
 from tests.support.background import repeating
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_STALLS, LAST_RELEASE, program_of
 from tests.support.rolling import restart_each
 from tests.support.small_machines import (
     MIB,
@@ -41,9 +41,15 @@ def cluster(make_cluster):
 
 
 @pytest.fixture
-def programs(cluster, tmp_path):
-    """The last release, and this version."""
-    return [str(program_of(LAST_RELEASE, tmp_path / "old"))], cluster.program
+def release():
+    """1.8.0, since later releases have lower limits on some machines."""
+    return BEFORE_STALLS
+
+
+@pytest.fixture
+def programs(cluster, release, tmp_path):
+    """The release, and this version."""
+    return [str(program_of(release, tmp_path / "old"))], cluster.program
 
 
 @contextmanager
@@ -70,6 +76,7 @@ def roll(cluster, client, program, keys):
     print(f"the limit is {limit_of(cluster) / MIB:.0f} MiB")
 
 
+@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_STALLS])
 def test_a_full_store_in_containers_of_256_mib(cluster, programs):
     old, new = programs
     with SmallMachines(cluster, SMALL_MEMORY, SMALL_DISK) as machines:

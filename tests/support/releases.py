@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "a37963288847"
+LAST_RELEASE = "b52fb100ecce"
 BEFORE_STALLS = "a37963288847"
-"""1.8.0, whose followers do not report that they are busy."""
+"""1.8.0, whose followers do not report that they are busy. It lacks the records of schedules, and allows a larger
+store on some small machines."""
 BEFORE_FITTED_LIMITS = "f6446e6b278c"
 """1.7.0, whose limits do not follow the machine, and which lacks GetMany and the records of failed jobs."""
 BEFORE_HUNG_STATE = "cbb31d4f18e9"
@@ -32,6 +33,7 @@ BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
 PEER_RELEASES = [
     LAST_RELEASE,
+    BEFORE_STALLS,
     BEFORE_FITTED_LIMITS,
     BEFORE_HUNG_STATE,
     BEFORE_WINDOWS,

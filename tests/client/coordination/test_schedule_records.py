@@ -27,7 +27,7 @@ from tests.api.access.members import members_with_users
 from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_STALLS, program_of
 
 ME = f"{socket.gethostname()}, process {os.getpid()}"
 YEARLY = "0 0 1 1 *"
@@ -293,9 +293,9 @@ def test_user_sees_only_its_own_schedules_and_the_metrics_name_none():
 
 
 @slow_test
-def test_leader_of_the_last_release_keeps_the_record_but_cannot_list_it(tmp_path):
+def test_leader_of_1_8_keeps_the_record_but_cannot_list_it(tmp_path):
     with Cluster(tmp_path / "cluster", 1) as cluster:
-        cluster.program = [str(program_of(LAST_RELEASE, tmp_path / "release"))]
+        cluster.program = [str(program_of(BEFORE_STALLS, tmp_path / "release"))]
         cluster.start()
         cluster.leader()
         with Client(cluster.addresses) as client:
@@ -307,13 +307,13 @@ def test_leader_of_the_last_release_keeps_the_record_but_cannot_list_it(tmp_path
 
 
 @slow_test
-def test_process_of_the_last_release_takes_turns_and_makes_the_state_unknown(addresses, client, name, tmp_path):
+def test_process_of_1_8_takes_turns_and_makes_the_state_unknown(addresses, client, name, tmp_path):
     run_once(client, name, fail, interval=1)
     program = (
         "import threading; from raftkv import Client; stop = threading.Event(); "
         f"Client({addresses}).every({name!r}, 3600, stop.set, stop=stop)"
     )
-    assert run([sys.executable, "-c", program], program_of(LAST_RELEASE, tmp_path).parent, 60).status == 0
+    assert run([sys.executable, "-c", program], program_of(BEFORE_STALLS, tmp_path).parent, 60).status == 0
     assert (status(client, name).state, status(client, name).last_run) == ("unknown", None)
     with running(client.every, name, 3600, print):
         wait_until(lambda: status(client, name).state == "waiting", "the successor's record", 30)
