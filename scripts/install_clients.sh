@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs the programs with which tests/clients and tests/etcd call a node as others do: gRPC's clients for Go and Node,
+# Installs the programs with which tests/grpc_interop and tests/etcd call a node as others do: gRPC's clients for Go
+# and Node,
 # nghttp and h2load, etcd with its clients and its unit, kubeadm, Prometheus' promtool, three proxies, and for
 # tests/browser Chromium and the accessibility checker axe. Compose and systemd-analyze check the files of `raftkv setup`,
 # and Helm renders the chart.
@@ -153,6 +154,6 @@ fi
 
 go_client go_client tests/etcd/programs/go_client.go
 go_client go_restarts tests/etcd/programs/go_restarts.go
-go_client grpc_go_client tests/clients/go_client.go
+go_client grpc_go_client tests/grpc_interop/go_client.go
 
 report

@@ -79,4 +79,4 @@ def test_each_folder_has_quick_tests_unless_all_of_them_need_other_programs():
     done = run([sys.executable, "-m", "pytest", "--collect-only", "-q", "--tier=quick"], ROOT, 250)
     folders = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/*/**/test_*.py")} - {"support"}
     without_quick_tests = folders - {*re.findall(r"^tests/(\w+)/", done.stdout, re.M)}
-    assert without_quick_tests == {"browser", "clients", "hosts", "manual", "network", "vm", "windows"}
+    assert without_quick_tests == {"browser", "grpc_interop", "hosts", "manual", "network", "vm", "windows"}

@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 
 from raftkv.client.errors import Error
 from raftkv.protocol import errors, operations
-from raftkv.protocol.capacity import EXCEEDS_MEMORY, TOO_MANY_WATCHES
+from raftkv.protocol.client_limits import EXCEEDS_MEMORY, TOO_MANY_WATCHES
 from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import reason_and_advice
@@ -96,7 +96,7 @@ AT_LIMIT: Final = {
     Cause.ADDRESS_FULL: "connections_per_address",
 }
 """The causes that mean that a member runs, but accepts no further client -> the name of the limit that it has reached
-(protocol/capacity.py)."""
+(protocol/client_limits.py)."""
 
 
 class MemberFailure(NamedTuple):

@@ -184,6 +184,6 @@ def disk_budget(available: int, not_on_disk: int) -> int:
 def snapshot_budget(free: int, not_on_disk: int) -> int:
     """Return `Budget.snapshot`, which is never 0."""
     # The log gets the writes that arrive during the save, which are more if the snapshot is larger. The fixed part is
-    # what a `Room` keeps free.
+    # what a `Headroom` keeps free.
     for_writes = free // 8 + 16 * MIB
     return min(max(free - for_writes, 0) + not_on_disk + 1, UNLIMITED)

@@ -19,8 +19,8 @@ from raftkv.client.internal import parts_of
 from raftkv.client.users import applies_under
 from raftkv.doctor.certificate_checks import check_lockouts
 from raftkv.doctor.finding_table import NOTICE, WARNING
+from raftkv.doctor.machine_checks import check_limits
 from raftkv.doctor.report import Finding, some
-from raftkv.doctor.size_checks import check_limits
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.addresses import canonical, is_loopback
 from raftkv.protocol.key_ranges import describe_keys

@@ -55,7 +55,7 @@ These threads never take the lock:
     leadership        calls `on_leadership` of a node inside a program
     grpcio            runs the event loop of the grpcio transport
 
-While the member is idle, *ticks*, *sorter*, *history* and *budget* do their work only once a second (server/pacer.py).
+While the member is idle, *ticks*, *sorter*, *history* and *budget* do their work only once a second (server/ticker.py).
 """
 
 from __future__ import annotations

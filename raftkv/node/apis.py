@@ -23,7 +23,7 @@ from raftkv.api.relay.follower import Relays
 from raftkv.api.standard.health import register_health
 from raftkv.api.standard.reflection import register_reflection
 from raftkv.config import NodeConfig
-from raftkv.node.capacity import Capacity
+from raftkv.node.limit_metrics import LimitMetrics
 from raftkv.protocol.endpoints import split_list
 from raftkv.server.member_calls import call_member
 from raftkv.server.server import Server
@@ -32,7 +32,7 @@ from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
     from raftkv.api.http.service import HttpApi
-    from raftkv.doctor.findings import Findings
+    from raftkv.doctor.page_report import PageReport
 
 log = logging.getLogger("raftkv")
 
@@ -64,9 +64,9 @@ class Apis:
         self.relays = Relays(server, listener)
         listener.limit_other_streams()
         self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit, guard.note_limit)
-        self._capacity = capacity = Capacity(server, listener, self.native.context.requests)
+        self._limit_metrics = limit_metrics = LimitMetrics(server, listener, self.native.context.requests)
         self.metrics = Metrics(
-            server, listener.methods.tallies, lambda: [*of_node(), *capacity.collect()], listener.tls
+            server, listener.methods.tallies, lambda: [*of_node(), *limit_metrics.collect()], listener.tls
         )
         self._http: HttpApi | None = None
         self._http_lock = threading.Lock()
@@ -114,7 +114,7 @@ class Apis:
         self._follow_schemes()
         self._warn_of_open_port()
         self.metrics.tick()
-        self._capacity.tick()
+        self._limit_metrics.tick()
         self._tick_admission()
         self.native.tick()
         self.relays.tick()
@@ -197,11 +197,11 @@ class Apis:
             )
 
     @cached_property
-    def _findings(self) -> Findings:
-        from raftkv.doctor.findings import Findings  # here, because most nodes never show their page
+    def _findings(self) -> PageReport:
+        from raftkv.doctor.page_report import PageReport  # here, because most nodes never show their page
 
         host = self._server.host
-        return Findings(
+        return PageReport(
             self._server.directory.client_addresses,
             lambda id, request, done: call_member(host, host.membership.address_of(id), "Status", request, done).cancel,
             lambda: host.membership.cluster_id,

@@ -16,7 +16,7 @@ from raftkv.config import budget
 from raftkv.config.budget import UNLIMITED, Budget, Memory
 from raftkv.config.fields import GIB
 from raftkv.node.memory import measure_memory
-from raftkv.replica.room import Room
+from raftkv.replica.headroom import Headroom
 from raftkv.replica.saving import KEY_SAVING
 from raftkv.state.machine import StateMachine
 from raftkv.storage.interface import DiskUsage, FileSystem, LogStorage
@@ -46,13 +46,13 @@ class BudgetMonitor:
         self,
         storage: LogStorage,
         machine: StateMachine,
-        room: Room,
+        headroom: Headroom,
         file_system: FileSystem,
         memory: Callable[[], Memory] = measure_memory,
     ) -> None:
         self._storage = storage
         self._machine = machine
-        self._room = room
+        self._headroom = headroom
         self._file_system = file_system
         self._read_memory = memory
         self._memory = Memory()
@@ -82,14 +82,14 @@ class BudgetMonitor:
     @property
     def expected_memory(self) -> float:
         """The memory that the present state explains."""
-        return budget.expected_memory(self._room.state_size, self._uncounted)
+        return budget.expected_memory(self._headroom.state_size, self._uncounted)
 
     @property
     def second_state_memory(self) -> float:
         """The most memory that a frozen state or a snapshot from the leader takes now besides `expected_memory`."""
-        if self._room.incoming_bytes:
+        if self._headroom.incoming_bytes:
             return math.inf
-        return 0.0 if self._machine.can_freeze else budget.RESIDENT_RATIO * self._room.retained_bytes
+        return 0.0 if self._machine.can_freeze else budget.RESIDENT_RATIO * self._headroom.retained_bytes
 
     def note_file_system(self, peer: int, id: bytes) -> None:
         """Record the id in a peer's ping. It stays valid while the peer is down, since the peer will need its share
@@ -97,16 +97,16 @@ class BudgetMonitor:
         self._peers_file_systems[peer] = id
 
     def measure(self, now: float, members: Iterable[int] = (), overhead: int = 0) -> None:
-        """Measure the memory and the disk, and update `budget` and the `Room`. Called at each tick of the `Pacer`.
+        """Measure the memory and the disk, and update `budget` and the `Headroom`. Called at each tick of the `Ticker`.
 
         `members` are the ids of the cluster's members. `overhead` is `MemoryRelease.overhead`.
         """
-        room = self._room
+        headroom = self._headroom
         if now >= self._memory_read_at + _MEMORY_INTERVAL_S:
             self._memory_read_at = now
             self._memory = self._read_memory()
         memory = self._memory
-        room.long_key_bytes = self._machine.history.long_key_bytes()
+        headroom.long_key_bytes = self._machine.history.long_key_bytes()
         self._count_sharers(members)
         for_files = budget.memory_for_files(memory) if self._file_system.is_in_memory and memory.limit else 0
         disk = snapshot = UNLIMITED
@@ -116,20 +116,20 @@ class BudgetMonitor:
             available = min(free + usage.used, self._size // self._sharers or UNLIMITED)
             temporary = usage.obsolete + usage.unfinished
             disk = budget.disk_budget(available, KEY_SAVING * len(self._machine))
-            snapshot = budget.snapshot_budget(free + temporary, room.state_size - room.snapshot_size)
+            snapshot = budget.snapshot_budget(free + temporary, headroom.state_size - headroom.snapshot_size)
             if for_files:
                 free = min(free, max(for_files - usage.used, 0))
                 for_files = min(for_files, available)
-            room.measured_disk(usage.free + temporary, share=free + temporary)
+            headroom.measured_disk(usage.free + temporary, share=free + temporary)
             self.must_clean = usage.obsolete > _MOST_OBSOLETE * free
         self._uncounted = _uncounted_bytes(self._machine)
         self.usable_memory = max(memory.usable - for_files, 0.0)
         uncounted = self._uncounted + for_files
         lost = budget.memory_lost_to(overhead)
-        room.peak_budget = budget.peak_budget(memory, uncounted + lost)
+        headroom.peak_budget = budget.peak_budget(memory, uncounted + lost)
         # Overhead only stops the growth: the budget does not fall below what the member holds. But it must not rise
         # with that either, as the history may exceed its limit.
-        held = min(room.state_size, self.budget.memory if self.budget else UNLIMITED)
+        held = min(headroom.state_size, self.budget.memory if self.budget else UNLIMITED)
         lowered = max(budget.memory_budget(memory, uncounted + lost), held)
         self.budget = Budget(
             min(budget.memory_budget(memory, uncounted), lowered),
@@ -152,7 +152,7 @@ class BudgetMonitor:
         report 0 free bytes."""
         with suppress(OSError):
             free, self._size = self._storage.space()
-            is_ample = free / self._sharers > max(_AMPLE_BYTES, _AMPLE_COPIES * self._room.state_size)
+            is_ample = free / self._sharers > max(_AMPLE_BYTES, _AMPLE_COPIES * self._headroom.state_size)
             if is_ample and not self._file_system.is_in_memory:
                 self._usage = DiskUsage(free)
             elif free or self._usage is not None:

@@ -46,7 +46,7 @@ class ChecksThread:
         fail: Callable[[BaseException], None],
     ) -> None:
         self._server = server
-        self._room = replica.snapshots.room
+        self._headroom = replica.snapshots.headroom
         self._host = server.host
         self._storage = storage
         self._file_interval = config.file_check_interval
@@ -135,7 +135,7 @@ class ChecksThread:
                     began = timer()
                     if next(jobs[0], _FINISHED) is _FINISHED:
                         jobs.popleft()
-                    must_hurry = jobs is self._hashes and self._room.must_hurry
+                    must_hurry = jobs is self._hashes and self._headroom.must_hurry
                     time.sleep(0 if must_hurry else pause_after(timer() - began))
                 elif not self._wake.wait(tick_at - began):
                     self.scheduling_delays.add(max(time.monotonic() - tick_at, 0.0))
@@ -146,7 +146,7 @@ class ChecksThread:
 
     def _needs_tick(self, now: float) -> bool:
         """Whether a tick is worth the round of the replica that it takes."""
-        return not self._server.pacer.is_idle or self.comparison.has_work(now) or now >= self._files_due_at
+        return not self._server.ticker.is_idle or self.comparison.has_work(now) or now >= self._files_due_at
 
     def _hash(self, job: HashJob) -> _Steps:
         keys = len(job.state.records)

@@ -90,9 +90,9 @@ from raftkv.replica.throttle import Throttle
 from raftkv.rpc import timed_waits
 from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import BlockingCaller
-from raftkv.server.pacer import TICK_S
 from raftkv.server.server import Server
 from raftkv.server.states import State
+from raftkv.server.ticker import TICK_S
 from raftkv.state.deadlines.clock import Clock
 from raftkv.state.hooks import Hooks, SessionObserver
 from raftkv.state.machine import StateMachine
@@ -199,10 +199,10 @@ class NodeRuntime:
             lambda: self.membership,
             2 * self._config.peer_timeout,
         )
-        self._room = self._replica.snapshots.room
-        self._throttle = Throttle(self._room)
+        self._headroom = self._replica.snapshots.headroom
+        self._throttle = Throttle(self._headroom)
         self._gathering = Gathering()
-        self._budget: BudgetMonitor = BudgetMonitor(storage, machine, self._room, self._file_system)
+        self._budget: BudgetMonitor = BudgetMonitor(storage, machine, self._headroom, self._file_system)
         self._fitter = LimitFitter(self._config, machine)
         self.status = self._disk.status
         self.lacks_space_for = self._replica.lacks_space_for
@@ -231,7 +231,7 @@ class NodeRuntime:
             listener.pending_handshakes,
             lambda: self._fitter.fitted,
             # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
-            lambda: self._room.spare_memory if limits.default_state_bytes else math.inf,
+            lambda: self._headroom.spare_memory if limits.default_state_bytes else math.inf,
         )
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
         self.apis = Apis(
@@ -335,7 +335,7 @@ class NodeRuntime:
         self._snapshots.close()
         self.apis.drain(grace)
         self._replica_lock.finish(lambda: _StoppedReplica(self._replica, self._throttle, self._gathering))
-        self.server.pacer.stop()
+        self.server.ticker.stop()
         self.apis.stop()
         self.server.stop()
         self._listener.stop()
@@ -347,14 +347,14 @@ class NodeRuntime:
 
     def _run_ticks(self) -> None:
         due_at = self.now() + TICK_S
-        pacer = self.server.pacer
+        ticker = self.server.ticker
         has_work = True
-        while pacer.sleep(TICK_S):
+        while ticker.sleep(TICK_S):
             now = self.now()
             if (late := now - due_at) > self._config.heartbeat_interval:
                 self.delegate(Paused(late))
             self._disk.tick(now)
-            if pacer.is_due(now, self._activity(), has_work or self._storage.current_write != 0):
+            if ticker.is_due(now, self._activity(), has_work or self._storage.current_write != 0):
                 self._tick()
                 has_work = self._has_work()
             due_at = self.now() + TICK_S
@@ -386,7 +386,7 @@ class NodeRuntime:
             self._budget.measure(self.now(), self.membership.addresses, release.overhead)
             self._peer_calls.budget = encode_budget(self._budget.budget)
             is_measured.set()
-            if not self.server.pacer.wait():
+            if not self.server.ticker.wait():
                 return
             release.tick(self.now(), self._budget.usable_memory)
             if self.founding.mode.owns_process:
@@ -397,7 +397,7 @@ class NodeRuntime:
                 self.delegate(Housekeeping())
 
     def _must_hurry(self) -> bool:
-        return self._room.must_hurry or self._budget.must_clean or self._replica.snapshots.is_making_space
+        return self._headroom.must_hurry or self._budget.must_clean or self._replica.snapshots.is_making_space
 
     def _tick(self) -> None:
         self.propose_settings()
@@ -529,7 +529,7 @@ class NodeRuntime:
         leads_with_slow_disk = self._replica_lock.is_timer_only
         if leads_with_slow_disk or self._gathering.held:
             inputs = self._gathering.admit(inputs, now)
-        if self._room.is_frozen or self._throttle.delayed:
+        if self._headroom.is_frozen or self._throttle.delayed:
             inputs = self._throttle.admit(inputs, now)
         if self._messages.is_enabled:
             self._messages.received(inputs)

@@ -125,7 +125,7 @@ class SnapshotReceiver:
             raise RpcError(StatusCode.RESOURCE_EXHAUSTED, str(error)) from None
         finally:
             if self._own is not None:
-                self._own.room.incoming_bytes = 0
+                self._own.headroom.incoming_bytes = 0
 
     def _make_space(self, size: int) -> None:
         """Wait while this member's own save is freeing the disk space that the leader's snapshot needs.
@@ -134,7 +134,7 @@ class SnapshotReceiver:
         """
         if self._own is None:
             return
-        self._own.room.incoming_bytes = size
+        self._own.headroom.incoming_bytes = size
         deadline = time.monotonic() + _SPACE_TIMEOUT
         while self._own.is_making_space:
             if self._closed or time.monotonic() > deadline:
@@ -142,7 +142,7 @@ class SnapshotReceiver:
             time.sleep(_SPACE_POLL)
 
     def _must_restart_for(self, size: int) -> bool:
-        return self._can_restart and self._own is not None and self._own.room.must_restart_for(size)
+        return self._can_restart and self._own is not None and self._own.headroom.must_restart_for(size)
 
     def _finish(self, stream: int, message: InstallSnapshot) -> SnapshotReceived:
         writer = self._incoming.finish(stream)

@@ -14,7 +14,7 @@ replaces that file. If the disk is short, the save has to free the log's space w
 state has shrunk a lot, a restart would need the memory of the former state.
 
 A save is slow, so that clients hardly notice it. It is *urgent* while a backup waits for it, and while it falls behind
-the writes: until it ends, the frozen state keeps every value in memory that they replace (room.py).
+the writes: until it ends, the frozen state keeps every value in memory that they replace (headroom.py).
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.raft.tracker.progress import ProgressState
 from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, SnapshotMeta, payload_bytes
+from raftkv.replica.headroom import LEAST_HEADROOM, Headroom
 from raftkv.replica.inputs import SnapshotRequest
-from raftkv.replica.room import LEAST_ROOM, Room
 from raftkv.replica.saving import Save, Saver, SnapshotFailed, SnapshotSaved, short_reason
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import meta_of
@@ -133,9 +133,9 @@ class Snapshots:
         """How many snapshots this member has saved since its start. Any thread may read this."""
         self.failed_count = 0
         """How many saves have failed since this member's start. Any thread may read this."""
-        self.room = Room(machine)
+        self.headroom = Headroom(machine)
         self._check_space_at = 0
-        """The value of `Room.logged_bytes` at which a round next checks whether a save is due for space."""
+        """The value of `Headroom.logged_bytes` at which a round next checks whether a save is due for space."""
         self._largest_size = max(machine.largest_bytes, storage.snapshot_bytes)
         """The largest size that the keys and the history would reach while a restart loads the snapshot and replays the
         log."""
@@ -163,10 +163,10 @@ class Snapshots:
             return
         growth = payload_bytes(applied) + _ENTRY_BYTES * len(applied)
         self._growth += growth
-        self.room.logged_bytes += growth
+        self.headroom.logged_bytes += growth
         self._largest_size = max(self._largest_size, self._machine.total_bytes)
         self._largest_history = max(self._largest_history, self._machine.history.size)
-        if growth and self._growth >= LEAST_ROOM:
+        if growth and self._growth >= LEAST_HEADROOM:
             self._reclaim_held_space()
         self._merge_or_save(growth, now)
         if self._save is not None and self._save.state.state_bytes > _LEAST_ALLOWANCE and not self.requests:
@@ -176,22 +176,22 @@ class Snapshots:
     def needs_housekeeping(self) -> bool:
         """Whether a merge or a save may be due even though no entry is being applied. A single node without writes runs
         no rounds, but its free disk space can still change. Safe from any thread."""
-        if self.room.is_frozen:
+        if self.headroom.is_frozen:
             return False
         return not self._machine.can_freeze or self._is_due_for_space() or self._may_retry
 
     @property
     def is_making_space(self) -> bool:
         """Whether the leader's snapshot has to wait for a save that is in progress or due. Safe from any thread."""
-        room = self.room
+        headroom = self.headroom
         if self._save is not None:
-            return not room.fits_incoming(beside=room.snapshot_size)
-        return not room.fits_incoming(beside=0) and self._is_due_for_space()
+            return not headroom.fits_incoming(beside=headroom.snapshot_size)
+        return not headroom.fits_incoming(beside=0) and self._is_due_for_space()
 
     @property
     def _may_retry(self) -> bool:
         """Whether a save that has failed for lack of space would fit now."""
-        return self._lacked_space and self.room.fits_snapshot
+        return self._lacked_space and self.headroom.fits_snapshot
 
     def keep_house(self, now: float) -> None:
         """Merge some keys, or begin a save if one is due."""
@@ -202,8 +202,8 @@ class Snapshots:
         """End the transfers and backups of replaced snapshots if the next snapshot needs their space. They can be
         repeated, but without that snapshot the log would fill the disk and stop the member."""
         held = self._storage.held_bytes
-        if held and self.room.needs_held_space(held, is_saving=self._save is not None):
-            self.room.expect_freed(held)  # first, so that a measurement in between is not added to
+        if held and self.headroom.needs_held_space(held, is_saving=self._save is not None):
+            self.headroom.expect_freed(held)  # first, so that a measurement in between is not added to
             self._storage.revoke_held_snapshots()
             self._note(f"stops sending an old snapshot, since the next one needs its {held} bytes of disk space")
 
@@ -233,12 +233,12 @@ class Snapshots:
             self._merged_at = now
             count = _MERGED_EACH_ROUND + max(written, growth // _BYTES_PER_KEY)
             is_urgent = is_held or self.requests or self._storage.damage.needs_snapshot
-            is_urgent = is_urgent or self.room.is_memory_short or self.room.is_disk_short
+            is_urgent = is_urgent or self.headroom.is_memory_short or self.headroom.is_disk_short
             self._machine.merge(_MERGED_AT_ONCE if is_urgent else max(count, min(due, _MERGED_AT_ONCE)))
         elif self.requests or (now >= self._not_before and self._is_due(_MOST_HELD_BACK if is_held else 1)):
-            if not self.requests and self.room.lacks_snapshot_space:
+            if not self.requests and self.headroom.lacks_snapshot_space:
                 # Do not even try: until it failed, the attempt would take the space that the log needs.
-                self._note_failure(f"No space left on device for about {self.room.snapshot_size} bytes", now)
+                self._note_failure(f"No space left on device for about {self.headroom.snapshot_size} bytes", now)
                 self._lacked_space = True
                 return False
             state = self._machine.freeze()
@@ -246,7 +246,7 @@ class Snapshots:
             self._save = Save(state, meta_of(state, encode_configuration(configuration)))
             self._growth_in_save = self._growth
             self._lacked_space = False
-            self._save.expected_bytes += self.room.long_key_bytes
+            self._save.expected_bytes += self.headroom.long_key_bytes
             self._note_freeze(self._save.progress)
             self._hurry_for_requests()
             self._saver.save(self._save)
@@ -257,7 +257,9 @@ class Snapshots:
 
     def _note_freeze(self, progress: Callable[[], float]) -> None:
         applied = self._machine.applied_index
-        self.room.freeze(progress, self._storage.log_bytes(applied + 1) if applied < self._storage.last_index() else 0)
+        self.headroom.freeze(
+            progress, self._storage.log_bytes(applied + 1) if applied < self._storage.last_index() else 0
+        )
 
     def hold_back(self, until: float) -> None:
         """Prepare for `lend`: merge keys quickly, and postpone regular saves until the time `until`, or until
@@ -266,7 +268,7 @@ class Snapshots:
 
     def lend(self, progress: Callable[[], float] = float) -> FrozenState | None:
         """Freeze the state for another reader; None if it is in use. No save begins until `take_back`. `progress` is as
-        for `Room.freeze`."""
+        for `Headroom.freeze`."""
         if not self._machine.can_freeze:
             return None
         self._is_lent = True
@@ -276,7 +278,7 @@ class Snapshots:
     def take_back(self) -> None:
         self._is_lent = self._is_idle = False
         self._held_until = 0.0
-        self.room.thaw()
+        self.headroom.thaw()
         self._machine.thaw()
 
     # ---- damaged files -----------------------------------------------------------------------------------------------
@@ -366,12 +368,16 @@ class Snapshots:
         growth = fraction * max(policy.log_bytes, self._storage.snapshot_bytes)
         if self._storage.damage.needs_snapshot:
             return self._can_repair()
-        room = self.room
-        if room.logged_bytes >= self._check_space_at:
-            self._check_space_at = room.logged_bytes + _SPACE_CHECK_BYTES
+        headroom = self.headroom
+        if headroom.logged_bytes >= self._check_space_at:
+            self._check_space_at = headroom.logged_bytes + _SPACE_CHECK_BYTES
             if self._is_due_for_space():
                 return True
-        if room.incoming_bytes and room.fits_incoming(beside=0) and not room.fits_incoming(room.snapshot_size):
+        if (
+            headroom.incoming_bytes
+            and headroom.fits_incoming(beside=0)
+            and not headroom.fits_incoming(headroom.snapshot_size)
+        ):
             return False  # the leader's snapshot needs the space, and will replace the log anyway
         return entries > 0 and (self._growth >= growth or entries >= fraction * policy.log_entries)
 
@@ -379,16 +385,16 @@ class Snapshots:
         """Whether to save before the log has reached its limit, because the disk is short or the state has shrunk."""
         if self._machine.applied_index <= self._saved_index:
             return False
-        room = self.room
-        is_short = room.is_disk_short or not room.fits_incoming(beside=0)
-        return (is_short and self._growth >= LEAST_ROOM and room.fits_snapshot) or self._has_shrunk()
+        headroom = self.headroom
+        is_short = headroom.is_disk_short or not headroom.fits_incoming(beside=0)
+        return (is_short and self._growth >= LEAST_HEADROOM and headroom.fits_snapshot) or self._has_shrunk()
 
     def _has_shrunk(self) -> bool:
         """Whether a restart would need much more memory than the state takes now."""
         size = self._machine.total_bytes
         _, history_limit = self._machine.history_limits
         is_history_cut = (
-            self._largest_history > 2 * history_limit + LEAST_ROOM and self._largest_size > size + LEAST_ROOM
+            self._largest_history > 2 * history_limit + LEAST_HEADROOM and self._largest_size > size + LEAST_HEADROOM
         )
         return is_history_cut or self._largest_size > 1.5 * size + _LEAST_SHRINKAGE
 
@@ -438,7 +444,7 @@ class Snapshots:
         if result.save is not self._save:
             return
         self._end_save()
-        self._lacked_space = result.save.expected_bytes + LEAST_ROOM > self.room.free_disk
+        self._lacked_space = result.save.expected_bytes + LEAST_HEADROOM > self.headroom.free_disk
         self._note_failure(result.reason, now)
         self.refuse_requests(f"the state could not be saved: {result.reason}")
 
@@ -460,13 +466,13 @@ class Snapshots:
         self._is_lent = False
         self._largest_size = self._machine.total_bytes
         self._largest_history = self._machine.history.size
-        self.room.thaw()
+        self.headroom.thaw()
         self._saver.clean()
         self._serve_requests()
 
     def _end_save(self) -> None:
         self._save = None
-        self.room.thaw()
+        self.headroom.thaw()
         self._machine.thaw()
 
     def _keep_from(self, meta: SnapshotMeta, snapshot_bytes: int) -> int:
@@ -476,7 +482,7 @@ class Snapshots:
         arrived, the follower would need another one, and so on. But if these entries are more than twice as large as
         the snapshot, it is cheaper to send another snapshot. On a small disk, the next snapshot needs the space more.
         """
-        spare_bytes = max(self.room.disk_share - snapshot_bytes, 0.0) / 2
+        spare_bytes = max(self.headroom.disk_share - snapshot_bytes, 0.0) / 2
         kept_bytes = int(min(self._policy.kept_log_bytes, spare_bytes))
         most_kept = self._storage.tail(max(kept_bytes, int(min(2 * snapshot_bytes, spare_bytes))))
         return min(self._storage.tail(kept_bytes), max(self._needed_from(), most_kept), meta.last.index + 1)

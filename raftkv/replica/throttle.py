@@ -1,4 +1,4 @@
-"""Delays writes while they would outrun a save or a comparison that is short of memory or disk space (room.py).
+"""Delays writes while they would outrun a save or a comparison that is short of memory or disk space (headroom.py).
 
 A leader delays its clients' writes, and a follower the leader's entries. All other inputs pass, so heartbeats, votes
 and reads are not delayed. The throttle stands before the replica: to the algorithm, a delayed input has only arrived
@@ -14,8 +14,8 @@ from typing import Final
 
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Reply
 from raftkv.raft.types import payload_bytes
+from raftkv.replica.headroom import Headroom
 from raftkv.replica.inputs import FollowerWaits, Input, Write
-from raftkv.replica.room import Room
 
 _MOST_BYTES_PER_ROUND: Final = 4 << 20
 """The most bytes of delayed writes that one round releases. They are released in steps, while the files that the save
@@ -25,10 +25,10 @@ has replaced are being deleted."""
 class Throttle:
     """The queue of delayed inputs in front of a replica. Only the holder of the replica's lock may call the methods."""
 
-    def __init__(self, room: Room, retry_s: float = 0.005, least_bytes_per_s: float = 1 << 20) -> None:
+    def __init__(self, headroom: Headroom, retry_s: float = 0.005, least_bytes_per_s: float = 1 << 20) -> None:
         """Delayed inputs are reconsidered every `retry_s`. They pass at `least_bytes_per_s` even if the reader of the
         frozen state makes no progress."""
-        self._room = room
+        self._headroom = headroom
         self._retry_s = retry_s
         self._least_bytes_per_s = least_bytes_per_s
         self.delayed: deque[Input] = deque()
@@ -40,7 +40,7 @@ class Throttle:
     def admit(self, inputs: list[Input], now: float) -> list[Input]:
         """Return the inputs to process now, including earlier ones. The caller may skip this while the state is not
         frozen and nothing is `delayed`."""
-        allowance = self._room.allowance()
+        allowance = self._headroom.allowance()
         if self.delayed:
             allowance = min(allowance, _MOST_BYTES_PER_ROUND)
         admitted: list[Input] = []
@@ -59,8 +59,8 @@ class Throttle:
             else:
                 admitted.append(item)
                 total += size
-        if self._room.is_frozen:
-            self._room.admit(total)
+        if self._headroom.is_frozen:
+            self._headroom.admit(total)
         self.deadline = now + self._retry_s if self.delayed else math.inf
         return admitted
 

@@ -28,7 +28,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from raftkv.protocol.capacity import EXCEEDS_MEMORY
+from raftkv.protocol.client_limits import EXCEEDS_MEMORY
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import at_end

@@ -75,7 +75,7 @@ class Retention:
 
     def tick(self, now: float, is_leader: bool) -> None:
         """Propose a compaction if one is due, index a chunk of the history, and free dropped chunks. Called at each
-        tick of the `Pacer`, by a thread that may wait for the replica's lock."""
+        tick of the `Ticker`, by a thread that may wait for the replica's lock."""
         history = self._machine.history
         revision = self._machine.revision
         self._now = now

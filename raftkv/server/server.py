@@ -39,11 +39,11 @@ from raftkv.server.member_changes import MemberChanges
 from raftkv.server.observation.holders import Holders
 from raftkv.server.observation.schedules import Schedules
 from raftkv.server.observation.traffic import Traffic
-from raftkv.server.pacer import Pacer
 from raftkv.server.queues import Queues
 from raftkv.server.retention import Retention
 from raftkv.server.space import Space
 from raftkv.server.states import Admission, State
+from raftkv.server.ticker import Ticker
 from raftkv.server.undo import Undo
 from raftkv.server.users import UserService
 from raftkv.server.waits import Waits
@@ -156,24 +156,24 @@ class Server:
         """The last revision for which the watches were notified."""
         self._announced_auth = machine.auth
         self._pending: set[Operation] = set()
-        self.pacer = Pacer()
+        self.ticker = Ticker()
 
     def start(self) -> None:
         self.watches.start()
-        pacer = self.pacer
+        ticker = self.ticker
         sorter = self.sorter
         retention = self.retention
-        _repeat("leases", self.leases.lessor.check, lambda: pacer.sleep(CHECK_INTERVAL_S))
-        _repeat("sorter", self.sort, lambda: pacer.sleep(0) if sorter.has_waiting else pacer.wait(sorter.has_work))
+        _repeat("leases", self.leases.lessor.check, lambda: ticker.sleep(CHECK_INTERVAL_S))
+        _repeat("sorter", self.sort, lambda: ticker.sleep(0) if sorter.has_waiting else ticker.wait(sorter.has_work))
         _repeat(
             "history",
             lambda: retention.tick(time.monotonic(), self.host.status().serving),
-            lambda: pacer.wait(retention.has_work),
+            lambda: ticker.wait(retention.has_work),
         )
 
     def stop(self) -> None:
         """The replica has stopped, so no call can succeed any more: respond to those that are left."""
-        self.pacer.stop()
+        self.ticker.stop()
         self._fail_all(SERVER_STOPPED)
         self.watches.stop()
         self.link.close()
@@ -255,7 +255,7 @@ class Server:
         return any(part.has_work for part in parts) or bool(self.locks.retries) or self.sorter.has_waiting
 
     def tick(self) -> None:
-        """Repeat what has failed, and end what has timed out. Called at each tick of the `pacer`."""
+        """Repeat what has failed, and end what has timed out. Called at each tick of the `ticker`."""
         self.backend.tick()
         self.kv.ranges.tick()
         self.kv.deletions.tick()

@@ -15,7 +15,7 @@ from raftkv import Client
 from raftkv.config import NodeConfig
 from raftkv.config.fields import GIB, MIB
 from raftkv.node.settings import listener_limits, service_limits
-from raftkv.replica.room import Room
+from raftkv.replica.headroom import Headroom
 from raftkv.rpc import frames, messages
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
 from raftkv.wire import raft_pb2 as wire
@@ -61,7 +61,7 @@ def transport():
 def node(tmp_path, monkeypatch, transport):
     for module in ("node", "opening"):
         monkeypatch.setattr(f"raftkv.node.{module}.memory_limit", lambda: 256 * MIB)
-    monkeypatch.setattr(Room, "spare_memory", 0)
+    monkeypatch.setattr(Headroom, "spare_memory", 0)
     with closing(Members(tmp_path, 1, replace(QUICK, transport=transport))) as members, ExitStack() as stack:
         members.start()
         wait_until(lambda: members.nodes[1].etcd_api_enabled, "the node serves")

@@ -12,7 +12,7 @@ pytestmark = [slow_test, plain_only]
 
 
 def wait_until_idle(members):
-    wait_until(lambda: all(node.server.pacer.is_idle for node in members.nodes.values()), "all members are idle")
+    wait_until(lambda: all(node.server.ticker.is_idle for node in members.nodes.values()), "all members are idle")
 
 
 def record_calls(monkeypatch, owner, name):
@@ -29,7 +29,7 @@ def idle(steady, monkeypatch):
     steady.start()
     steady.elect(1)
     wait_until_idle(steady)
-    monkeypatch.setattr("raftkv.server.pacer.IDLE_TICK_S", 600)
+    monkeypatch.setattr("raftkv.server.ticker.IDLE_TICK_S", 600)
     return steady
 
 
@@ -59,6 +59,6 @@ def test_read_makes_its_member_active(idle, monkeypatch):
 def test_idle_member_notices_a_pause(idle, monkeypatch):
     node = idle.nodes[2]
     inputs = record_calls(monkeypatch, node, "delegate")
-    sleep = node.server.pacer.sleep
-    monkeypatch.setattr(node.server.pacer, "sleep", lambda seconds: sleep(seconds + 0.2))
+    sleep = node.server.ticker.sleep
+    monkeypatch.setattr(node.server.ticker, "sleep", lambda seconds: sleep(seconds + 0.2))
     wait_until(lambda: any(isinstance(item, Paused) for (item,) in inputs.copy()), "the replica hears of the pause")

@@ -17,7 +17,7 @@ from raftkv.doctor.diagnosis import diagnose
 from raftkv.node.budget_monitor import BudgetMonitor
 from raftkv.node.limit_fitter import LimitFitter
 from raftkv.node.settings import service_limits
-from raftkv.replica.room import Room
+from raftkv.replica.headroom import Headroom
 from raftkv.server.leases.limit import LeaseLimit
 from raftkv.state.machine import StateMachine
 from raftkv.state.term_settings import decode_settings
@@ -126,7 +126,7 @@ def test_a_lowered_limit_is_logged_once_unless_it_changes_a_lot(caplog):
 
 def test_a_node_with_little_memory_returns_many_values_in_several_responses(tmp_path, monkeypatch):
     monkeypatch.setattr("raftkv.node.node.memory_limit", lambda: 256 * MIB)
-    monkeypatch.setattr(Room, "spare_memory", 0)
+    monkeypatch.setattr(Headroom, "spare_memory", 0)
     values = {f"key-{n}": bytes([n]) * 300_000 for n in range(12)}
     with RaftNode(1, free_addresses(1), tmp_path) as node:
         client = node.client(30)
@@ -146,8 +146,8 @@ def test_follower_that_delays_entries_tells_the_leader_that_they_are_not_lost(st
     deliver = follower._peer_calls.deliver
     monkeypatch.setattr(follower._peer_calls, "deliver", lambda reply: replies.append(reply) or deliver(reply))
     with monkeypatch.context() as short_of_room, Client(steady.addresses[1]) as client:
-        short_of_room.setattr(follower._room, "allowance", lambda: 0)
-        short_of_room.setattr(follower._room, "is_frozen", True)
+        short_of_room.setattr(follower._headroom, "allowance", lambda: 0)
+        short_of_room.setattr(follower._headroom, "is_frozen", True)
         short_of_room.setattr(follower._throttle, "_overdraft_at", math.inf)
         client.set("key", "value")
         wait_until(lambda: replies and replies[-1].is_busy, "the follower says that it is busy")
@@ -167,8 +167,8 @@ class Measured:
     def __init__(self, usage, memory=0, file_system=ON_DISK):
         self.usage = usage
         self.machine = machine = StateMachine()
-        self.room = Room(machine)
-        self.monitor = BudgetMonitor(self, machine, self.room, file_system, lambda: Memory(memory))
+        self.headroom = Headroom(machine)
+        self.monitor = BudgetMonitor(self, machine, self.headroom, file_system, lambda: Memory(memory))
 
     def space(self):
         return self.disk_usage().free, 0
@@ -236,7 +236,7 @@ def test_members_that_share_a_file_system_divide_its_free_space():
     for peer in 2, 3:
         measured.monitor.note_file_system(peer, ON_DISK.id)
     assert measured.budget() == Measured(DiskUsage(GIB, used=100 * MIB)).budget()
-    assert (measured.room.disk_share, measured.room.free_disk) == (GIB, 3 * GIB)
+    assert (measured.headroom.disk_share, measured.headroom.free_disk) == (GIB, 3 * GIB)
     measured.monitor.note_file_system(2, b"moved")
     assert measured.budget(members=(1, 2)) == alone
 
@@ -254,15 +254,17 @@ def test_every_member_of_a_cluster_on_one_disk_learns_its_share(tmp_path, monkey
         members.start()
         nodes = members.nodes.values()
         wait_until(lambda: all(60 * MIB < node.state.max_state_bytes < 80 * MIB for node in nodes), "the limit falls")
-        wait_until(lambda: all(node._room.disk_share < GIB / 2 for node in nodes), "the followers know their shares")
+        wait_until(
+            lambda: all(node._headroom.disk_share < GIB / 2 for node in nodes), "the followers know their shares"
+        )
 
 
 def test_files_on_a_tmpfs_take_the_memory_too():
     measured = Measured(DiskUsage(100 * GIB), GIB, FileSystem(is_in_memory=True))
     budget = measured.budget()
     assert budget.scarcer == "memory"
-    assert 0.85 * GIB < 100 * MIB + 1.1 * measured.room.peak_budget + measured.room.disk_share <= 0.9 * GIB
-    assert measured.room.disk_share > 3 * budget.memory
+    assert 0.85 * GIB < 100 * MIB + 1.1 * measured.headroom.peak_budget + measured.headroom.disk_share <= 0.9 * GIB
+    assert measured.headroom.disk_share > 3 * budget.memory
 
 
 def test_overhead_lowers_the_budget_only_to_what_the_member_holds_and_only_while_it_lasts():
@@ -281,7 +283,7 @@ def test_a_member_with_overhead_keeps_memory_for_requests_and_for_the_cache_of_e
     measured = Measured(None, 256 * MIB)
     measured.budget(overhead=overhead * MIB)
     idle = measured.monitor.expected_memory + overhead * MIB
-    for_load = measured.monitor.usable_memory - idle - 1.1 * measured.room.peak_budget
+    for_load = measured.monitor.usable_memory - idle - 1.1 * measured.headroom.peak_budget
     assert round(for_load / MIB) == 34 + 16
 
 

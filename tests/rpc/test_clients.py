@@ -1,4 +1,4 @@
-"""Other gRPC clients do things that this project's client never does. See also tests/clients."""
+"""Other gRPC clients do things that this project's client never does. See also tests/grpc_interop."""
 
 from __future__ import annotations
 

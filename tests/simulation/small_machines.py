@@ -34,19 +34,19 @@ class SmallMachine:
         self._member = member
         self._plan = plan
         self._rng = rng
-        self._room = member.replica.snapshots.room
+        self._headroom = member.replica.snapshots.headroom
         self.throttle = Throttle(self, 0.05 * plan.step, _THROTTLED_BYTES_PER_STEP / plan.step)
         member.later(plan.step, self._tick)
 
     @property
     def is_frozen(self) -> bool:
-        return self._room.is_frozen
+        return self._headroom.is_frozen
 
     def allowance(self) -> float:
         return self._rng.choice([-1, -1, 100]) if self.is_frozen else math.inf
 
     def admit(self, size: int) -> None:
-        self._room.admit(size)
+        self._headroom.admit(size)
 
     def must_restart(self) -> bool:
         return self._rng.random() < 0.6

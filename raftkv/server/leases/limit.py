@@ -27,7 +27,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from raftkv.config.fitted_limits import FittedLimits
-from raftkv.protocol.capacity import LEASES_FIX_WITHOUT_MEMORY, SHORTAGES
+from raftkv.protocol.client_limits import CLIENT_LIMITS, LEASES_FIX_WITHOUT_MEMORY
 from raftkv.protocol.operations import Code, Malformed, Operation, arguments_of, codes_where, decode_batch
 from raftkv.protocol.requests import ENDS_WITH_KEYS, OF_USERS_RESERVE, SIGN_OF_LIFE, RequestKind, decode_request
 from raftkv.replica.inputs import Outcome, ReplicaCaller
@@ -111,7 +111,7 @@ class LeaseLimit:
     def fix(self) -> str:
         """The advice that a refusal gives to the user."""
         lacks_memory = "memory" in self._fitted().state_shortage.values()
-        return LEASES_FIX_WITHOUT_MEMORY if lacks_memory else SHORTAGES["leases"].fix
+        return LEASES_FIX_WITHOUT_MEMORY if lacks_memory else CLIENT_LIMITS["leases"].fix
 
     def check_batch(
         self, batch: bytes, count: int, skipped: Container[int], user: str = "", is_forwarded: bool = False

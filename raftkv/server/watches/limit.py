@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from raftkv.protocol.capacity import SHORTAGES, TOO_MANY_WATCHES
+from raftkv.protocol.client_limits import CLIENT_LIMITS, TOO_MANY_WATCHES
 from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.sockets.accounts import Account
 
@@ -39,7 +39,7 @@ class WatchLimit:
             return ""
         self.refused += 1
         reason = account.refusal(TOO_MANY_WATCHES) if has_capacity else f"{TOO_MANY_WATCHES} at this member"
-        return f"{reason}: {SHORTAGES['watches'].fix}"
+        return f"{reason}: {CLIENT_LIMITS['watches'].fix}"
 
     def release(self, start: bytes, end: bytes, account: Account, user: str) -> None:
         weight = _weight(start, end)

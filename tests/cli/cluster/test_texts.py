@@ -53,7 +53,7 @@ def texts_in(folder):
 @pytest.mark.parametrize("options", [[], ["--memory", "4GiB", "--add", "kv-3"]])
 @pytest.mark.parametrize("form", FORMS)
 def test_unedited_folder_gets_the_texts_of_a_new_one(form, options, old_folder, tmp_path):
-    """If this fails after a change of a template, undo that change in first_texts.py."""
+    """If this fails after a change of a template, undo that change in files_of_1_3.py."""
     set_up(new := tmp_path / "new", *HOSTS, "--for", form)
     for folder in (old := old_folder(form)), new:
         set_up(folder, *options)

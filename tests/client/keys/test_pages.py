@@ -8,7 +8,7 @@ import pytest
 from raftkv import AsyncClient, Client, NotApplied
 from raftkv.client.store import RemoteStore
 from raftkv.config.fields import MIB
-from raftkv.replica.room import Room
+from raftkv.replica.headroom import Headroom
 from tests.support.etcd_calls import Calls
 from tests.support.nodes import QUICK, Members
 
@@ -20,7 +20,7 @@ IN_VIEW = {key.decode().removeprefix("pages/"): value for key, value in PAGES.it
 
 @pytest.fixture
 def address(tmp_path, monkeypatch):
-    monkeypatch.setattr(Room, "spare_memory", 0)
+    monkeypatch.setattr(Headroom, "spare_memory", 0)
     members = Members(tmp_path, 1, replace(QUICK, max_unsent_bytes=MIB))
     members.start()
     yield members.addresses[1]

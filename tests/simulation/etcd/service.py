@@ -34,8 +34,8 @@ from raftkv.server import backend, leader_link
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.host import BlockingCaller
 from raftkv.server.leases import lessor
-from raftkv.server.pacer import TICK_S
 from raftkv.server.server import Server
+from raftkv.server.ticker import TICK_S
 from raftkv.server.watches import hub
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found

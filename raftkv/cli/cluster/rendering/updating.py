@@ -17,7 +17,7 @@ from typing import Final, Protocol
 
 from raftkv.cli.cluster.folder import Description, read_file, write_file
 from raftkv.cli.cluster.rendering import kubernetes, machines
-from raftkv.cli.cluster.rendering.first_texts import common_part, first_text
+from raftkv.cli.cluster.rendering.files_of_1_3 import common_part, text_of_1_3
 from raftkv.cli.cluster.rendering.merge import indented_like, is_sound_yaml, merge
 from raftkv.cli.cluster.rendering.pod_settings import PodSettings
 from raftkv.cli.cluster.rendering.variables import (
@@ -53,7 +53,7 @@ class Texts:
         self._cluster = cluster
         self._pod_settings: PodSettings | None = None
         plain = kubernetes.files(before, {}) if cluster.form == "kubernetes" else machines.files(before, ())
-        self._first = {_key(name, before): first_text(name, text) for name, text in plain.items()}
+        self._first = {_key(name, before): text_of_1_3(name, text) for name, text in plain.items()}
         if cluster.form == "kubernetes":
             self._pod_settings = PodSettings(directory, cluster, read_record(directory) or self._first)
             former, self._new = (kubernetes.files(each, self._pod_settings.variables) for each in (before, cluster))

@@ -19,7 +19,7 @@ _LINGER_S: Final = 1.0
 """A member counts as active for this long after its last activity."""
 
 
-class Pacer:
+class Ticker:
     """One thread calls `is_due`. The other methods are safe from any thread."""
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Shows how much of each limit the clients use, and logs when one of `SHORTAGES` refuses them.
+"""Shows how much of each limit the clients use, and logs when one of `CLIENT_LIMITS` refuses them.
 
 The store, quotas and the history have metrics of their own. docs/operating/sizing.md lists all limits.
 """
@@ -13,7 +13,7 @@ from typing import Final
 
 from raftkv.api.http.exposition import Metric, labels, metric
 from raftkv.api.listener import Listener
-from raftkv.protocol.capacity import SHORTAGES
+from raftkv.protocol.client_limits import CLIENT_LIMITS
 from raftkv.server.access.tokens import MAX_TOKENS
 from raftkv.server.budgets import RequestBudget
 from raftkv.server.leader_link import MAX_WAITING
@@ -25,14 +25,14 @@ _RECENT_S: Final = 60.0
 """A limit counts as reached for this long after a refusal, and is logged at most once in this time."""
 
 
-class Capacity:
+class LimitMetrics:
     def __init__(self, server: Server, listener: Listener, requests: RequestBudget) -> None:
         self._server = server
         self._listener = listener
         self._requests = requests
-        self._refused = dict.fromkeys(SHORTAGES, 0)
-        self._refused_at = dict.fromkeys(SHORTAGES, -math.inf)
-        self._logged_at = dict.fromkeys(SHORTAGES, -math.inf)
+        self._refused = dict.fromkeys(CLIENT_LIMITS, 0)
+        self._refused_at = dict.fromkeys(CLIENT_LIMITS, -math.inf)
+        self._logged_at = dict.fromkeys(CLIENT_LIMITS, -math.inf)
 
     def tick(self) -> None:
         server = self._server
@@ -44,7 +44,7 @@ class Capacity:
                 self._refused_at[name] = now
                 if now >= self._logged_at[name] + _RECENT_S:
                     self._logged_at[name] = now
-                    what, fix = SHORTAGES[name]
+                    what, fix = CLIENT_LIMITS[name]
                     fix = self._server.leases.limit.fix if name == "leases" else fix
                     log.warning("has reached its limit of %s, and refuses further ones: %s", what, fix)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.protocol.capacity import SHORTAGES
+from raftkv.protocol.client_limits import CLIENT_LIMITS
 from raftkv.rpc.server import TOO_MANY_CLIENTS
 from tests.doctor.test_findings import cluster, findings, silent
 from tests.support.long_tests import quick_test
@@ -19,7 +19,7 @@ def test_member_without_connections_is_not_taken_for_a_failed_one(error, full):
     assert findings(seen) == [("critical", "limit_reached", [id]) for id in full]
 
 
-@pytest.mark.parametrize("name", SHORTAGES)
+@pytest.mark.parametrize("name", CLIENT_LIMITS)
 def test_limit_is_reported_when_it_is_near_and_when_it_refuses(name):
     seen = cluster()
     metrics = seen[0].reply.examination.metrics

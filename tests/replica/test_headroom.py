@@ -33,20 +33,20 @@ def write(size=MIB):
 
 def test_a_save_begins_while_its_snapshot_still_fits_on_the_disk():
     lone, snapshots = filled(10)
-    snapshots.room.measured_disk(60 * MIB)
+    snapshots.headroom.measured_disk(60 * MIB)
     while not lone.saver.saves:
         lone.set("key-0", VALUE)
-    assert 20 * MIB < snapshots.room.free_disk < 50 * MIB
+    assert 20 * MIB < snapshots.headroom.free_disk < 50 * MIB
 
 
 def test_a_save_that_lacked_space_is_repeated_as_soon_as_it_fits():
     lone, snapshots = filled(10)
-    snapshots.room.measured_disk(30 * MIB)
+    snapshots.headroom.measured_disk(30 * MIB)
     lone.run_round(Housekeeping())
-    snapshots.room.measured_disk(5 * MIB)
+    snapshots.headroom.measured_disk(5 * MIB)
     lone.run_round(SnapshotFailed(lone.saver.saves[0], "no space"))
     assert not snapshots.needs_housekeeping
-    snapshots.room.measured_disk(30 * MIB)
+    snapshots.headroom.measured_disk(30 * MIB)
     assert snapshots.needs_housekeeping
     lone.run_round(Housekeeping())
     assert len(lone.saver.saves) == 2
@@ -98,10 +98,10 @@ def test_a_save_that_cannot_fit_is_reported_but_not_begun():
     for n in range(21):
         lone.set(f"key-{n}", VALUE)
         if n == 18:
-            lone.replica.snapshots.room.measured_disk(20 * MIB)
+            lone.replica.snapshots.headroom.measured_disk(20 * MIB)
     assert lone.saver.saves == []
     assert lone.notes[-1].startswith("could not save its state (No space left on device")
-    lone.replica.snapshots.room.measured_disk(100 * MIB)
+    lone.replica.snapshots.headroom.measured_disk(100 * MIB)
     lone.run_round(Housekeeping())
     assert len(lone.saver.saves) == 1
 
@@ -123,11 +123,11 @@ def test_the_leader_keeps_the_log_for_a_follower_that_restarts_to_load_its_snaps
 
 def test_the_leaders_snapshot_waits_for_a_save_only_if_both_do_not_fit():
     lone, snapshots = filled(10)
-    snapshots.room.measured_disk(30 * MIB)
+    snapshots.headroom.measured_disk(30 * MIB)
     lone.run_round(Housekeeping())
-    snapshots.room.incoming_bytes = 10 * MIB
+    snapshots.headroom.incoming_bytes = 10 * MIB
     assert snapshots.is_making_space
-    snapshots.room.measured_disk(100 * MIB)
+    snapshots.headroom.measured_disk(100 * MIB)
     assert not snapshots.is_making_space
 
 
@@ -150,7 +150,7 @@ def sending(tmp_path):
 
 def test_an_old_snapshot_that_is_being_sent_gives_way_if_the_next_one_does_not_fit(sending):
     lone, reader = sending
-    lone.replica.snapshots.room.measured_disk(23 * MIB)
+    lone.replica.snapshots.headroom.measured_disk(23 * MIB)
     for _ in range(7):
         lone.set("key-0", VALUE)
     assert reader.read(0, 1)
@@ -165,12 +165,12 @@ def test_an_old_snapshot_that_is_being_sent_gives_way_if_the_next_one_does_not_f
 
 def test_an_old_snapshot_is_sent_on_until_a_save_turns_out_not_to_fit(sending):
     lone, reader = sending
-    lone.replica.snapshots.room.measured_disk(50 * MIB)
+    lone.replica.snapshots.headroom.measured_disk(50 * MIB)
     for _ in range(12):
         lone.set("key-0", VALUE)
     assert len(lone.saver.saves) == 1
     assert reader.read(0, 1)
-    lone.replica.snapshots.room.measured_disk(20 * MIB)
+    lone.replica.snapshots.headroom.measured_disk(20 * MIB)
     lone.set("key-0", VALUE)
     with pytest.raises(StorageError, match="writes need its disk space"):
         reader.read(0, 1)
@@ -181,12 +181,12 @@ class Frozen:
 
     def __init__(self, memory=1 << 40, disk=1 << 40):
         _, self.snapshots = filled(20)
-        self.room = self.snapshots.room
-        self.room.peak_budget = memory
-        self.room.measured_disk(disk)
+        self.headroom = self.snapshots.headroom
+        self.headroom.peak_budget = memory
+        self.headroom.measured_disk(disk)
         self.progress = 0.0
         self.snapshots.lend(lambda: self.progress)
-        self.throttle = Throttle(self.room)
+        self.throttle = Throttle(self.headroom)
 
     def admitted(self, inputs, now=0.0):
         return self.throttle.admit(inputs, now)
@@ -195,13 +195,13 @@ class Frozen:
 def test_a_large_machine_delays_nothing():
     frozen, writes = Frozen(), [write()] * 1000
     assert frozen.admitted(writes) == writes
-    assert not frozen.room.must_hurry
+    assert not frozen.headroom.must_hurry
 
 
 def test_the_reader_hurries_before_writes_are_delayed():
     frozen = Frozen(memory=38 * MIB)
     assert len(frozen.admitted([write()] * 3)) == 3
-    assert frozen.room.must_hurry
+    assert frozen.headroom.must_hurry
     assert not frozen.throttle.delayed
 
 
@@ -240,17 +240,17 @@ def test_heartbeats_and_reads_overtake_delayed_entries():
 
 def test_a_member_that_shares_its_disk_saves_while_the_snapshot_fits_into_its_share():
     lone, snapshots = filled(10)
-    snapshots.room.measured_disk(180 * MIB, share=60 * MIB)
+    snapshots.headroom.measured_disk(180 * MIB, share=60 * MIB)
     while not lone.saver.saves:
         lone.set("key-0", VALUE)
-    assert 20 * MIB < snapshots.room.disk_share < 50 * MIB
+    assert 20 * MIB < snapshots.headroom.disk_share < 50 * MIB
 
 
 def test_a_snapshot_that_exceeds_the_share_is_possible_but_is_not_saved_early():
     _, snapshots = filled(20)
-    snapshots.room.measured_disk(200 * MIB, share=10 * MIB)
-    assert not snapshots.room.lacks_snapshot_space
-    assert not snapshots.room.is_disk_short
+    snapshots.headroom.measured_disk(200 * MIB, share=10 * MIB)
+    assert not snapshots.headroom.lacks_snapshot_space
+    assert not snapshots.headroom.is_disk_short
 
 
 def test_a_frozen_state_retains_only_what_has_been_overwritten():
@@ -258,7 +258,7 @@ def test_a_frozen_state_retains_only_what_has_been_overwritten():
     snapshots.lend(float)
     for n in range(5):
         lone.set(f"new-{n}", VALUE)
-    assert snapshots.room.retained_bytes < MIB
+    assert snapshots.headroom.retained_bytes < MIB
     for n in range(5):
         lone.set(f"key-{n}", VALUE)
-    assert snapshots.room.retained_bytes == pytest.approx(5 * len(VALUE), rel=0.01)
+    assert snapshots.headroom.retained_bytes == pytest.approx(5 * len(VALUE), rel=0.01)

@@ -4,20 +4,20 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftkv.server.pacer import Pacer
+from raftkv.server.ticker import Ticker
 
 STEP_S = 0.125
 
 
-def ticks(pacer, since, seconds, activity="same", has_work=False):
-    return sum(pacer.is_due(since + step * STEP_S, activity, has_work) for step in range(int(seconds / STEP_S)))
+def ticks(ticker, since, seconds, activity="same", has_work=False):
+    return sum(ticker.is_due(since + step * STEP_S, activity, has_work) for step in range(int(seconds / STEP_S)))
 
 
 @pytest.fixture
 def idle():
-    pacer = Pacer()
-    ticks(pacer, 0, 10)
-    return pacer
+    ticker = Ticker()
+    ticks(ticker, 0, 10)
+    return ticker
 
 
 def test_idle_member_ticks_once_a_second(idle):
@@ -36,7 +36,7 @@ def test_member_stays_active_while_it_has_work(idle):
 
 @pytest.mark.parametrize("stops", [False, True])
 def test_resting_threads_wake_at_activity_and_at_the_stop(idle, monkeypatch, stops):
-    monkeypatch.setattr("raftkv.server.pacer.IDLE_TICK_S", 600)
+    monkeypatch.setattr("raftkv.server.ticker.IDLE_TICK_S", 600)
     with ThreadPoolExecutor(3) as pool:
         waits = [pool.submit(idle.wait) for _ in range(3)]
         if stops:
@@ -47,6 +47,6 @@ def test_resting_threads_wake_at_activity_and_at_the_stop(idle, monkeypatch, sto
 
 
 def test_thread_with_work_does_not_rest(idle, monkeypatch):
-    monkeypatch.setattr("raftkv.server.pacer.IDLE_TICK_S", 600)
+    monkeypatch.setattr("raftkv.server.ticker.IDLE_TICK_S", 600)
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(idle.wait, has_work=True).result(60)

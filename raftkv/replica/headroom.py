@@ -1,7 +1,7 @@
 """Tracks the memory and the disk space that a member has left, and how much of it a frozen state is using up.
 
 While the state is frozen for a save or a comparison, no overwritten value is freed, and no log entry is deleted. So the
-reader of the frozen state has to finish before the writes have used up the room. If it falls behind, it first stops
+reader of the frozen state has to finish before the writes have used up the headroom. If it falls behind, it first stops
 pausing (`must_hurry`). If that does not suffice, the writes have to wait (`allowance`, and throttle.py).
 """
 
@@ -14,26 +14,26 @@ from typing import Final
 from raftkv.replica.saving import expected_size
 from raftkv.state.machine import StateMachine
 
-LEAST_ROOM: Final = 8 << 20
+LEAST_HEADROOM: Final = 8 << 20
 """However full the machine is, the log may grow by this many bytes between two saves, and during one."""
 _BYTES_PER_REVISION: Final = 300
 """The memory that a write takes besides its key and its value: a change in the history, and a place in a dict."""
 _ESTIMATE_ERROR: Final = 4 / 3
-"""By this factor `Room.snapshot_size` may exceed the true size."""
+"""By this factor `Headroom.snapshot_size` may exceed the true size."""
 _EARLY_SAVE: Final = 1.5
 """A save is due early once the free space is less than this many snapshots: one, and half for the writes meanwhile."""
-_DISK_MARGIN: Final = 4 * LEAST_ROOM
-"""The least growth of the log before and during a save, and what `Room.freeze` keeps free."""
+_DISK_MARGIN: Final = 4 * LEAST_HEADROOM
+"""The least growth of the log before and during a save, and what `Headroom.freeze` keeps free."""
 _HURRY_SHARES: Final = 0.1, 0.4
 _ALLOWED_SHARES: Final = 0.4, 0.8
-"""The share of the room that writes may have used when the reader of the frozen state begins, and when it ends. Beyond
-the first pair, the reader stops pausing. Beyond the second, writes wait. So a burst at the start is not delayed, the
-reader hurries well before any write waits, and a fifth of the room is left for errors of the estimates."""
-_LEAST_ROOM_SHARE: Final = 1 / 16
-"""The room is at least this share of the frozen state, so that writes go on during the long save of a large one."""
+"""The share of the headroom that writes may have used when the reader of the frozen state begins, and when it ends.
+Beyond the first pair, the reader stops pausing. Beyond the second, writes wait. So a burst at the start is not delayed,
+the reader hurries well before any write waits, and a fifth of the headroom is left for errors of the estimates."""
+_LEAST_HEADROOM_SHARE: Final = 1 / 16
+"""The headroom is at least this share of the frozen state, so that writes go on during the long save of a large one."""
 
 
-class Room:
+class Headroom:
     """The memory and the disk space that one member has left. Both are unlimited until a driver reports measurements.
 
     Only the holder of the replica's lock may call the methods, unless they say otherwise.
@@ -62,7 +62,7 @@ class Room:
         self._frozen_bytes = 0
         self._logged_at_freeze = 0
         self._frozen_revision = 0
-        self._disk_room = math.inf
+        self._disk_headroom = math.inf
         self._backlog_bytes = 0
         self._admitted_bytes = 0
 
@@ -117,7 +117,7 @@ class Room:
 
     @property
     def fits_snapshot(self) -> bool:
-        return self.free_disk >= self.snapshot_size + LEAST_ROOM
+        return self.free_disk >= self.snapshot_size + LEAST_HEADROOM
 
     @property
     def lacks_snapshot_space(self) -> bool:
@@ -125,11 +125,11 @@ class Room:
         False for a small snapshot, which is always worth an attempt: deleting the log that it replaces can free more
         space than it takes."""
         size = self.snapshot_size
-        return size > LEAST_ROOM and self.free_disk < size / _ESTIMATE_ERROR + LEAST_ROOM
+        return size > LEAST_HEADROOM and self.free_disk < size / _ESTIMATE_ERROR + LEAST_HEADROOM
 
     def fits_incoming(self, beside: int) -> bool:
         """Whether the leader's snapshot, if one is being sent, fits on the disk together with `beside` more bytes."""
-        return not self.incoming_bytes or self.free_disk >= self.incoming_bytes + beside + 2 * LEAST_ROOM
+        return not self.incoming_bytes or self.free_disk >= self.incoming_bytes + beside + 2 * LEAST_HEADROOM
 
     @property
     def is_disk_short(self) -> bool:
@@ -140,7 +140,7 @@ class Room:
             return False
         size = self.snapshot_size
         # If a snapshot exceeds the share, the members that share the disk must not all begin to save at once.
-        free = share if share >= size + LEAST_ROOM else self.free_disk
+        free = share if share >= size + LEAST_HEADROOM else self.free_disk
         return free < _EARLY_SAVE * size + _DISK_MARGIN
 
     def needs_held_space(self, held_bytes: int, is_saving: bool) -> bool:
@@ -150,7 +150,7 @@ class Room:
         """
         size = self.snapshot_size
         if is_saving:
-            return self.free_disk < size + 2 * LEAST_ROOM
+            return self.free_disk < size + 2 * LEAST_HEADROOM
         # At most one snapshot's size counts, or the log could fill the disk while several are held.
         return not self.fits_snapshot and self.free_disk + min(held_bytes, size) < _EARLY_SAVE * size + _DISK_MARGIN
 
@@ -164,7 +164,7 @@ class Room:
         """Whether a second state of this size does not fit into memory, and dropping the present one would help. Safe
         from any thread."""
         present = self.state_size
-        return present + size > self.peak_budget and present > LEAST_ROOM / 2
+        return present + size > self.peak_budget and present > LEAST_HEADROOM / 2
 
     def freeze(self, progress: Callable[[], float], backlog_bytes: int) -> None:
         """Record that the state is being frozen. `progress` returns the fraction of the state that its reader has
@@ -174,7 +174,7 @@ class Room:
         self._frozen_bytes = self.state_size
         self._frozen_revision = self._machine.revision
         self._logged_at_freeze = self.logged_bytes
-        self._disk_room = self.disk_share - self.snapshot_size - 2 * LEAST_ROOM
+        self._disk_headroom = self.disk_share - self.snapshot_size - 2 * LEAST_HEADROOM
         self._backlog_bytes = backlog_bytes
         self._admitted_bytes = 0
 
@@ -197,8 +197,8 @@ class Room:
         memory grows from the first of `shares` to the second as the reader progresses."""
         first, last = shares
         share = first + (last - first) * self._progress()
-        least = max(LEAST_ROOM, self._frozen_bytes * _LEAST_ROOM_SHARE)
-        left = share * max(self._disk_room, least) - self._admitted_bytes
+        least = max(LEAST_HEADROOM, self._frozen_bytes * _LEAST_HEADROOM_SHARE)
+        left = share * max(self._disk_headroom, least) - self._admitted_bytes
         if self.is_memory_short:
             revisions = self._machine.revision - self._frozen_revision
             used = self._backlog_bytes + self._admitted_bytes + _BYTES_PER_REVISION * revisions

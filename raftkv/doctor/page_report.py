@@ -25,7 +25,7 @@ CallStatus = Callable[[int, StatusRequest, Done], Callable[[], object]]
 """Calls `Status` of the member with this id, without waiting. Returns a function that cancels the call."""
 
 
-class Findings:
+class PageReport:
     """Examines the cluster when the web page asks, and does nothing between requests. Safe from any thread."""
 
     def __init__(

@@ -30,7 +30,7 @@ def common_part(script: str) -> str:
     return re.sub("(?m)^(form=|forward ).*\n", "", script)
 
 
-def first_text(name: str, text: str) -> str:
+def text_of_1_3(name: str, text: str) -> str:
     """Return what 1.3.0 wrote to the file `name`, or for a script its digest.
 
     `text` is what the present version generates for that file.

@@ -8,22 +8,22 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 
-class Shortage(NamedTuple):
+class ClientLimit(NamedTuple):
     what: str
     fix: str
 
 
 _MORE_FILES: Final = "raise the node's hard limit of open files (LimitNOFILE, ulimit -Hn)"
-SHORTAGES: Final = {
-    "leases": Shortage("leases", "revoke unused leases, let keys share a lease, or raise MAX_STATE_BYTES"),
-    "watches": Shortage("watches", "cancel unused watches, or raise MAX_WATCHES"),
-    "client_streams": Shortage("streams of the Python library", "close unused clients, or raise MAX_CLIENT_STREAMS"),
-    "other_streams": Shortage("streams of etcd's API", "end unused streams, or raise MAX_CLIENT_STREAMS"),
-    "connections": Shortage("connections", f"close unused clients, give a small node more memory, or {_MORE_FILES}"),
-    "connections_per_address": Shortage(
+CLIENT_LIMITS: Final = {
+    "leases": ClientLimit("leases", "revoke unused leases, let keys share a lease, or raise MAX_STATE_BYTES"),
+    "watches": ClientLimit("watches", "cancel unused watches, or raise MAX_WATCHES"),
+    "client_streams": ClientLimit("streams of the Python library", "close unused clients, or raise MAX_CLIENT_STREAMS"),
+    "other_streams": ClientLimit("streams of etcd's API", "end unused streams, or raise MAX_CLIENT_STREAMS"),
+    "connections": ClientLimit("connections", f"close unused clients, give a small node more memory, or {_MORE_FILES}"),
+    "connections_per_address": ClientLimit(
         "connections from one address", f"close unused clients, raise MAX_CONNECTIONS_PER_ADDRESS, or {_MORE_FILES}"
     ),
-    "open_files": Shortage("open files", f"{_MORE_FILES}, or that of its system (fs.file-max)"),
+    "open_files": ClientLimit("open files", f"{_MORE_FILES}, or that of its system (fs.file-max)"),
 }
 """The label `limit` of the metrics `raftkv_limit_*` -> what has run out, and the fix."""
 LEASES_FIX_WITHOUT_MEMORY: Final = "revoke unused leases, let keys share a lease, or give the members more memory"

@@ -8,7 +8,7 @@ from typing import Final
 from raftkv.client.failures import AT_LIMIT
 from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
-from raftkv.protocol.capacity import LEASES_FIX_WITHOUT_MEMORY, SHORTAGES
+from raftkv.protocol.client_limits import CLIENT_LIMITS, LEASES_FIX_WITHOUT_MEMORY
 
 _FULL: Final = 0.8
 
@@ -19,12 +19,12 @@ def check_admission(view: ExaminedCluster) -> Iterator[Finding]:
         if name := AT_LIMIT.get(member.failure.kind):
             problem = f"{member.name} runs, but refuses new clients: {member.error}"
             ids = [member.id] if member.id else []
-            yield Finding.of("limit_reached", problem, sentence(SHORTAGES[name].fix), ids)
+            yield Finding.of("limit_reached", problem, sentence(CLIENT_LIMITS[name].fix), ids)
 
 
-def check_capacity(view: ExaminedCluster) -> Iterator[Finding]:
+def check_client_limits(view: ExaminedCluster) -> Iterator[Finding]:
     lacks_memory = "memory" in view.newest.shortage("raftkv_state_limited_by").values()
-    for name, (what, usual_fix) in SHORTAGES.items():
+    for name, (what, usual_fix) in CLIENT_LIMITS.items():
         fix = LEASES_FIX_WITHOUT_MEMORY if name == "leases" and lacks_memory else usual_fix
         for member in [view.newest] if name == "leases" else view.responding:  # all members have the same leases
             used, limit = _usage(member, name)
