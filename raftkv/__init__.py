@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from raftkv.client.async_client import AsyncClient
     from raftkv.client.backup_file import BackupInfo
     from raftkv.client.client import Client
-    from raftkv.client.coordination.elections import AsyncElection, Election
-    from raftkv.client.coordination.failure_records import JobFailure
-    from raftkv.client.coordination.leases import AsyncLease, Lease
-    from raftkv.client.coordination.locks import AsyncLock, Lock
-    from raftkv.client.coordination.queue_groups import AsyncQueueGroup, QueueGroup
-    from raftkv.client.coordination.queues import AsyncJob, AsyncQueue, Job, Queue, QueueStats
-    from raftkv.client.coordination.schedule_status import ScheduleRun, ScheduleStatus
-    from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore
+    from raftkv.client.coordination.holds.elections import AsyncElection, Election
+    from raftkv.client.coordination.holds.leases import AsyncLease, Lease
+    from raftkv.client.coordination.holds.locks import AsyncLock, Lock
+    from raftkv.client.coordination.holds.semaphores import AsyncSemaphore, Semaphore
+    from raftkv.client.coordination.queues.failure_records import JobFailure
+    from raftkv.client.coordination.queues.queue import AsyncJob, AsyncQueue, Job, Queue, QueueStats
+    from raftkv.client.coordination.queues.queue_groups import AsyncQueueGroup, QueueGroup
+    from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
     from raftkv.client.errors import Compacted, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
     from raftkv.client.keys.entries import Entries, Entry
     from raftkv.client.keys.space import Quota, Usage, UsagePart
@@ -104,14 +104,14 @@ _NAMES = {
     "backup_file": "BackupInfo",
     "client": "Client",
     "errors": "Compacted Error NotApplied NotHeld OutcomeUnknown WrongType WrongValue",
-    "coordination.elections": "AsyncElection Election",
-    "coordination.failure_records": "JobFailure",
-    "coordination.leases": "AsyncLease Lease",
-    "coordination.locks": "AsyncLock Lock",
-    "coordination.queue_groups": "AsyncQueueGroup QueueGroup",
-    "coordination.queues": "AsyncJob AsyncQueue Job Queue QueueStats",
-    "coordination.schedule_status": "ScheduleRun ScheduleStatus",
-    "coordination.semaphores": "AsyncSemaphore Semaphore",
+    "coordination.holds.elections": "AsyncElection Election",
+    "coordination.queues.failure_records": "JobFailure",
+    "coordination.holds.leases": "AsyncLease Lease",
+    "coordination.holds.locks": "AsyncLock Lock",
+    "coordination.queues.queue_groups": "AsyncQueueGroup QueueGroup",
+    "coordination.queues.queue": "AsyncJob AsyncQueue Job Queue QueueStats",
+    "coordination.schedules.schedule_status": "ScheduleRun ScheduleStatus",
+    "coordination.holds.semaphores": "AsyncSemaphore Semaphore",
     "keys.entries": "Entries Entry",
     "keys.space": "Quota Usage UsagePart",
     "keys.transactions": "Absent Delete Equals Exists Get Outcome Put Unchanged",

@@ -30,6 +30,7 @@ LAYERS = {
     "cli": ("cluster", "shell", "top", "commands", "etcd", "daemon"),
     "cli/cluster": ("rollout", "ssh", "members", "editing", "planning", "rendering"),
     "client": ("coordination", "watches", "keys", "pipeline", "discovery", "access", "runtime"),
+    "client/coordination": ("schedules", "queues", "holds"),
     "contrib": ("celery", "django"),
     "lab": ("runner", "part2"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),

@@ -21,10 +21,10 @@ REPLACEMENTS = {
 QUEUES = {f"queue.{name}" for name in ("SimpleQueue", "Queue", "LifoQueue", "PriorityQueue")}
 NOT_OF_THREADING = {
     ("cli/commands/locks.py", "lock.acquire"),  # a lock of the cluster
-    ("client/coordination/locks.py", "self._twin.acquire"),
-    ("client/coordination/semaphores.py", "self._twin.acquire"),
-    ("client/coordination/tickets.py", "queue.join"),
-    ("client/coordination/tickets.py", "waiters.join"),
+    ("client/coordination/holds/locks.py", "self._twin.acquire"),
+    ("client/coordination/holds/semaphores.py", "self._twin.acquire"),
+    ("client/coordination/holds/tickets.py", "queue.join"),
+    ("client/coordination/holds/tickets.py", "waiters.join"),
     ("client/pipeline/futures.py", "Future.result"),  # its condition is from timed_waits.py
     ("client/pipeline/futures.py", "super().exception"),
 }

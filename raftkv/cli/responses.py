@@ -21,7 +21,7 @@ from raftkv.cli.streams import is_terminal
 from raftkv.cli.top.live import text_of
 from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
-from raftkv.client.coordination.schedule_status import ScheduleRun, ScheduleStatus
+from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
 from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage
 from raftkv.client.watches.feed import Event

@@ -12,7 +12,7 @@ from raftkv.client.access.fixtures import FIXTURES, TEST_ADDRESSES
 from raftkv.client.access.profile import addresses_in, choose_target
 from raftkv.client.administration import Administration
 from raftkv.client.arguments import Seconds, checked_timeout
-from raftkv.client.coordination.leases import LeaseRenewer
+from raftkv.client.coordination.holds.leases import LeaseRenewer
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.inheritance import keep, renewal_lock
 from raftkv.client.old_nodes import StoreOfAnyRelease

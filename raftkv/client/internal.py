@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeV
 from raftkv.client.access.fixtures import FIXTURES as FIXTURES
 from raftkv.client.arguments import checked_addresses as checked_addresses
 from raftkv.client.arguments import checked_ttl as checked_ttl
-from raftkv.client.coordination.activity import Activity as Activity
-from raftkv.client.coordination.activity import Reporter as Reporter
-from raftkv.client.coordination.cancellation import cancel_all as cancel_all
+from raftkv.client.coordination.holds.activity import Activity as Activity
+from raftkv.client.coordination.holds.activity import Reporter as Reporter
+from raftkv.client.coordination.queues.cancellation import cancel_all as cancel_all
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.signs_of_life import end_lease as end_lease
 from raftkv.client.keys.signs_of_life import has_lease as has_lease
@@ -38,8 +38,8 @@ if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
 
     from raftkv.client.base import BaseClient
     from raftkv.client.client import Client
-    from raftkv.client.coordination.queues import AsyncJob
-    from raftkv.client.coordination.schedule_recorder import ScheduleRecorder
+    from raftkv.client.coordination.queues.queue import AsyncJob
+    from raftkv.client.coordination.schedules.schedule_recorder import ScheduleRecorder
     from raftkv.client.discovery.cluster import Cluster
     from raftkv.client.portal import Blocking
     from raftkv.client.store import RemoteStore
@@ -144,7 +144,9 @@ async def was_released(job: AsyncJob[Any]) -> bool:
 def beat_recorder(client: Client, name: bytes, timezone: str) -> ScheduleRecorder:
     """Return the writer of the record that SCHEDULES shows for a beat whose election is `<name>/leader`. Run its
     coroutines with `run_on_store`."""
-    from raftkv.client.coordination.schedule_recorder import ScheduleRecorder  # here, because a node does not need it
+    from raftkv.client.coordination.schedules.schedule_recorder import (
+        ScheduleRecorder,  # here, because a node does not need it
+    )
 
     return ScheduleRecorder(client._store, name, ScheduleRecord(BEAT, timezone=timezone))
 

@@ -15,7 +15,7 @@ from copy import copy
 from functools import cache, partial
 from typing import Any, Final
 
-from raftkv.client.coordination.elections import read_first_ticket
+from raftkv.client.coordination.holds.elections import read_first_ticket
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import entry_of

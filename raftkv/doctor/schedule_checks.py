@@ -17,7 +17,7 @@ from raftkv.protocol.lock_keys import SCHEDULE_RECORD
 from raftkv.protocol.schedule_records import FAILED, LOST, MAX_MESSAGE_BYTES, OVERDUE
 
 if TYPE_CHECKING:  # a node uses this module, but does not need the client
-    from raftkv.client.coordination.schedule_status import ScheduleRun, ScheduleStatus
+    from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
 
 _FORGET: Final = "If the schedule is retired, delete its record"
 

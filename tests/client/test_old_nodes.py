@@ -9,7 +9,8 @@ from raftkv import NotApplied, Put, QueueStats
 from raftkv.cli.client import main
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
-from tests.client.coordination import test_elections, test_queues, test_semaphores
+from tests.client.coordination.holds import test_elections, test_semaphores
+from tests.client.coordination.queues import test_queues
 from tests.client.keys import test_everyday
 from tests.client.real_nodes import addresses, client  # noqa: F401
 from tests.support.long_tests import slow_test

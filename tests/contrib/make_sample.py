@@ -15,7 +15,8 @@ from unittest.mock import patch
 from celery import Celery
 from celery.schedules import crontab
 
-from raftkv.client.coordination import cron, failure_records, schedule, schedule_recorder
+from raftkv.client.coordination.queues import failure_records
+from raftkv.client.coordination.schedules import cron, schedule, schedule_recorder
 from raftkv.contrib.celery import Scheduler
 from raftkv.contrib.common import close_clients
 from raftkv.protocol.client_identity import process_name

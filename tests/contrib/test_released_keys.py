@@ -11,7 +11,7 @@ import pytest
 from celery import Celery
 
 from raftkv import JobFailure
-from tests.client.coordination.test_cron import clock, process, warnings  # noqa: F401
+from tests.client.coordination.schedules.test_cron import clock, process, warnings  # noqa: F401
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.celery.test_beat import lead, scheduler  # noqa: F401
 from tests.contrib.make_sample import DUE, MINUTE, SAMPLES

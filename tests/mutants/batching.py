@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, one_change
 
-_BATCHES, _LOOP = "client/coordination/batches.py", "client/coordination/work_loop.py"
+_BATCHES, _LOOP = "client/coordination/queues/batches.py", "client/coordination/queues/work_loop.py"
 
 
 def _of_prefetch(name: str, module: str, place: str, old: str, new: str, test: str) -> Mutant:
     return one_change(
-        f"batching: {name}", module, place, old, new, f"tests/client/coordination/test_prefetch.py::{test}"
+        f"batching: {name}", module, place, old, new, f"tests/client/coordination/queues/test_prefetch.py::{test}"
     )
 
 

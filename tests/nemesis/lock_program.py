@@ -16,8 +16,8 @@ import time
 from typing import Final, TextIO
 
 from raftkv import Client, Error
-from raftkv.client.coordination.elections import Election
-from raftkv.client.coordination.locks import Lock
+from raftkv.client.coordination.holds.elections import Election
+from raftkv.client.coordination.holds.locks import Lock
 from tests.nemesis.application import KEYS
 
 LOCK: Final = f"{KEYS}locks/lock".encode()

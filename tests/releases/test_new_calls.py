@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.client.internal import put_if_exists
-from tests.client.coordination.test_work_loop import Handler, filled, remaining
+from tests.client.coordination.queues.test_work_loop import Handler, filled, remaining
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
 from tests.support.releases import BEFORE_FITTED_LIMITS, program_of

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.testing import RaftCluster
-from tests.client.coordination.test_queue_groups import AnyRelease, both_puts, drain
+from tests.client.coordination.queues.test_queue_groups import AnyRelease, both_puts, drain
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
 from tests.support.releases import program_of

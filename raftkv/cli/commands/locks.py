@@ -10,8 +10,8 @@ from raftkv.cli.commands.programs import CHECK_INTERVAL_S, Held, NotFree, enviro
 from raftkv.cli.responses import HeldLock, LockHolder, Value
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
-from raftkv.client.coordination.elections import Election
-from raftkv.client.coordination.locks import Lock
+from raftkv.client.coordination.holds.elections import Election
+from raftkv.client.coordination.holds.locks import Lock
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.keys.space import UNKNOWN_CALL
 from raftkv.doctor.applications import read_locks, show_process, show_state

@@ -22,9 +22,9 @@ from typing import IO, Final
 
 from raftkv.cli.startup import signals
 from raftkv.client.client import Client
-from raftkv.client.coordination.elections import Election
-from raftkv.client.coordination.leases import Lease
-from raftkv.client.coordination.locks import Lock
+from raftkv.client.coordination.holds.elections import Election
+from raftkv.client.coordination.holds.leases import Lease
+from raftkv.client.coordination.holds.locks import Lock
 from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.internal import cluster_of, settings_of
 

@@ -14,8 +14,8 @@ from raftkv.cli.responses import FailedJobs, HeldJob, QueueRow, notify
 from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError, printable, shown
 from raftkv.client.client import Client
-from raftkv.client.coordination.cancellation import discard_failed, discard_jobs
-from raftkv.client.coordination.failure_records import JobFailure, decode_record
+from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs
+from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry

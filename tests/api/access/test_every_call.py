@@ -200,7 +200,8 @@ def test_method_that_only_streams_have_needs_rights(ask, method, message):
     assert ask("/RaftNode/ServeClientStream", request, "alice") == ""
 
 
-# RenewLeases has no twin in etcd's API, and refuses single leases (tests/client/coordination/test_many_holders.py).
+# RenewLeases has no twin in etcd's API, and refuses single leases
+# (tests/client/coordination/holds/test_many_holders.py).
 # Nor have Usage, Locks and Schedules, which leave out what the user may not read (tests/client/keys/test_space.py,
 # tests/server/observation).
 @pytest.mark.parametrize(

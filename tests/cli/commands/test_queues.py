@@ -10,7 +10,7 @@ import pytest
 from raftkv import Entry, NotApplied, QueueStats
 from raftkv.cli.client import main
 from raftkv.cli.commands import keys, queues
-from raftkv.client.coordination.queues import AsyncQueue
+from raftkv.client.coordination.queues.queue import AsyncQueue
 from raftkv.testing import RaftCluster
 from tests.support.processes import ROOT, wait_until
 from tests.support.programs import run_main

@@ -4,7 +4,7 @@ Member 1 leads at first, and member 2 is its successor."""
 
 import pytest
 
-from raftkv.client.coordination.leases import TTL_S
+from raftkv.client.coordination.holds.leases import TTL_S
 from raftkv.client.discovery.race import MAX_CANDIDATES
 from tests.client.failover.members import DEPOSED_AFTER_S
 from tests.client.failover.network import BALANCED_ROUTES

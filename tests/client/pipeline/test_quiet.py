@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from raftkv import AsyncClient, Client, OutcomeUnknown
-from raftkv.client.coordination import leases
+from raftkv.client.coordination.holds import leases
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.protocol.operations import Code
 from raftkv.rpc.clock import monotonic

@@ -18,7 +18,8 @@ import anyio
 import pytest
 
 from raftkv import AsyncClient, Client, Error
-from raftkv.client.coordination import batches, leases, work_loop
+from raftkv.client.coordination.holds import leases
+from raftkv.client.coordination.queues import batches, work_loop
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import wait_until

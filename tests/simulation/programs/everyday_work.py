@@ -7,8 +7,8 @@ from collections.abc import Callable
 from random import Random
 
 from raftkv.client.async_client import AsyncClient
-from raftkv.client.coordination.queue_groups import AsyncQueueGroup
-from raftkv.client.coordination.queues import AsyncJob, AsyncQueue
+from raftkv.client.coordination.queues.queue import AsyncJob, AsyncQueue
+from raftkv.client.coordination.queues.queue_groups import AsyncQueueGroup
 from raftkv.client.errors import Error, NotApplied
 from tests.simulation.programs.everyday_rules import (
     COUNTER,

@@ -22,7 +22,7 @@ from tests.simulation.programs.worker import Worker
 from tests.simulation.world import World
 
 _DRIFT = 0.01
-"""Of a client's clock, as raftkv/client/coordination/leases.py assumes."""
+"""Of a client's clock, as raftkv/client/coordination/holds/leases.py assumes."""
 _LONGEST_S = 10.0
 """Twice as long as the longest lease."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from raftkv.client.coordination.holding import AsyncHolding
+from raftkv.client.coordination.holds.holding import AsyncHolding
 from tests.simulation.etcd.committed import CommittedChanges, State
 from tests.simulation.programs.process import Process
 from tests.simulation.programs.surroundings import inside

@@ -10,8 +10,8 @@ from random import Random
 
 from raftkv.client.access.access import Access
 from raftkv.client.async_client import AsyncClient
-from raftkv.client.coordination.elections import AsyncElection
-from raftkv.client.coordination.holding import AsyncHolding
+from raftkv.client.coordination.holds.elections import AsyncElection
+from raftkv.client.coordination.holds.holding import AsyncHolding
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotHeld
 from raftkv.state.auth.auth import Auth

@@ -1,0 +1,1 @@
+"""Leases, and what is held with them: locks, semaphores and elections. Jobs and schedules build on these holds."""

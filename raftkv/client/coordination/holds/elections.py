@@ -1,0 +1,179 @@
+"""Elections among programs, not Raft's: one of several programs leads, and all can see which one.
+
+They are compatible with the elections of etcd's Go package `concurrency` and of `etcdctl elect`. The candidates wait in
+a queue, as for a lock: each creates a key that holds its value, and the candidate with the oldest key leads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from functools import partial
+
+from raftkv.client.arguments import Seconds, as_bytes, checked_wait
+from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
+from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
+from raftkv.client.coordination.holds.locks import LockTicket
+from raftkv.client.coordination.holds.tickets import Ticket
+from raftkv.client.errors import NotApplied, NotHeld
+from raftkv.client.store import RemoteStore
+from raftkv.client.watches.change import next_change
+from raftkv.protocol.lock_keys import bounds, key_of
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+
+
+async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyValue], rpc.ResponseHeader]:
+    """Return a list with the oldest ticket of a name, if there is one, and the header of the response."""
+    start, end = bounds(name)
+    request = rpc.RangeRequest(key=start, range_end=end, sort_target="CREATE", sort_order="ASCEND", limit=1)
+    while True:
+        found = await store.range(request)
+        tickets = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)]
+        if tickets or not found.more:
+            return tickets[:1], found.header
+        request.limit *= 16  # there are keys other than tickets under this name, so read more
+
+
+class _Candidacy(LockTicket):
+    async def _enter(self, waits: bool) -> int:
+        self.lease._is_for_election = True
+        return await super()._enter(waits)
+
+
+class AsyncElection(AsyncHolding):
+    """An election, for the tasks of an event loop.
+
+        async with client.election("scheduler") as election:
+            await election.campaign("host-7")
+            ...  # this program leads
+
+    At the end of the block, the program resigns.
+    """
+
+    _ignored = (NotApplied,)  # raised if the program does not lead, or the client is closed
+
+    def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
+        super().__init__(renewer, name, on_lost)
+        self._store = renewer.store
+        self._ttl = ttl
+
+    def _new_ticket(self, value: bytes) -> Ticket:
+        return _Candidacy(self._renewer, self._name, self._ttl, value)
+
+    async def __aenter__(self) -> AsyncElection:
+        return self
+
+    async def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
+        """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
+        if that is None or -1. Returns whether it leads. If it leads already, this only changes its value.
+
+        Raises NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned.
+        That thread may still be in the middle of a step, and would not notice the gap if `is_leader` became true again.
+        This rule matters in three situations:
+
+        * `on_lost` may run in another thread or task. To campaign there, create a new election object.
+        * On Python 3.10 and 3.11, `asyncio.wait_for` runs each call in a new task. Pass `timeout` instead.
+        * A scheduler may run each job in a new thread. If no two jobs run at once, let a job that finds `lost` set
+          begin by calling `resign`. That call raises NotHeld to report the loss, which you can ignore.
+        """
+        if self.is_leader and checked_wait(timeout) != -1:
+            await self.proclaim(value)
+            return True
+        if self.is_leader:
+            with suppress(NotHeld):
+                await self._store.outage.outlast(lambda: self.proclaim(value))
+            if self.is_leader:
+                return True
+        self.check_resigned(self._caller())
+        return await self.take(self._caller(), True, timeout, as_bytes("value", value))
+
+    async def proclaim(self, value: str | bytes) -> None:
+        """Change the leader's value. Raises NotHeld if this program does not lead."""
+        data = as_bytes("value", value)
+        ticket = self.holder()
+        await ticket.transact(
+            rpc.RequestOp(request_put=rpc.PutRequest(key=ticket.key, value=data, lease=ticket.lease.id))
+        )
+
+    async def resign(self) -> None:
+        """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
+        await self.release()
+
+    async def leader(self) -> bytes | None:
+        """Return the leader's value, or None if no program leads."""
+        tickets, _ = await read_first_ticket(self._store, self._name)
+        return tickets[0].value if tickets else None
+
+    async def observe(self) -> AsyncIterator[bytes | None]:
+        """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
+        leader. Changes between two steps of the iteration are combined into one."""
+        last_yielded: tuple[int, int] | None = None
+        while True:
+            tickets, header = await self._store.outage.outlast(lambda: read_first_ticket(self._store, self._name))
+            proclaimed = (header.cluster_id, tickets[0].mod_revision) if tickets else (0, 0)
+            if proclaimed != last_yielded:
+                last_yielded = proclaimed
+                yield tickets[0].value if tickets else None
+            start, end = (tickets[0].key, b"") if tickets else bounds(self._name)
+            change = partial(next_change, self._store, start, header.revision, end, cluster_id=header.cluster_id)
+            await self._store.outage.outlast(change)  # retry, since the member may be at its limit of watches
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this program leads."""
+        return self.is_held()
+
+
+class Election(Holding[AsyncElection]):
+    """An election, for threads.
+
+        with client.election("scheduler") as election:
+            election.campaign("host-7")
+            ...  # this program leads
+
+    At the end of the block, the program resigns.
+    """
+
+    def __enter__(self) -> Election:
+        return self
+
+    # Generated from AsyncElection by scripts/generate_blocking.py, up to the end of the class:
+    # campaign(_acquiring), proclaim, resign, leader, observe, is_leader
+
+    def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
+        """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
+        if that is None or -1. Returns whether it leads. If it leads already, this only changes its value.
+
+        Raises NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned.
+        That thread may still be in the middle of a step, and would not notice the gap if `is_leader` became true again.
+        This rule matters in three situations:
+
+        * `on_lost` may run in another thread or task. To campaign there, create a new election object.
+        * On Python 3.10 and 3.11, `asyncio.wait_for` runs each call in a new task. Pass `timeout` instead.
+        * A scheduler may run each job in a new thread. If no two jobs run at once, let a job that finds `lost` set
+          begin by calling `resign`. That call raises NotHeld to report the loss, which you can ignore.
+        """
+        return self._acquiring(self._twin.campaign(value, timeout))
+
+    def proclaim(self, value: str | bytes) -> None:
+        """Change the leader's value. Raises NotHeld if this program does not lead."""
+        self._portal.call(self._twin.proclaim(value))
+
+    def resign(self) -> None:
+        """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
+        self._portal.call(self._twin.resign())
+
+    def leader(self) -> bytes | None:
+        """Return the leader's value, or None if no program leads."""
+        return self._portal.call(self._twin.leader())
+
+    def observe(self) -> Iterator[bytes | None]:
+        """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
+        leader. Changes between two steps of the iteration are combined into one."""
+        return self._portal.iterate(self._twin.observe())
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this program leads."""
+        return self._twin.is_leader

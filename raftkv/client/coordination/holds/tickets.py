@@ -1,0 +1,516 @@
+"""The base class for acquiring, holding and releasing a lock or a job.
+
+A client holds a lock or a job by owning a key that is attached to a lease. A `Ticket` represents one acquisition, from
+the first request to the release. Subclasses supply the operations that create and delete the key (locks.py, jobs.py).
+This module implements waiting, timeouts, fencing and cleanup.
+
+Only the thread or task that acquires a ticket may use it, and later the one that releases it. Other threads may only
+wake it, or mark its lease as lost. Success, failure and interruption all end in `close`, which never blocks and is
+idempotent (interrupts.py, rule 3).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple, NoReturn, Protocol
+
+from raftkv.client.coordination.holds.leases import KeptLease, LeaseRenewer, Undo
+from raftkv.client.discovery.search import Backoff, gave_up
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld, WrongType
+from raftkv.client.failures import REFUSALS
+from raftkv.client.pipeline.calls import CALL, Applied
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import Signal, sleep
+from raftkv.client.store import StoreCall, new_lease_id, this_process
+from raftkv.client.watches.change import next_change
+from raftkv.protocol.operations import encode_arguments
+from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2 import WaitRequest, WaitResponse
+
+MAX_WAITERS: Final = 500
+"""How many tickets of one client may wait at the leader for the same name. Further ones queue inside the client."""
+_RESPONSE_S: Final = 1.0
+"""The minimum wait for the cluster's response, even with a shorter timeout."""
+_SLOW_RESPONSE_S: Final = 9.0
+"""The minimum wait for the cluster's response while the leader responds to other requests, so that slow disks cause no
+error. A client's first attempt takes three requests, each of which may take 3 s."""
+_IN_FLIGHT_GRACE_S: Final = 5.0
+"""How long an attempt may exceed its timeout while its request is in flight (`Ticket.is_sent`)."""
+_WITHDRAWAL_S: Final = 0.05
+"""How long an attempt that has timed out waits for the deletion of its key. The deletion then continues in the
+background."""
+POLL_S: Final = 0.1
+"""The interval at which a waiter polls its `stop` event. The kinds of event have no common way to wait."""
+_RETRY_S: Final = 1.0
+"""The pause before a failed check of the key is repeated."""
+_REFUSED_S: Final = 0.25
+"""The pause before a refused acknowledgement or release is repeated. It has to be far shorter than a lease."""
+
+
+class Stop(Protocol):
+    """An event of `threading`, `multiprocessing` or `asyncio`."""
+
+    def is_set(self) -> bool: ...
+
+
+def checked_stop(stop: Stop | None) -> Stop | None:
+    if stop is not None and not hasattr(stop, "is_set"):
+        raise WrongType(f"stop must be an event, not {type(stop).__name__}")
+    return stop
+
+
+class _AttemptAborted(Exception):
+    """The attempt has timed out, or its `stop` event is set."""
+
+
+class Attachment(NamedTuple):
+    """An attempt to attach a key to a ticket's lease."""
+
+    call: StoreCall
+    new_ttl: int
+    """The ttl with which the call grants the lease; 0 if the lease exists."""
+    sent: float
+    had_key: bool
+
+
+class WaitQueue:
+    """A FIFO queue of one client's tickets. The first `width` of them (the *front*) may send requests, and the others
+    wait. It needs no lock, because each operation on the list is atomic."""
+
+    def __init__(self, width: int) -> None:
+        self.tickets: list[Ticket] = []
+        self.width = width
+        self.has_overflowed = False
+        """Whether a ticket has ever had to wait here. Until then, `remove` has none to wake."""
+
+    def join(self, ticket: Ticket) -> bool:
+        """Append the ticket. Returns True if it is at the front; after False, the caller has to check `front`."""
+        self.tickets.append(ticket)
+        return len(self.tickets) <= self.width
+
+    def front(self) -> list[Ticket]:
+        return self.tickets[: self.width]
+
+    def held(self) -> Ticket | None:
+        """Return the first ticket if it has been acquired and not yet released, even if its lease is lost."""
+        first = self.tickets[:1]
+        return first[0] if first and first[0].depth else None
+
+    def has_run_out(self) -> bool:
+        return (ticket := self.held()) is not None and ticket.lease.has_run_out()
+
+    def remove(self, ticket: Ticket) -> None:
+        try:  # noqa: SIM105, since `suppress` is slow
+            self.tickets.remove(ticket)
+        except ValueError:
+            pass
+        for each in self.front() if self.has_overflowed else ():
+            if each.waits_in is self:
+                each.wake()
+
+
+class Ticket:
+    """One acquisition of a lock or a job. A ticket is never reused."""
+
+    key = b""
+    revision = 0
+    """The fencing token: the revision at which the key was created. It is higher for each new holder."""
+    owner: object = None
+    depth = 0
+    """The recursion count, as in a reentrant lock. It is 0 before the acquisition, and once the release has begun."""
+    report_loss: Callable[[], None] | None = None
+    on_refusal: Callable[[Error], bool] | None = None
+    """A hook for the adapters. It gets the error if the write that settles a job is refused for lack of a login or a
+    right, and returns whether to repeat the write."""
+    _first_refused_at = math.inf
+    waits_in: WaitQueue | None = None
+    _has_key = False
+    """Whether a key may be attached to the lease. It is also true while the outcome of a request is unknown."""
+    _undo: Undo | None = None
+    _is_behind = False
+    """Whether the cluster has responded that the lock is held by another client, or that there is no job."""
+    _call: StoreCall | None = None
+    _waiters: WaitQueue | None = None
+    """The queue that enforces MAX_WAITERS."""
+    _own_queue: WaitQueue | None = None
+    """The queue that was passed to `acquire`."""
+    _stop: Stop | None = None
+    _began = 0.0
+    _timeout = math.inf
+
+    def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, kind: object) -> None:
+        """Tickets with the same `name` and `kind` wait for the same lock or queue, and count together towards
+        MAX_WAITERS."""
+        self._renewer = renewer
+        self._store = renewer.store
+        self._name = name
+        self._ttl = ttl
+        self._target = (kind, name)
+        self._signal = Signal()
+        self.wake = self._signal.set
+        self.lease = KeptLease(renewer, ttl, self._on_loss)
+
+    # ---- acquiring ---------------------------------------------------------------------------------------------------
+
+    async def _take(self, waits: bool) -> bool:
+        """Acquire the key, and set `key` and `revision`. Returns False if the lease expires first, or if `waits` is
+        false and the lock or job is not available at once."""
+        raise NotImplementedError
+
+    def is_sent(self) -> bool:
+        """Whether a request is in flight whose response the attempt should await even after its timeout or `stop`."""
+        return False
+
+    async def acquire(self, queue: WaitQueue, timeout: float, stop: Stop | None) -> bool:
+        """Wait until this ticket is at the front of `queue`, and then acquire the key. The timeout 0 means to try once.
+
+        Returns False if the lock or job stays unavailable, or `stop` is set. Raises NotApplied if the cluster does not
+        respond in time."""
+        self._began = monotonic()
+        self._timeout = timeout or math.inf
+        self._stop = stop
+        self._own_queue = queue
+        try:
+            if await (self._wait_and_take(queue) if timeout else self._take_if_free(queue)):
+                self._store.outage.end()
+                return True
+        except _AttemptAborted:
+            if not (self._is_known_blocked() or (stop is not None and stop.is_set())):
+                raise self._timeout_error() from None
+        self.close()
+        # Wait briefly until the key is deleted. As long as it exists, any client's next attempt finds the lock taken.
+        if self._has_key:
+            await self._renewer.await_revocations(_WITHDRAWAL_S)
+        return False
+
+    async def _take_if_free(self, queue: WaitQueue) -> bool:
+        await self._renewer.await_revocations(_RESPONSE_S)
+        queue.tickets.append(self)
+        if self not in queue.front():
+            if not self._is_known_blocked():
+                # The ticket ahead has no response yet. Contact the cluster, so that an outage raises an error.
+                await self._ask(WaitRequest())
+            return False
+        while not await self._take(waits=False):
+            if not self.lease.has_run_out():  # otherwise a reused lease had been revoked: retry with a new one
+                return False
+            self._replace_lease()
+        return True
+
+    async def _wait_and_take(self, queue: WaitQueue) -> bool:
+        if not queue.join(self):
+            await self._wait_for_front(queue)
+        waiters = self._waiters = self._renewer.wait_queues.setdefault(self._target, WaitQueue(MAX_WAITERS))
+        if not waiters.join(self):
+            await self._wait_for_front(waiters)
+        backoff = Backoff()
+        while True:
+            try:
+                if await self._take(waits=True):
+                    self._leave_waiters()
+                    return True
+                self._replace_lease()
+            except Error as error:
+                if self._timeout < math.inf:
+                    raise
+                self._replace_lease()
+                await self._store.outage.pause(error, backoff)
+            self._is_behind = False
+            self.revision = 0
+
+    async def _wait_for_front(self, queue: WaitQueue) -> None:
+        self.waits_in = queue
+        queue.has_overflowed = True
+        await self._sleep_until(lambda: self in queue.front())
+        self.waits_in = None
+
+    async def _attach(self, operation: Callable[..., tuple[Any, ...]], may_queue: bool = False) -> Applied:
+        """Apply an operation that may attach a key to the lease. If the lease is new, the operation also grants it.
+        `may_queue`: an operation that fails but returns a revision has attached a waiter's key."""
+        store = self._store
+        store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
+        attachment = self._new_attachment(operation)
+        try:
+            applied = await self._finish(attachment.call)
+        except NotApplied as refusal:
+            return self._refused(attachment, refusal)
+        return await self._attached(attachment, applied, may_queue)
+
+    def _new_attachment(self, operation: Callable[..., tuple[Any, ...]]) -> Attachment:
+        lease = self.lease
+        had_key = self._has_key
+        ttl = max(self._ttl, self._store.min_ttl)
+        sent = now()
+        if not lease.id:
+            self._renewer.reuse(lease, ttl, sent)
+        is_new = not lease.id
+        lease.reserve(lease.id or new_lease_id(), self._undo)
+        arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
+        call = self._store.new_call(*encode_arguments(arguments))
+        call.is_void = lease.may_get_no_key
+        self._has_key = True
+        return Attachment(call, ttl if is_new else 0, sent, had_key)
+
+    def _refused(self, attachment: Attachment, refusal: NotApplied) -> Applied:
+        """Raise the refusal, unless it only says that the lease has ended."""
+        self._renewer.check_open()  # if the client was closed, the call may have been applied, so keep `_has_key`
+        self._has_key = attachment.had_key
+        if attachment.new_ttl or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
+            raise refusal
+        self.lease.lose()
+        return Applied(False, 0)
+
+    async def _attached(self, attachment: Attachment, applied: Applied, may_queue: bool = False) -> Applied:
+        self._has_key = attachment.had_key or applied.is_done or (may_queue and applied.revision > 0)
+        if attachment.new_ttl and self._has_key:
+            await self.lease.begin_granted(attachment.new_ttl, attachment.sent)
+        return applied
+
+    def _replace_lease(self) -> None:
+        self.lease.retire(self._has_key, self._undo)
+        self.lease = KeptLease(self._renewer, self._ttl, self._on_loss)
+        self._has_key = False
+        self._undo = None
+
+    # ---- waiting -----------------------------------------------------------------------------------------------------
+
+    async def _wait_at_leader(self, request: WaitRequest) -> int:
+        """Register as a waiter at the leader, and wait for its `Wakeup` (raft.proto). Returns the revision in that
+        message, or 0 if the lease expires first."""
+        backoff = Backoff()
+        revision = 0
+        while not (revision or self.lease.has_run_out()):
+            request.token, wakeups = self._store.expect(self.wake)
+            may_be_registered = True
+            try:
+                revision = (await self._ask(request)).revision or await self._await_wakeup(wakeups)
+                # A broken stream wakes the waiter with 0, but the request may have been sent on the next stream.
+                may_be_registered = not revision
+            except Error as error:
+                may_be_registered = not isinstance(error, NotApplied)
+                if not self._is_behind:
+                    raise
+                await self._store.outage.pause(error, backoff)  # the ticket keeps its position while its lease lasts
+            finally:
+                self._store.forget(request.token, may_be_registered)
+        return revision
+
+    async def _await_wakeup(self, wakeups: list[int]) -> int:
+        if not wakeups:
+            self._is_behind = True
+            self._store.outage.end()
+            await self._sleep_until(lambda: bool(wakeups) or self.lease.has_run_out())
+        return wakeups[0] if wakeups else 0
+
+    async def _sleep_until(self, condition: Callable[[], bool]) -> None:
+        try:
+            self._renewer.sleepers[self._signal] = None
+            self._signal.clear()
+            while not condition():
+                await self._signal.wait(self._time_left())
+                self._signal.clear()
+        finally:
+            self._renewer.sleepers.pop(self._signal, None)
+
+    async def _ask(self, request: WaitRequest) -> WaitResponse:
+        call = self._store.new_call(CALL, b"Wait", request.SerializeToString())
+        return WaitResponse.FromString(await self._finish(call))
+
+    async def _finish(self, call: StoreCall) -> Any:
+        """Like `RemoteStore.finish`, but subject to the attempt's timeout and `stop`."""
+        seconds = self._time_left()
+        try:
+            self._call = call
+            while seconds is not None and not await self._store.wait_for(call, seconds):
+                seconds = self._time_left()
+        except BaseException:
+            self._store.abandon(call)
+            raise
+        finally:
+            self._call = None
+        if seconds is not None:
+            call.await_step = self._await_step
+        return await self._store.finish(call)
+
+    async def _await_step(self, call: StoreCall) -> None:
+        """Wait for one of the requests that emulate an operation on old nodes (old_nodes.py). The timeout applies only
+        if a request gets no response, since an attempt that stops halfway could leave a job claimed."""
+        try:
+            while not await self._store.wait_for(call, _IN_FLIGHT_GRACE_S):
+                self._time_left()
+        except BaseException:
+            self._store.abandon(call)
+            raise
+
+    def _time_left(self) -> float | None:
+        """Return the seconds that the caller may wait before it calls this again; None: no limit. Raises
+        _AttemptAborted after the timeout or `stop`, and NotApplied if the client is closed."""
+        self._renewer.check_open()
+        if self._stop is None and self._timeout == math.inf:
+            return None
+        if self._stop is not None and self._stop.is_set() and not self.is_sent():
+            raise _AttemptAborted
+        waited = monotonic() - self._began
+        if waited < self._timeout:
+            return min(self._timeout - waited, math.inf if self._stop is None else POLL_S)
+        waited -= self._store.cluster.search.distance_s
+        if self._may_respond_yet(waited) or (waited < self._timeout + _IN_FLIGHT_GRACE_S and self.is_sent()):
+            return _WITHDRAWAL_S
+        raise _AttemptAborted
+
+    def _may_respond_yet(self, waited: float) -> bool:
+        """Whether an attempt whose timeout is over should still wait for the cluster's first response."""
+        if self._is_known_blocked():
+            return False
+        if waited < _RESPONSE_S:
+            return True
+        return waited < min(_SLOW_RESPONSE_S, self._store.timeout - POLL_S) and self._store.is_leader_reachable
+
+    def _is_known_blocked(self) -> bool:
+        """Whether the cluster has confirmed that the lock or job is not free, to this ticket or to one ahead of it."""
+        if self._is_behind or self.revision:
+            return True
+        queue = self.waits_in or self._own_queue
+        front = queue.front() if queue else []
+        return self not in front and any(each._is_known_blocked() for each in front)
+
+    def _timeout_error(self) -> Error:
+        search = self._store.cluster.search
+        waited = max(self._timeout, _RESPONSE_S, math.floor(monotonic() - self._began))
+        code, text = "UNAVAILABLE", gave_up("the cluster does not respond", waited)
+        if search.leader is None:
+            code, text = search.why_no_leader(waited)
+        return NotApplied._because(text, NOT_DONE, code)
+
+    # ---- holding -----------------------------------------------------------------------------------------------------
+
+    def hold(self, owner: object, report_loss: Callable[[], None]) -> None:
+        """Mark the ticket as held by `owner`. Raises NotApplied if the client has been closed meanwhile."""
+        if self._renewer.reserved.pop(self.lease, False) is False:
+            self._renewer.check_open()
+        self.owner = owner
+        self.report_loss = report_loss
+        self.depth = 1
+        self._renewer.later[self._watch_for_deletion] = self._renewer.ticks
+        if self.lease not in self._renewer.kept and self.lease.has_run_out():  # lost before `report_loss` was set
+            self._on_loss()
+
+    def is_void(self) -> bool:
+        """Whether the lease is lost, so that no more requests may be sent for this ticket. The client has to check this
+        itself: the cluster may still have the key after an outage, or have it again after a restore."""
+        return not self.lease.is_alive
+
+    def conditions(self) -> list[rpc.Compare]:
+        """Return the comparisons that fence a transaction. After a loss they use the revision -1, so they fail."""
+        revision = -1 if self.is_void() else self.revision
+        return [rpc.Compare(key=self.key, target=rpc.Compare.CREATE, create_revision=revision)]
+
+    async def transact(self, *operations: rpc.RequestOp) -> rpc.TxnResponse:
+        """Carry out the operations if the ticket is still held. Otherwise raise NotHeld."""
+        if self.is_void():
+            self._lose()
+        request = rpc.TxnRequest(compare=self.conditions(), success=operations)
+        response = await self._store.transact(request, is_void=self.is_void)
+        return response if response.succeeded else self._lose()
+
+    async def apply(self, operation: tuple[Any, ...]) -> None:
+        """Apply an operation whose lease and revision prove that the ticket is still held. Otherwise raise NotHeld."""
+        call = self._store.new_call(*encode_arguments(operation))
+        call.is_void = self.is_void
+        if self.is_void() or not await self._store.finish(call):
+            self._lose()
+
+    async def _watch_for_deletion(self) -> None:
+        """Report the loss if any client deletes the key. Most tickets are released before this begins."""
+        revision = self.revision
+        request = rpc.RangeRequest(key=self.key, keys_only=True)
+        self._signal.clear()
+        while self.depth and self.lease.is_alive:
+            try:
+                await next_change(self._store, self.key, revision, only_deletions=True, signal=self._signal)
+                self._signal.clear()
+                if self.depth and self.lease.is_alive:
+                    found = await self._store.range(request)  # the watch also ends at a compaction
+                    revision = found.header.revision
+                    if self.depth and [each.create_revision for each in found.kvs] != [self.revision]:
+                        self.lease.lose()
+            except Error:
+                self._signal.clear()
+                await self._signal.wait(_RETRY_S)
+
+    def _lose(self) -> NoReturn:
+        self.lease.lose()
+        raise NotHeld._because("lost: the lease has ended, or the key was deleted", NOT_DONE, "FAILED_PRECONDITION")
+
+    def _on_loss(self) -> None:
+        self.wake()
+        if report := vars(self).pop("report_loss", None):  # atomic, so that it is called once
+            report()
+
+    # ---- releasing ---------------------------------------------------------------------------------------------------
+
+    async def release(self) -> None:
+        """Release the lock or job. Subclasses implement this with `_leave`."""
+        raise NotImplementedError
+
+    async def _leave(self, operation: tuple[Any, ...]) -> bool:
+        """Apply the operation that releases the key. Raises NotHeld. Returns False if the cluster has not confirmed it
+        in time: then `close` repeats it in the background."""
+        lease = self.lease
+        timeout = self._store.timeout
+        self.depth = 0
+        self._undo = None
+        while True:
+            try:
+                if not (seconds := lease.remaining if lease.trusts_clock else timeout * lease.is_alive):
+                    self._lose()
+                leave = partial(self._store.apply, *encode_arguments(operation))
+                self.report_loss = None
+                self._undo = leave
+                if not await leave(monotonic() + self._renewer.release_timeout(min(seconds, timeout))):
+                    self._lose()
+            except NotHeld:
+                raise NotHeld("lost: the lease had ended before the release, or the key was deleted") from None
+            except Error as error:
+                if not await self.pause_if_refused(error):
+                    return False
+            else:
+                self._has_key = False
+                self._undo = None
+                return True
+
+    async def pause_if_refused(self, error: Error) -> bool:
+        """Return True, after a pause, if the write that has failed should be repeated (`on_refusal`)."""
+        if self.on_refusal is None or StatusCode[error.code] not in REFUSALS or self.is_void():
+            return False
+        # Retry while the lease has time left, or for one ttl after the first refusal. A limit is needed, since a client
+        # that can't log in never learns that its lease has ended. `remaining` alone would not do, since it
+        # underestimates the lease's time after an outage.
+        self._first_refused_at = min(self._first_refused_at, now())
+        may_last = self.lease.remaining or now() < self._first_refused_at + self.lease.ttl
+        if not (may_last and self.on_refusal(error)):
+            return False
+        await sleep(_REFUSED_S)
+        return True
+
+    def close(self) -> None:
+        """Release the lease and leave all queues, without waiting for the cluster."""
+        self.depth = 0
+        self.lease.retire(self._has_key, self._undo)
+        self.lease.report_loss = None  # else the renewer's timer would keep a job's value in memory
+        if self._renewer.later.pop(self._watch_for_deletion, None) is None:
+            self.wake()
+        self._leave_waiters()
+        if self._own_queue is not None:
+            self._own_queue.remove(self)
+
+    def _leave_waiters(self) -> None:
+        if (waiters := self._waiters) is not None:
+            waiters.remove(self)
+            if not waiters.tickets:  # a harmless race: a ticket that joins now does not count for MAX_WAITERS
+                self._renewer.wait_queues.pop(self._target, None)
+            self._waiters = None

@@ -1,0 +1,163 @@
+"""Removes jobs that no worker holds: one, all of a queue, or failed ones.
+
+A transaction deletes a job only if its key and its key in `.taken` are still as they were read, so it never deletes a
+job that a worker has taken meanwhile. To clear a queue, one transaction covers a group of jobs. If one of them has
+changed, each job of the group is read again and cancelled separately.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.client.coordination.queues.failure_records import delete_records
+from raftkv.client.errors import NotApplied
+from raftkv.client.keys.scan import KeyScan
+from raftkv.client.keys.transactions import Exists
+from raftkv.protocol.operations import Code
+from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, is_delayed, is_failed_job
+from raftkv.rpc.clock import monotonic
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+
+if TYPE_CHECKING:
+    from raftkv.client.store import RemoteStore
+
+_GROUP: Final = 32
+"""The jobs in one transaction. With three keys each, they stay below the default MAX_TXN_OPS, and below the size of a
+deletion that the leader logs."""
+_PAGE: Final = 12 * _GROUP
+"""The jobs that are read and deleted together. Other clients wait while a member applies their transactions."""
+
+_KeysById = Mapping[bytes, KeyValue]
+
+
+async def cancel_job(store: RemoteStore, name: bytes, id: bytes) -> bool:
+    """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
+    deadline = monotonic() + store.timeout
+    reads = [rpc.RangeRequest(key=name + part + id, keys_only=True) for part in (JOBS, TAKEN)]
+    while True:
+        job, taken = [next(iter((await store.range(read, deadline)).kvs), None) for read in reads]
+        if job is None or _is_held(job, taken):
+            return False
+        request = rpc.TxnRequest()
+        _add_cancellation(request, name, id, job, taken)
+        _add_deletion(request, name + PRIORITY + id)
+        if (await store.transact(request, deadline)).succeeded:
+            return True
+
+
+async def cancel_all(store: RemoteStore, name: bytes, progress: Callable[[int], None] = lambda _: None) -> int:
+    """Cancel all jobs that wait or are delayed, and return their number. `progress` gets the number so far."""
+    return await _remove_pages(store, name + JOBS, partial(_cancel_page, store, name), progress)
+
+
+async def discard_failed(store: RemoteStore, name: bytes, progress: Callable[[int], None] = lambda _: None) -> int:
+    """Delete all failed jobs, and return their number. `progress` gets the number so far."""
+    return await _remove_pages(store, name + FAILED, lambda jobs: discard_jobs(store, name, [*jobs]), progress)
+
+
+async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> int:
+    """Delete the failed jobs with these ids, and return how many existed. The prefix of the failed jobs may also cover
+    keys of other queues, which are left alone."""
+
+    async def discard(ids: list[bytes]) -> int:
+        count = await delete_jobs(ids)
+        await delete_records(store, name, ids)
+        return count
+
+    async def delete_jobs(ids: list[bytes]) -> int:
+        if len(ids) > 1:
+            request = rpc.TxnRequest()
+            for id in ids:
+                request.compare.append(Exists(name + FAILED + id).compare())
+                _add_deletion(request, name + FAILED + id)
+            if await _try_group(store, request):
+                return len(ids)
+        return sum(await store.gather(map(delete_job, ids)))
+
+    async def delete_job(id: bytes) -> bool:
+        return bool(await store.apply(Code.DELETE, name + FAILED + id, b"", b""))
+
+    own = [id for id in dict.fromkeys(ids) if is_failed_job(name, name + FAILED + id)]
+    return sum(await store.gather(map(discard, _in_groups(own))))
+
+
+async def _remove_pages(
+    store: RemoteStore,
+    prefix: bytes,
+    remove: Callable[[_KeysById], Coroutine[Any, Any, int]],
+    progress: Callable[[int], None],
+) -> int:
+    """Call `remove` with each page of the keys that have the prefix, and add up its results."""
+    scan = KeyScan(prefix, _PAGE)
+    count = 0
+    while page := await scan.next_page(store):
+        count += await remove(_by_id(prefix, page))
+        progress(count)
+    return count
+
+
+async def _cancel_page(store: RemoteStore, name: bytes, jobs: _KeysById) -> int:
+    async def cancel_each(ids: list[bytes]) -> int:
+        return sum(await store.gather(cancel_job(store, name, id) for id in ids))
+
+    async def cancel_group(ids: list[bytes]) -> int:
+        request = rpc.TxnRequest()
+        for id in ids:
+            _add_cancellation(request, name, id, jobs[id], taken.get(id))
+            if id in priorities:
+                _add_deletion(request, name + PRIORITY + id)
+        return len(ids) if await _try_group(store, request) else await cancel_each(ids)
+
+    reads = [_read_between(store, name + part, min(jobs), max(jobs)) for part in (TAKEN, PRIORITY)]
+    taken, priorities = await store.gather(reads)
+    if taken is None or priorities is None:
+        return await cancel_each([*jobs])
+    unheld = [id for id, job in jobs.items() if not _is_held(job, taken.get(id))]
+    return sum(await store.gather(map(cancel_group, _in_groups(unheld))))
+
+
+async def _read_between(store: RemoteStore, prefix: bytes, first_id: bytes, last_id: bytes) -> _KeysById | None:
+    """Return the keys with the prefix whose ids are in this range, or None if there are too many. There can be too many
+    under `.taken`, where the keys that store the priorities of all jobs may sort between two ids."""
+    end = prefix + last_id + b"\0"
+    found = await store.range(rpc.RangeRequest(key=prefix + first_id, range_end=end, keys_only=True, limit=2 * _PAGE))
+    return None if found.more else _by_id(prefix, found.kvs)
+
+
+async def _try_group(store: RemoteStore, request: rpc.TxnRequest) -> bool:
+    """Apply a group's transaction. Returns False if a condition fails, or the cluster's limits are too low for it."""
+    try:
+        return (await store.transact(request)).succeeded
+    except NotApplied as error:
+        if error.code not in ("INVALID_ARGUMENT", "RESOURCE_EXHAUSTED"):
+            raise
+        return False
+
+
+def _is_held(job: KeyValue, taken: KeyValue | None) -> bool:
+    return taken is not None and not is_delayed(job.version, taken.version)
+
+
+def _add_cancellation(request: rpc.TxnRequest, name: bytes, id: bytes, job: KeyValue, taken: KeyValue | None) -> None:
+    """Let the transaction delete a job and its delay, provided that neither has changed."""
+    taken_revision = 0 if taken is None else taken.mod_revision
+    request.compare.add(key=job.key, target=rpc.Compare.MOD, mod_revision=job.mod_revision)
+    request.compare.add(key=name + TAKEN + id, target=rpc.Compare.MOD, mod_revision=taken_revision)
+    _add_deletion(request, job.key)
+    if taken is not None:
+        _add_deletion(request, taken.key)
+
+
+def _add_deletion(request: rpc.TxnRequest, key: bytes) -> None:
+    request.success.add().request_delete_range.key = key
+
+
+def _by_id(prefix: bytes, keys: Sequence[KeyValue]) -> _KeysById:
+    return {each.key.removeprefix(prefix): each for each in keys}
+
+
+def _in_groups(items: list[bytes]) -> list[list[bytes]]:
+    return [items[begin : begin + _GROUP] for begin in range(0, len(items), _GROUP)]

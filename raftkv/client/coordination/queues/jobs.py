@@ -1,0 +1,452 @@
+"""Takes, holds and settles one job of a work queue (queue.py).
+
+The state machine picks the job (state/coordination/queues.py), and a worker holds it like a lock (tickets.py). Idle
+workers wait at the leader (server/waits.py).
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
+
+from raftkv.client.arguments import Seconds, as_seconds, checked_ttl
+from raftkv.client.coordination.holds.holding import AsyncHolding, Holding, closing
+from raftkv.client.coordination.holds.leases import KeptLease, LeaseRenewer, OnLost, Undo
+from raftkv.client.coordination.holds.tickets import Attachment, Ticket, WaitQueue
+from raftkv.client.discovery.search import Backoff
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, OutcomeUnknown, WrongValue
+from raftkv.client.keys.codecs import Choice, Codec, Functions
+from raftkv.client.pipeline.calls import CALL, Applied
+from raftkv.client.runtime.tasks import Signal
+from raftkv.client.store import StoreCall
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.operations import encode_arguments
+from raftkv.protocol.queue_keys import (
+    JOBS,
+    TAKEN,
+    TakenJob,
+    decode_job,
+    join_names,
+)
+from raftkv.protocol.versions import DEADLINES_VERSION
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2 import WaitRequest
+
+V = TypeVar("V")
+LOG: Final = logging.getLogger("raftkv.client.coordination.queues")
+"""All messages about jobs use this logger, whose name programs may have configured."""
+_LARGE_JOB_BYTES: Final = 64 << 10
+_NO_JOB: Final = TakenJob(b"", b"", 0, False)
+
+
+def checked_delay(delay: Seconds) -> int | None:
+    return checked_ttl(delay, "delay") if as_seconds("delay", delay) else None
+
+
+def log_fields(name: bytes, job: TakenJob) -> dict[str, object]:
+    """Return the attributes of a log record about a job. They have a prefix, because `logging` refuses a name that the
+    program's record factory has already set."""
+    return {
+        "raftkv_queue": name.decode(errors="backslashreplace"),
+        "raftkv_job_id": job.id.decode(errors="backslashreplace"),
+        "raftkv_attempt": job.attempts,
+    }
+
+
+def check_parts(what: str, text: bytes, *reserved: bytes) -> None:
+    if text.find(b".") >= 0 and (found := {*reserved} & {*text.split(b"/")}):
+        raise WrongValue(f"the part {min(found).decode()} of {what} is reserved for the keys of queues; {NOT_DONE}")
+
+
+class Jobs(Generic[V]):
+    """What the objects of one queue, or of one group of queues, share."""
+
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        names: list[bytes],
+        codec: Choice,
+        ttl: int,
+        max_attempts: int | None,
+        ordered: bool = False,
+    ) -> None:
+        for name in names:
+            check_parts("a name", name, b".jobs", b".taken")
+        self.renewer = renewer
+        self.ttl = ttl
+        self.max_attempts = max_attempts or 0
+        self.names = names
+        self.name = join_names(names)
+        self.turns: Iterator[int] = itertools.repeat(0) if ordered else itertools.count(1)
+        self.codec: Codec[V] = Codec(codec)
+        self.seems_empty = False
+        """Whether the last attempt found no job, or took the last one. If so, a worker asks the leader before it tries
+        to take a job, so that an idle worker adds nothing to the log."""
+
+    @property
+    def tolerant_codec(self) -> Functions[Any]:
+        """The codec for failed jobs. It returns the bytes of a job that can't be decoded, which may be why it
+        failed."""
+
+        def decode(data: bytes) -> V | bytes:
+            with suppress(WrongValue):
+                return self.codec.decode(b"", data)
+            return data
+
+        return self.codec.encode, decode
+
+    def new_job(self, on_lost: OnLost | None, through_outages: bool) -> AsyncJob[V]:
+        self.renewer.store.renew()  # else the job's lease would count as that of a parent process
+        return AsyncJob(self, on_lost, through_outages)
+
+
+class _JobTicket(Ticket):
+    """A worker's hold on a job."""
+
+    job = _NO_JOB
+    is_set_aside = False
+    """The cluster has confirmed that `release` has moved the job to the failed jobs."""
+    shared_take: tuple[Attachment, Applied | Error] | None = None
+    """The attempt of `prepare_take`, and its outcome."""
+
+    def __init__(self, jobs: Jobs[Any], through_outages: bool) -> None:
+        super().__init__(jobs.renewer, jobs.name, jobs.ttl, JOBS)
+        self._jobs = jobs
+        self._through_outages = through_outages
+
+    async def _take(self, waits: bool) -> bool:
+        operation = self._take_operation()
+        while True:
+            if self._jobs.seems_empty and not await self._has_job(waits):
+                return False
+            self.mark_unstarted()
+            has_job = self._accept(await self._attach(operation))
+            if has_job:
+                return self.lease.is_alive
+            if has_job is not None and not waits:
+                return False
+
+    def _take_operation(self) -> Callable[..., Any]:
+        jobs = self._jobs
+        if len(jobs.names) > 1:
+            return partial(ops.TakeAnyJob, jobs.name, max_attempts=jobs.max_attempts, turn=next(jobs.turns))
+        return partial(ops.TakeJob, jobs.name, max_attempts=jobs.max_attempts)
+
+    def _accept(self, applied: Applied) -> bool | None:
+        """Process the result of a take. Returns whether there was a job, or None if only another take can tell."""
+        jobs = self._jobs
+        job = decode_job(applied.value) if applied.value else _NO_JOB
+        if len(jobs.names) > 1 and applied.value:
+            self._name, _, id = job.id.partition(JOBS)
+            job = job._replace(id=id)
+        if applied.is_done:
+            self.job = job
+            self.key = self._name + TAKEN + job.id
+            self.revision = applied.revision
+            jobs.seems_empty = not job.has_more
+            self.lease.trusts_clock = self.is_void() or not self._through_outages
+            return True
+        # A failed operation that returns a revision means that the queue may have another job.
+        is_empty = not (applied.revision or self.lease.has_run_out())
+        self._replace_lease()
+        if applied.value:
+            self._log_set_aside(job)
+        elif is_empty:
+            jobs.seems_empty = self._is_behind = True
+            return False
+        return None
+
+    def prepare_take(self) -> Attachment:
+        """Return an attempt to take a job, which the caller sends together with other calls. The caller then sets
+        `shared_take`, and acquires the ticket without waiting. The store must know its `min_ttl`."""
+        self.mark_unstarted()
+        return self._new_attachment(self._take_operation())
+
+    async def _take_if_free(self, queue: WaitQueue) -> bool:
+        if self.shared_take is None:
+            return await super()._take_if_free(queue)
+        (attachment, outcome), self.shared_take = self.shared_take, None
+        queue.tickets.append(self)
+        if isinstance(outcome, NotApplied):
+            applied = self._refused(attachment, outcome)
+        elif isinstance(outcome, Error):
+            raise outcome
+        else:
+            applied = await self._attached(attachment, outcome)
+        return bool(self._accept(applied)) and self.lease.is_alive
+
+    async def _has_job(self, waits: bool) -> bool:
+        """Ask the leader whether there may be a job to take. With `waits`, wait until there may be one."""
+        if len(self._jobs.names) > 1 and self._store.state_version < DEADLINES_VERSION:
+            if waits:
+                await self._wait_for_each()
+        elif waits:
+            await self._wait_at_leader(WaitRequest(name=self._jobs.name))
+        else:
+            return bool((await self._ask(WaitRequest(name=self._jobs.name))).revision)
+        return True
+
+    async def _wait_for_each(self) -> None:
+        """Wait for a job in any queue of the group, with a separate wait for each, as a leader of 1.1.0 requires."""
+        waits: list[tuple[int, list[int]]] = []
+        try:
+            for name in self._jobs.names:
+                waits.append(self._store.expect(self.wake))
+                if (await self._ask(WaitRequest(token=waits[-1][0], name=name))).revision:
+                    return
+            self._is_behind = True
+            self._store.outage.end()
+            await self._sleep_until(lambda: any(wakeups for _, wakeups in waits))
+        finally:
+            for token, _ in waits:
+                self._store.forget(token, tells_leader=True)
+
+    def _log_set_aside(self, job: TakenJob) -> None:
+        text = "raftkv: job %s of the queue %s is set aside after %d attempts"
+        LOG.warning(text, repr(job.id)[2:-1], quoted(self._name), job.attempts, extra=log_fields(self._name, job))
+
+    def is_sent(self) -> bool:
+        """Whether a request to take a job has been sent. If the request is still unsent, this withdraws it. Once it is
+        sent, the caller should await the response: giving up would take a job, only to return it."""
+        return self._call is not None and self._call.code != CALL and not self._call.withdraw()
+
+    def conditions(self) -> list[rpc.Compare]:
+        """Compare the key's lease too: after a restore, another worker may create the same key at the same revision."""
+        return [*super().conditions(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
+
+    async def _return_untried(self, lease: KeptLease, names: list[bytes]) -> None:
+        """Return any job of these queues that the lease holds. If the lease simply ended, the job would lose an
+        attempt."""
+
+        async def return_to(name: bytes) -> None:
+            await self._store.apply(*encode_arguments(ops.ReturnJob(name, lease.id)))
+
+        # All at once: `close` has no time for one round trip for each queue.
+        await self._store.gather(map(return_to, names))
+
+    def mark_unstarted(self) -> None:
+        """From now on, `close` returns the job without counting the attempt."""
+        names = [self._name] if self.depth else self._jobs.names  # only the take's result names the job's queue
+        self._close_with(partial(self._return_untried, self.lease, names))
+
+    def mark_started(self) -> None:
+        """From now on, `close` returns the job and counts the attempt."""
+        self._close_with(None)
+
+    def mark_finished(self) -> None:
+        """From now on, `close` acknowledges the job, unless `ack` has succeeded or the job is lost."""
+        self._close_with(partial(self._ack_after_close, self._store.cluster.search.identity))
+        self.lease.has_finished_job = True
+
+    def _close_with(self, undo: Undo | None) -> None:
+        self._undo = undo
+        if self.depth:  # closing the client has the same effect as closing the ticket
+            self.lease.reserve(self.lease.id, undo)
+
+    async def _ack_after_close(self, identity: object) -> None:
+        """Acknowledge the job in the background, unless the cluster's `identity` has changed. A restored cluster may
+        have the same hold, but lack what the job has written."""
+        call = self._new_ack()
+        call.is_void = lambda: self.lease.has_run_out() or self._store.cluster.search.identity != identity
+        await self._store.finish(call)
+
+    def _new_ack(self) -> StoreCall:
+        operation = ops.AckJob(self._name, self.lease.id, self.revision, self.job.id)
+        call = self._store.new_call(*encode_arguments(operation))
+        call.is_void = self.is_void
+        return call
+
+    def prepare_ack(self) -> StoreCall:
+        """Return the acknowledgement, which the caller sends together with other calls. It then calls `ack`."""
+        self.depth = 0
+        return self._new_ack()
+
+    async def ack(self, shared: bool | Error | None = None) -> None:
+        """Acknowledge the job. `shared` is the outcome of the call of `prepare_ack`, if that was the first attempt."""
+        self.depth = 0
+        if not self.lease.has_finished_job:
+            self._undo = None
+        backoff = Backoff()
+        doubt = None
+        while self._has_key:
+            outcome, shared = shared, None
+            try:
+                if isinstance(outcome, Error):
+                    raise outcome
+                if outcome is None and self.is_void():
+                    self._lose()
+                is_done = await self._store.finish(self._new_ack()) if outcome is None else outcome
+                if not (is_done or (doubt and await self._was_acknowledged())):
+                    self._lose()
+                self.report_loss = None
+                self._has_key = False
+            except Error as error:
+                doubt = error if isinstance(error, OutcomeUnknown) else doubt
+                # Another write in the same request may have caused the error, so retry the acknowledgement alone.
+                if outcome is not None and not error._has_timed_out:
+                    continue
+                if await self.pause_if_refused(error):
+                    continue
+                if self.lease.trusts_clock or not self._store.outage.is_transient(error):
+                    raise doubt or error from None
+                if not self.is_void():  # otherwise the next iteration reports the loss
+                    await self._store.outage.pause(error, backoff)
+
+    async def _was_acknowledged(self) -> bool:
+        """Whether an attempt with an unknown outcome has succeeded: the job is gone, though its lease has lasted."""
+        request = rpc.RangeRequest(key=self._name + JOBS + self.job.id, keys_only=True)
+        if self.is_void() or any(kv.create_revision < self.revision for kv in (await self._store.range(request)).kvs):
+            return False
+        return await self._store.keep_alive(self.lease.id) > 0 and not self.is_void()
+
+    async def release(self, delay: int | None = None, counts: bool = True) -> None:
+        sets_aside = counts and 0 < self._jobs.max_attempts <= self.job.attempts
+        self._jobs.seems_empty = False
+        operation = ops.ReturnJob(self._name, self.lease.id, self.revision, delay or 0, counts, sets_aside, self.job.id)
+        if not counts:
+            self.lease.reserve(self.lease.id, partial(self._store.apply, *encode_arguments(operation)))
+        is_costly = (sets_aside or not counts) and len(self.job.value) >= _LARGE_JOB_BYTES
+        if await (self._leave_in_turn if is_costly else self._leave)(operation) and sets_aside:
+            self.is_set_aside = True
+            self._log_set_aside(self.job)
+
+    async def _leave_in_turn(self, operation: ops.ReturnJob) -> bool:
+        """Like `_leave`, but after the client's previous return of a large job has ended. Each member copies the job,
+        so hundreds of these operations in one entry would stop all writes for seconds."""
+        store = self._store
+        done = Signal()
+        self._undo = partial(store.apply, *encode_arguments(operation))
+        previous, store.last_return = store.last_return, done
+        try:
+            if previous is not None and not previous.is_set():
+                await previous.wait(self._renewer.release_timeout(min(store.timeout, self.lease.remaining / 2)))
+            return await self._leave(operation)
+        finally:
+            done.set()
+
+
+class AsyncJob(AsyncHolding, Generic[V]):
+    """`Job` for the tasks of an event loop."""
+
+    def __init__(self, jobs: Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
+        super().__init__(jobs.renewer, jobs.name, on_lost)
+        self._jobs = jobs
+        self._ticket = _JobTicket(jobs, through_outages)
+        self._value: list[V] = []
+        """The value, once it has been decoded."""
+        self._is_settled = False
+        """The program has called `ack` or `release`."""
+
+    async def __aenter__(self) -> AsyncJob[V]:
+        return self
+
+    async def _end_block(self, has_failed: bool) -> None:
+        if not self._is_settled:
+            await (self.release() if has_failed else self.ack())
+
+    @property
+    def value(self) -> V:
+        """The value that was put into the queue. It is decoded on access, so a job with an undecodable value can still
+        be acknowledged."""
+        self._value = self._value or [self._jobs.codec.decode(self.queue + JOBS + self._job.id, self._job.value)]
+        return self._value[0]
+
+    @property
+    def attempts(self) -> int:
+        """How often a worker has taken the job, including this time."""
+        return self._job.attempts
+
+    @property
+    def id(self) -> str:
+        """The id that `put` has returned."""
+        return self._job.id.decode(errors="surrogateescape")
+
+    @property
+    def queue(self) -> bytes:
+        """The name of the job's queue."""
+        return self._ticket._name
+
+    async def ack(self) -> None:
+        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again. If one
+        of the attempts to acknowledge a lost job may have been applied, it raises OutcomeUnknown instead."""
+        self._is_settled = True
+        await closing(self.holder(), self._ticket.ack())
+
+    async def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:
+        """Return the job to its position in the queue. No worker gets it for `delay` seconds. If this was the last of
+        the queue's `max_attempts`, the job is set aside instead. A worker that has not tried the job, for example
+        because it shuts down, passes `count_attempt=False`."""
+        seconds = checked_delay(delay)
+        self._is_settled = True
+        await closing(self.holder(), self._ticket.release(seconds, count_attempt))
+
+    def __repr__(self) -> str:
+        return f"<AsyncJob {self.queue!r}, {self._describe()}>"
+
+    def _describe(self) -> str:
+        return f"id {self._job.id.decode(errors='replace')}, attempt {self.attempts}, {super()._describe()}"
+
+    @property
+    def _job(self) -> TakenJob:
+        return self._ticket.job
+
+    def _new_ticket(self, value: bytes) -> Ticket:
+        return self._ticket
+
+    def _own_tickets(self) -> list[Ticket]:
+        """Return the `Ticket` (tickets.py) that represents the worker's hold on the job. The result is the same for all
+        threads: unlike a lock, a job may be finished by any thread."""
+        return self._wait_queue.front()
+
+
+class Job(Holding[AsyncJob[V]]):
+    """A job that this worker holds. It has `lost`, `token`, `remaining`, `set` and `delete` like a lock.
+
+        with queue.take() as job:
+            handle(job.value)
+
+    The end of the block acknowledges the job. An exception returns it to the queue.
+    """
+
+    def __enter__(self) -> Job[V]:
+        return self
+
+    # Generated from AsyncJob by scripts/generate_blocking.py, up to the end of the class:
+    # value, attempts, id, queue, ack, release
+
+    @property
+    def value(self) -> V:
+        """The value that was put into the queue. It is decoded on access, so a job with an undecodable value can still
+        be acknowledged."""
+        return self._twin.value
+
+    @property
+    def attempts(self) -> int:
+        """How often a worker has taken the job, including this time."""
+        return self._twin.attempts
+
+    @property
+    def id(self) -> str:
+        """The id that `put` has returned."""
+        return self._twin.id
+
+    @property
+    def queue(self) -> bytes:
+        """The name of the job's queue."""
+        return self._twin.queue
+
+    def ack(self) -> None:
+        """Remove the job from the queue. Raises NotHeld if this worker has lost the job, which then runs again. If one
+        of the attempts to acknowledge a lost job may have been applied, it raises OutcomeUnknown instead."""
+        self._portal.call(self._twin.ack())
+
+    def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:
+        """Return the job to its position in the queue. No worker gets it for `delay` seconds. If this was the last of
+        the queue's `max_attempts`, the job is set aside instead. A worker that has not tried the job, for example
+        because it shuts down, passes `count_attempt=False`."""
+        self._portal.call(self._twin.release(delay, count_attempt=count_attempt))

@@ -1,0 +1,428 @@
+"""Work queues (`client.queue`): a job stays in the queue until a worker acknowledges it.
+
+jobs.py implements a worker's hold on a job, and work_loop.py the method `work`. protocol/queue_keys.py describes the
+keys.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Generic, TypeVar, overload
+
+from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl
+from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
+from raftkv.client.coordination.holds.tickets import Stop, checked_stop
+from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, discard_failed
+from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
+from raftkv.client.coordination.queues.jobs import AsyncJob as AsyncJob
+from raftkv.client.coordination.queues.jobs import Job as Job
+from raftkv.client.coordination.queues.jobs import Jobs as Jobs
+from raftkv.client.coordination.queues.jobs import check_parts, checked_delay
+from raftkv.client.coordination.queues.work_loop import WorkLoop
+from raftkv.client.errors import NOT_DONE, Error, WrongValue
+from raftkv.client.keys.codecs import Choice
+from raftkv.client.keys.entries import entry_of
+from raftkv.client.keys.transactions import (
+    Absent,
+    Delete,
+    Operation,
+    Put,
+    PutJob,
+    Unchanged,
+    transaction_request,
+)
+from raftkv.client.keys.views import AsyncView, View
+from raftkv.client.portal import Blocking
+from raftkv.client.store import StoreCall
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.lock_keys import bounds
+from raftkv.protocol.operations import FOR_PINGS, encode_arguments
+from raftkv.protocol.queue_keys import (
+    FAILED,
+    JOBS,
+    MAX_PRIORITY,
+    is_failed_job,
+)
+from raftkv.rpc.clock import monotonic
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2 import QueuesResponse
+
+V = TypeVar("V")
+_MAX_ID_BYTES: Final = 1024
+_PUT, _, _, _NO_DELAY = encode_arguments(ops.PutJob(b"", b"", 0, b""))
+"""Most jobs have no options, so these parts of their operation are encoded only once."""
+_NUMBERS: Final = itertools.count(1 << 44)
+"""The first part of a generated job id. It ascends, since the jobs of one transaction are taken in the order of their
+ids."""
+
+
+@dataclass(frozen=True)
+class QueueStats:
+    """How many jobs of a queue are in each state."""
+
+    waiting: int = 0
+    running: int = 0
+    delayed: int = 0
+    failed: int = 0
+    oldest_age: float = 0.0
+    """The seconds since the oldest waiting job was added, excluding the time in which the cluster had no leader."""
+
+
+def stats_of(queue: QueuesResponse.Queue) -> QueueStats:
+    return QueueStats(queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000)
+
+
+def _id_bytes(id: str) -> bytes:
+    """Encode a job's id. If another program chose one that is not UTF-8, `Job.id` and `failed` have surrogates."""
+    return id.encode(errors="surrogateescape") if isinstance(id, str) else as_bytes("id", id)
+
+
+def _checked_id(id: str | None) -> str:
+    if id is None:
+        return f"{next(_NUMBERS):x}{os.urandom(10).hex()}"
+    check_type("id", id, str)
+    if not 0 < len(data := as_bytes("id", id)) <= _MAX_ID_BYTES:
+        raise WrongValue(f"the id of a job must have 1 to {_MAX_ID_BYTES} bytes, not {len(data)}; {NOT_DONE}")
+    check_parts("an id", data, b".jobs", b".taken", b".failed")
+    return id
+
+
+class AsyncQueue(Generic[V]):
+    """`Queue` for the tasks of an event loop."""
+
+    def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
+        self._store = renewer.store
+        self._jobs: Jobs[V] = Jobs(renewer, [name], codec, ttl, max_attempts)
+
+    def __repr__(self) -> str:
+        return f"<AsyncQueue {self._jobs.name!r}>"
+
+    async def put(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> str:
+        """As `Queue.put`."""
+        id, fields = self._prepare_put(value, delay, id, priority, expires)
+        await self._store.finish(self._store.new_call(*fields))
+        return id
+
+    def _prepare_put(
+        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
+    ) -> tuple[str, tuple[int, bytes, bytes, bytes]]:
+        if expires is None and type(delay) is int and type(priority) is int and not (delay or priority):
+            jobs = self._jobs
+            id = _checked_id(id)
+            jobs.seems_empty = False
+            return id, (_PUT, jobs.name, jobs.codec.encode(value), _NO_DELAY + id.encode())
+        name, id, data, seconds, priority, ttl = self._checked_job(value, delay, id, priority, expires)
+        operation: tuple[Any, ...] = ops.PutJob(name, data, seconds or 0, id.encode())
+        if priority or ttl:
+            operation = ops.PutJobWithOptions(name, data, seconds or 0, priority, ttl or 0, id.encode())
+        self._jobs.seems_empty &= seconds is not None
+        return id, encode_arguments(operation)
+
+    def putting(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> PutJob:
+        """As `Queue.putting`."""
+        return PutJob(*self._checked_job(value, delay, id, priority, expires))
+
+    def _checked_job(
+        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
+    ) -> tuple[bytes, str, bytes, int | None, int, int | None]:
+        if type(priority) is not int:
+            check_type("priority", priority, int)
+        if abs(priority) > MAX_PRIORITY:
+            raise WrongValue(f"priority must be from -{MAX_PRIORITY} to {MAX_PRIORITY}, not {priority}; {NOT_DONE}")
+        seconds = None if type(delay) is int and not delay else checked_delay(delay)
+        ttl = None if expires is None else checked_ttl(expires, "expires")
+        if seconds and ttl and ttl <= seconds:
+            raise WrongValue(f"the job would expire before its delay ends: expires counts from the put; {NOT_DONE}")
+        return self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl
+
+    @overload
+    async def take(
+        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
+    ) -> AsyncJob[V]: ...
+
+    @overload
+    async def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> AsyncJob[V] | None: ...
+
+    async def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> AsyncJob[V] | None:
+        """As `Queue.take`."""
+        job = self._jobs.new_job(on_lost, through_outages)
+        return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
+
+    async def work(
+        self,
+        handler: Callable[[AsyncJob[V]], object],
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+        prefetch: int = 1,
+    ) -> None:
+        """As `Queue.work`. The handler's result is awaited if it is awaitable."""
+        await WorkLoop(self._jobs, stop, through_outages, prefetch).run(handler)
+
+    async def count(self) -> int:
+        """The number of jobs that are neither acknowledged nor set aside."""
+        start, end = bounds(self._jobs.name + JOBS[:-1])
+        return (await self._store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))).count
+
+    async def stats(self) -> QueueStats:
+        """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
+        return next(map(stats_of, await self._store.queues(self._jobs.name)), QueueStats())
+
+    async def cancel(self, id: str) -> bool:
+        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
+        return await cancel_job(self._store, self._jobs.name, _id_bytes(id))
+
+    async def clear(self) -> int:
+        """Cancel all jobs that wait or are delayed, and return their number. This is not atomic, and jobs that are
+        added meanwhile stay."""
+        return await cancel_all(self._store, self._jobs.name)
+
+    @property
+    def failed(self) -> AsyncView[V]:
+        """As `Queue.failed`."""
+        return _AsyncFailedJobs(self._jobs)
+
+    async def retry(self, id: str) -> bool:
+        """Put a job of `failed` back at the end of the queue, with priority 0, and reset its count of attempts. Returns
+        False if there is none with this id, or if the id has been put again and that job is still in the queue."""
+        name = _id_bytes(id)
+        deadline = monotonic() + self._store.timeout
+        if not is_failed_job(self._jobs.name, failed := self._jobs.name + FAILED + name):
+            return False
+        key = self._jobs.name + JOBS + name
+        self._jobs.seems_empty = False
+        for job in (await self._store.range(rpc.RangeRequest(key=failed))).kvs:
+            move: list[Operation] = [Put(key, job.value), Delete(job.key)]
+            request, _ = transaction_request([Unchanged(entry_of(job)), Absent(key)], move, ())
+            # Let a full store accept the move: it frees space, but only its put is counted.
+            request.reserve = FOR_PINGS
+            if (await self._store.transact(request, deadline)).succeeded:
+                await delete_records(self._store, self._jobs.name, [name])
+                return True
+        return False
+
+    async def failure(self, id: str) -> JobFailure | None:
+        """Why `work` has set this job of `failed` aside. Returns None if there is no such job, or no record.
+
+        A job has no record if its last worker died, used `take`, or could not write the record because the store was
+        full, or if `CANCEL --force` has set the job aside. The workers of Celery and of Django's tasks write no
+        records. A record is deleted when you retry or discard the job, or after 30 days.
+        """
+        return await read_record(self._store, self._jobs.name, _id_bytes(id))
+
+
+class _AsyncFailedJobs(AsyncView[V]):
+    def __init__(self, jobs: Jobs[V]) -> None:
+        is_own = partial(is_failed_job, jobs.name)
+        super().__init__(jobs.renewer.store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
+        self._name = jobs.name
+
+    async def delete(self, key: str) -> bool:
+        if existed := await super().delete(key):
+            await delete_records(self._client._store, self._name, [_id_bytes(key)])
+        return existed
+
+    async def pop(self, key: str, *default: Any, **options: Any) -> Any:
+        value = await super().pop(key, *default, **options)
+        await delete_records(self._client._store, self._name, [_id_bytes(key)])
+        return value
+
+    async def clear(self) -> None:
+        """Discard all failed jobs, as `Queue.failed.clear` does."""
+        await discard_failed(self._client._store, self._name)
+
+
+class _FailedJobs(View[V]):
+    def __init__(self, queue: Queue[V]) -> None:
+        self._portal = queue._portal
+        self._queue = queue._twin
+        jobs = queue._twin._jobs
+        is_own = partial(is_failed_job, jobs.name)
+        super().__init__(self._queue._store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
+
+    def __delitem__(self, key: str) -> None:
+        super().__delitem__(key)
+        self._delete_record(key)
+
+    def pop(self, key: str, *default: Any, **options: Any) -> Any:
+        value = super().pop(key, *default, **options)
+        self._delete_record(key)
+        return value
+
+    def _delete_record(self, id: str) -> None:
+        with suppress(Error):  # the client is closed
+            self._portal.call(delete_records(self._queue._store, self._queue._jobs.name, [_id_bytes(id)]))
+
+    def clear(self) -> None:
+        """Discard all failed jobs. This is not atomic, since the prefix may cover the keys of other queues."""
+        self._portal.call(discard_failed(self._queue._store, self._queue._jobs.name))
+
+
+class Queue(Blocking[AsyncQueue[V]]):
+    """A queue that delivers jobs to any number of workers, oldest first. No job is lost, but a job may run more than
+    once."""
+
+    def put(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> str:
+        """Add a job at the end, and return its id. No worker gets it for `delay` seconds. If the queue already has a
+        waiting, delayed or running job with this `id`, nothing is changed. An id may contain slashes, but none of its
+        segments may be `.jobs`, `.taken` or `.failed`.
+
+        Jobs with a higher `priority`, from -255 to 255, are taken first. A job that no worker has taken after `expires`
+        seconds is deleted. Once it has been taken, it no longer expires, even if it returns to the queue. After its
+        `delay`, a job is delivered before the jobs that were added after it. `delay` and `expires` are rounded up to
+        whole seconds, and keep running while the cluster is down.
+        """
+        id, (code, key, data, rest) = self._twin._prepare_put(value, delay, id, priority, expires)
+        self._portal.store.client._call(code, key, data, rest, StoreCall)
+        return id
+
+    def putting(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> PutJob:
+        """Return `put` as an operation for a transaction. Its attribute `id` is the job's id.
+
+            client.transaction(when=Absent("orders/7"), then=[Put("orders/7", "new"), mails.putting({"order": 7})])
+
+        The jobs of one transaction are taken in the order of their ids. Unless you choose the ids, this is the order of
+        the calls of `putting`.
+        """
+        return self._twin.putting(value, delay, id=id, priority=priority, expires=expires)
+
+    @property
+    def failed(self) -> View[V]:
+        """A mapping from id to value of the jobs that were set aside after `max_attempts`. A value that can't be
+        decoded is returned as bytes. Deleting an item discards the job. With asyncio, await `delete(id)` instead. If a
+        job is set aside while another failed job has the same id, the id gets a suffix, as in `7~1042`."""
+        return _FailedJobs(self)
+
+    @overload
+    def take(
+        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
+    ) -> Job[V]: ...
+
+    @overload
+    def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> Job[V] | None: ...
+
+    def take(
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+    ) -> Job[V] | None:
+        """Wait for the next job that no worker holds, and hold it. Returns None if there is none within `timeout`
+        seconds, or before the event `stop` is set. Without a timeout, it waits through outages too. `on_lost` is called
+        if the job's lease ends while this worker holds it. If `timeout` expires while a request is in flight, the call
+        waits up to 5 seconds for the response.
+
+        With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster, even
+        after `stop` is set. The worker then keeps the job through an outage of any length. In a network partition,
+        however, it does not learn that another worker has taken the job.
+        """
+        job = Job(self._portal, self._twin._jobs.new_job(on_lost, through_outages))
+        return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
+
+    def work(
+        self,
+        handler: Callable[[Job[V]], object],
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
+        prefetch: int = 1,
+    ) -> None:
+        """Call `handler` with one job after the other, until the event `stop` is set.
+
+        A job is acknowledged when the handler returns, unless the handler has called `ack` or `release`. If it raises
+        an `Exception`, that is logged, and the job is retried after a delay that doubles from 1 to at most 60 seconds.
+        A handler that returns an awaitable, a generator or a future has not done its job, so `work` returns the job to
+        the queue and raises WrongType.
+
+        After a lost job or an outage, the loop logs a warning and continues. It raises errors that waiting cannot fix,
+        such as a missing permission or a closed client. `through_outages` is as in `take`.
+
+        When `stop` is set, `work` lets the handler finish, acknowledges its job, and returns. `stop` may be an event of
+        `threading`, `multiprocessing` or `asyncio`. If Ctrl-C, `sys.exit()` or a cancellation interrupts the handler,
+        `work` returns the job, which has used an attempt. It then passes the exception on, even if the handler's
+        cleanup fails.
+
+        While jobs are waiting, one request acknowledges a job and takes the next. If the loop ends after it has taken a
+        job but before it has called the handler, the job returns without using an attempt, provided that the cluster is
+        reachable.
+
+        With `prefetch`, from 1 to 1000, one request acknowledges and takes up to that many jobs, but only as many as
+        the handler finishes in about 20 ms. If the handler then takes longer than 0.2 seconds, the finished jobs are
+        acknowledged, and the others return to the queue. A worker that is killed repeats up to `prefetch` finished
+        jobs, and costs each prefetched job one attempt. A prefetched job no longer expires. A job on a later attempt is
+        handled alone, and with `max_attempts=1` nothing is prefetched.
+
+        An `AsyncQueue` awaits the handler's result if it is awaitable, and runs each job in a task of its own. If you
+        cancel `work`, the handler is cancelled once, and keeps its job until it has cleaned up.
+        """
+        WorkLoop(self._twin._jobs, stop, through_outages, prefetch).run_blocking(handler, self._portal)
+
+    # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
+    # count, stats, cancel, clear, retry, failure
+
+    def count(self) -> int:
+        """The number of jobs that are neither acknowledged nor set aside."""
+        return self._portal.call(self._twin.count())
+
+    def stats(self) -> QueueStats:
+        """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
+        return self._portal.call(self._twin.stats())
+
+    def cancel(self, id: str) -> bool:
+        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
+        return self._portal.call(self._twin.cancel(id))
+
+    def clear(self) -> int:
+        """Cancel all jobs that wait or are delayed, and return their number. This is not atomic, and jobs that are
+        added meanwhile stay."""
+        return self._portal.call(self._twin.clear())
+
+    def retry(self, id: str) -> bool:
+        """Put a job of `failed` back at the end of the queue, with priority 0, and reset its count of attempts. Returns
+        False if there is none with this id, or if the id has been put again and that job is still in the queue."""
+        return self._portal.call(self._twin.retry(id))
+
+    def failure(self, id: str) -> JobFailure | None:
+        """Why `work` has set this job of `failed` aside. Returns None if there is no such job, or no record.
+
+        A job has no record if its last worker died, used `take`, or could not write the record because the store was
+        full, or if `CANCEL --force` has set the job aside. The workers of Celery and of Django's tasks write no
+        records. A record is deleted when you retry or discard the job, or after 30 days.
+        """
+        return self._portal.call(self._twin.failure(id))

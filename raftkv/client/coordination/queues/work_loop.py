@@ -1,0 +1,304 @@
+"""The loop of `Queue.work`, which calls a handler with each job of a queue or a group.
+
+While jobs are waiting, one request acknowledges a job and takes the next, so a job costs one commit instead of two.
+With `prefetch`, that request acknowledges a batch of jobs, and takes the next batch (batches.py). These remain separate
+operations under separate leases, and each can fail without the others.
+
+An interrupt or a cancellation may end the loop anywhere. The loop then only closes its tickets, and the background
+thread settles each job according to its progress: a job that has not started gets its attempt back, a started one
+returns to the queue, and a finished one is acknowledged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
+from types import AsyncGeneratorType, GeneratorType
+from typing import Any, Final, Generic, TypeVar
+
+from raftkv.client.arguments import Seconds, check_function, check_signature
+from raftkv.client.coordination.holds.holding import closing
+from raftkv.client.coordination.holds.tickets import POLL_S, Stop, checked_stop
+from raftkv.client.coordination.queues.batches import Batch, checked_prefetch
+from raftkv.client.coordination.queues.failure_records import write_record
+from raftkv.client.coordination.queues.jobs import LOG, AsyncJob, Job, Jobs, log_fields
+from raftkv.client.errors import Error, NotHeld, WrongType
+from raftkv.client.portal import Portal
+from raftkv.client.runtime.ending import await_task, hidden_interrupt
+from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.versions import DEADLINES_VERSION
+
+V = TypeVar("V")
+_RETRY_DELAYS_S: Final = (1, 2, 4, 8, 16, 32, 60)
+"""The delay after each failed attempt. The last one also applies to all further attempts."""
+_CLEANUP_S: Final = 1.0
+"""How long a loop waits for the background thread to settle its jobs, plus the network's latency."""
+_AWAITABLE: Final = (
+    "the handler returns an awaitable, which a blocking queue cannot run: pass a plain function, or use AsyncClient"
+)
+_GENERATOR: Final = "the handler returns a generator, whose code would never run: pass a function without `yield`"
+_FUTURE: Final = "the handler returns a future, so the job may not be done yet: let the handler wait for its result"
+_NOT_RELEASED: Final = "the handler's call of `release` has had no effect: with asyncio, write `await job.release()`"
+
+
+class _LoopJob(AsyncJob[V]):
+    """A job that the loop settles, unless its handler does."""
+
+    _has_release_call = False
+    _is_cancelled = False
+
+    def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> Coroutine[Any, Any, None]:
+        """Note the call, and return the coroutine of the release. A plain function notices the call even if the handler
+        forgets to await it."""
+        self._has_release_call = True
+        return super().release(delay, count_attempt=count_attempt)
+
+    async def _end_block(self, has_failed: bool) -> None:
+        """End a handler's own `with job` block, without bypassing the retry delay or acknowledging a cancelled job."""
+        if has_failed:
+            await self.retry_later()
+        elif not self._is_cancelled:
+            await super()._end_block(has_failed)
+
+    async def retry_later(self) -> None:
+        if not self._is_settled:
+            await self.release(_RETRY_DELAYS_S[min(self.attempts, len(_RETRY_DELAYS_S)) - 1])
+
+    def start(self) -> None:
+        self._ticket.mark_started()
+
+    def note_cancellation(self) -> None:
+        self._is_cancelled = True
+
+    def accept(self, result: object) -> Exception | None:
+        """Mark the job as finished with the handler's result, or return why it has failed. Raises WrongType if the
+        result shows that the handler cannot be used."""
+        if self._is_cancelled:
+            return None
+        if result is not None:
+            self._check_result(result)
+        if not self._is_settled:
+            if self._has_release_call:
+                return RuntimeError(_NOT_RELEASED)
+            self._ticket.mark_finished()
+        return None
+
+    def _check_result(self, result: object) -> None:
+        is_generator = isinstance(result, GeneratorType | AsyncGeneratorType)
+        if is_generator or inspect.isawaitable(result):
+            if inspect.iscoroutine(result):
+                result.close()  # else Python warns that it was never awaited
+            self._ticket.mark_unstarted()
+            raise WrongType(_GENERATOR if is_generator else _AWAITABLE)
+        if isinstance(result, Future) and not self._is_settled:  # its work has begun, so the attempt counts
+            raise WrongType(_FUTURE)
+
+    async def acknowledge(self, shared: bool | Error | None) -> None:
+        self._is_settled = True
+        await closing(self._ticket, self._ticket.ack(shared))
+
+    def close_ticket(self) -> None:
+        self._ticket.close()
+
+
+class WorkLoop(Generic[V]):
+    """One call of `work`."""
+
+    def __init__(self, jobs: Jobs[V], stop: Stop | None, through_outages: bool, prefetch: int) -> None:
+        self._jobs = jobs
+        self._store = jobs.renewer.store
+        self._stop = checked_stop(stop)
+        self._through_outages = through_outages
+        self._prefetch = checked_prefetch(prefetch, jobs.max_attempts)
+        self._batch: Batch[_LoopJob[V]] = Batch(jobs.renewer)
+        self._former_jobs: list[_LoopJob[V]] = []
+        """The jobs of the previous batch, until they are acknowledged."""
+
+    def run_blocking(self, handler: Callable[[Job[V]], object], portal: Portal) -> None:
+        """Run the loop on the calling thread. The handler runs outside the portal, so that it has its caller's context
+        variables, and may use asyncio."""
+        _check_handler(handler)
+        if inspect.iscoroutinefunction(handler):
+            raise WrongType(_AWAITABLE)
+        callers_error = sys.exc_info()[1]
+        try:
+            while job := portal.call(self._take()):
+                blocking = Job(portal, job)
+                try:
+                    job.start()
+                    result = handler(blocking)
+                except Exception as error:
+                    _raise_hidden_interrupt(job, error, callers_error)
+                    portal.call(self._settle(job, error))
+                else:
+                    portal.call(self._settle(job, job.accept(result)))
+            self._close_tickets()
+        finally:
+            self._close_tickets()  # twice: interrupts.py, rule 3
+            with suppress(Error):  # the client is closed
+                portal.call(self._await_cleanup())
+
+    async def run(self, handler: Callable[[AsyncJob[V]], object]) -> None:
+        _check_handler(handler)
+        try:
+            while job := await self._take():
+                await self._settle(job, await self._call_in_task(handler, job))
+            self._close_tickets()
+        except BaseException as error:
+            self._close_tickets()
+            if not isinstance(error, GeneratorExit):  # a coroutine that is being destroyed must not wait
+                await self._await_cleanup()
+            raise
+        await self._await_cleanup()
+
+    async def _call_in_task(self, handler: Callable[[AsyncJob[V]], object], job: _LoopJob[V]) -> BaseException | None:
+        """Run the handler, and return why the job has failed. In a task of its own, the handler can neither swallow
+        the loop's cancellation, nor end the loop by awaiting something that was cancelled."""
+
+        async def call() -> BaseException | None:
+            try:
+                job.start()
+                result = handler(job)
+                while inspect.isawaitable(result):
+                    result = await result
+            except BaseException as error:  # a task that raises SystemExit would stop the whole event loop
+                return error
+            return job.accept(result)
+
+        task = asyncio.create_task(call())
+        try:
+            await await_task(task, job.note_cancellation)  # the job stays held while the handler cleans up
+        except asyncio.CancelledError:
+            if not task.cancelled() and isinstance(failure := task.exception() or task.result(), Exception):
+                _log_failure(job, failure)
+            raise
+        failure = task.result()
+        if isinstance(failure, Exception):
+            _raise_hidden_interrupt(job, failure, sys.exc_info()[1])
+        elif not isinstance(failure, asyncio.CancelledError | None):
+            raise failure
+        return failure
+
+    def _is_stopped(self) -> bool:
+        return self._stop is not None and self._stop.is_set()
+
+    async def _take(self) -> _LoopJob[V] | None:
+        """Return the next job of the batch, or of a new one. Returns None after `stop`."""
+        while not self._is_stopped():
+            if job := self._batch.next_job():
+                return job
+            if self._batch.was_cut_short():  # else later jobs could overtake those that are being returned
+                await self._await_cleanup()
+            await self._replace_batch()
+            if not (self._batch.waiting or self._is_stopped()):
+                await self._add_to_batch(self._new_job(), waits=True)
+            if self._prefetch > 1 and self._batch.separate_retries():
+                await self._await_settled()
+        await self._replace_batch()
+        return None
+
+    async def _replace_batch(self) -> None:
+        """Acknowledge the finished jobs, and take the next ones if they are free, in one request. Logs a lost job or an
+        outage, and raises any other error."""
+        former = self._batch
+        finished = [job for job in former.end() if not job._is_settled]
+        count = former.next_size(self._prefetch) if finished and self._should_take_next() else 0
+        self._former_jobs = former.jobs
+        self._batch = Batch(self._jobs.renewer)
+        outcomes = await self._send_together(finished, count) if count or len(finished) > 1 else [None] * len(finished)
+        errors: list[Error] = []
+        for job, outcome in zip(finished, outcomes, strict=True):
+            try:
+                await job.acknowledge(outcome)
+            except Error as error:
+                if not self._log_if_harmless(job, error, "is done, but may run again"):
+                    errors.append(error)
+        self._former_jobs = []
+        if errors:
+            raise errors[0]
+
+    async def _send_together(self, finished: list[_LoopJob[V]], count: int) -> list[Any]:
+        """Try once to acknowledge the jobs and to take `count` new ones. Returns the acknowledgements' outcomes."""
+        acks = [job._ticket.prepare_ack() for job in finished]
+        jobs = [self._new_job() for _ in range(count)]
+        takes = [job._ticket.prepare_take() for job in jobs]
+        outcomes = await self._store.finish_all(acks + [take.call for take in takes])
+        for job, take, outcome in zip(jobs, takes, outcomes[len(acks) :], strict=True):
+            job._ticket.shared_take = take, outcome
+            with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
+                await self._add_to_batch(job, waits=False)
+        return outcomes[: len(acks)]
+
+    def _new_job(self) -> _LoopJob[V]:
+        self._store.renew()  # else the job's lease would count as that of a parent process
+        self._batch.jobs.append(job := _LoopJob(self._jobs, None, self._through_outages))
+        return job
+
+    async def _add_to_batch(self, job: _LoopJob[V], waits: bool) -> None:
+        if await job.take(None, waits, timeout=None, stop=self._stop if waits else None):
+            job._ticket.mark_unstarted()
+            self._batch.waiting.append(job)
+
+    async def _await_settled(self) -> None:
+        """Wait until the cluster has confirmed the returns and acknowledgements that the background thread sends."""
+        for done in self._jobs.renewer.revocations():
+            while not (await done.wait(POLL_S) or self._is_stopped()):
+                self._jobs.renewer.check_open()
+
+    async def _settle(self, job: _LoopJob[V], failure: BaseException | None) -> None:
+        """Retry the job, or keep it for its acknowledgement. Logs its loss or an outage, and raises any other error."""
+        try:
+            if failure is not None:
+                _log_failure(job, failure)
+                await job.retry_later()
+            elif not job._is_settled:
+                self._batch.finished.append(job)
+        except Error as error:
+            if not self._log_if_harmless(job, error, "returns without a delay"):
+                raise
+        if job._ticket.is_set_aside:
+            await write_record(self._store, job.queue, job._job, job._ticket.revision, failure)
+
+    def _log_if_harmless(self, job: _LoopJob[V], error: Error, consequence: str) -> bool:
+        """Log the error if it only means that the job is lost or the cluster is unavailable, and return whether so."""
+        if is_harmless := isinstance(error, NotHeld) or self._store.outage.is_transient(error):
+            text = "raftkv: job %r of the queue %s %s: %s"
+            LOG.warning(text, job.id, quoted(job.queue), consequence, error, extra=log_fields(job.queue, job._job))
+        return is_harmless
+
+    def _should_take_next(self) -> bool:
+        # For an older cluster, old_nodes.py emulates taking a job with several requests.
+        is_one_call = self._store.state_version >= DEADLINES_VERSION and self._store.min_ttl > 0
+        return is_one_call and not (self._jobs.seems_empty or self._is_stopped())
+
+    def _close_tickets(self) -> None:
+        self._batch.end()
+        for job in self._former_jobs + self._batch.jobs:
+            job.close_ticket()
+
+    async def _await_cleanup(self) -> None:
+        await self._jobs.renewer.await_revocations(_CLEANUP_S + self._store.cluster.search.distance_s)
+
+
+def _check_handler(handler: Callable[..., object]) -> None:
+    check_function("handler", handler)
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise WrongType(_GENERATOR)
+    check_signature(handler, 1, "the handler must take the job as its only argument")
+
+
+def _raise_hidden_interrupt(job: AsyncJob[Any], failure: Exception, callers_error: BaseException | None) -> None:
+    """Raise the interrupt that `failure` hides, if there is one. A handler whose cleanup fails after Ctrl-C or
+    `sys.exit()` must not keep the loop running."""
+    if (interrupt := hidden_interrupt(failure, callers_error)) is not None:
+        _log_failure(job, failure)
+        raise interrupt
+
+
+def _log_failure(job: AsyncJob[Any], failure: BaseException) -> None:
+    text = "raftkv: job %r of the queue %s has failed in attempt %d"
+    LOG.error(text, job.id, quoted(job.queue), job.attempts, exc_info=failure, extra=log_fields(job.queue, job._job))

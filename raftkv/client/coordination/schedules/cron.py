@@ -1,0 +1,240 @@
+"""Runs a function at the times of a cron expression in one of several processes (`client.cron`).
+
+The process that holds the name's lock *claims* a due time before it begins the run: it writes a key whose name contains
+that time, unless the key exists. Only these claims prevent a second run. No process follows the clock of another one,
+so a clock that is wrong can't stop the schedule in the other processes.
+
+A claim is a read and then a write that the lock guards, both during the same hold. Since only the holder writes claims,
+that equals a conditional write. Unlike a transaction, it also works in a full store.
+
+docs/maintaining/formats.md describes the keys.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import tzinfo
+from typing import Final, NamedTuple
+from uuid import uuid4
+
+from raftkv.client.arguments import Seconds, as_seconds, checked_duration
+from raftkv.client.coordination.holds.leases import LeaseRenewer
+from raftkv.client.coordination.holds.locks import AsyncLock
+from raftkv.client.coordination.holds.tickets import POLL_S, Stop
+from raftkv.client.coordination.schedules.cron_syntax import SIX_FIELDS
+from raftkv.client.coordination.schedules.due_times import DueTimes
+from raftkv.client.coordination.schedules.schedule import LOG, Schedule
+from raftkv.client.discovery.search import Backoff
+from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.tasks import sleep
+from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.protocol.schedule_records import CRON, PROGRESS, ScheduleRecord, claim_suffix
+from raftkv.rpc.clock import monotonic
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_HOUR_S: Final = 3600
+_DAY_S: Final = 24 * _HOUR_S
+_MIN_GRACE_S: Final = 2
+"""The shortest grace period. Even a run that is on time begins a little after its due time."""
+_KEPT_CLAIMS: Final = 100
+"""How long a claim outlives the grace period, in intervals; but at least an hour and at most a day. This time is the
+clock error that the schedule tolerates. It is not always a day, because a frequent schedule's claims would then use up
+the space that a full store reserves for locks."""
+_PROGRESS_TTL_S: Final = 366 * _DAY_S
+"""How long the cluster remembers a schedule that no process runs any more."""
+_WITHDRAWAL_S: Final = 0.5
+
+
+class _Progress(NamedTuple):
+    """What the processes of a schedule remember besides the claims, in seconds since the epoch."""
+
+    start: int
+    """When the first process started the schedule. This time is only ever lowered, so a process with a correct clock
+    overrules one whose clock was ahead."""
+    handled: int
+    """The due times up to this one are claimed, or logged as skipped."""
+
+    def encode(self) -> bytes:
+        return b"%016x%016x" % self
+
+
+class _Claim(NamedTuple):
+    suffix: bytes
+    """The claim's key, after `<name>/`."""
+    value: bytes
+    ttl: int
+    lease: int
+    """The lease of the hold that guards the write."""
+
+
+class CronSchedule(Schedule):
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        lock: AsyncLock,
+        name: bytes,
+        expression: str,
+        timezone: str | tzinfo,
+        grace: Seconds,
+        function: Callable[[], object],
+        stop: Stop | None,
+    ) -> None:
+        self._times = DueTimes(expression, timezone, time.time())
+        super().__init__(renewer, lock, name, ScheduleRecord(CRON, expression, self._times.zone_name), function, stop)
+        is_zero = not isinstance(grace, bool) and as_seconds("grace", grace) == 0
+        self._grace = _MIN_GRACE_S if is_zero else max(checked_duration("grace", grace), _MIN_GRACE_S)
+        self._called_at = now()
+        self._idle = range(0)
+        """While the wall clock shows one of these seconds, the holder of the lock has nothing to do."""
+        self._interval = 0
+        """The seconds from the latest claimed time to the next due time."""
+        self._next_due = 0
+        """The due time after the latest claimed one."""
+        self._pending: _Claim | None = None
+        """A claim that may be written, and whose run has not begun."""
+
+    async def _claim(self) -> bool:
+        backoff = Backoff()
+        while (in_doubt := self._pending) is not None or await self._await_due_time():
+            try:
+                is_claimed = await (self._claim_latest() if in_doubt is None else self._resolve(in_doubt))
+            except NotHeld:
+                continue
+            except Error as error:
+                if in_doubt is not None and self._is_stopped():
+                    return False
+                # Retry at once after NOT_FOUND. It comes from the fallback in old_nodes.py, if the process or the
+                # cluster was so slow that the claim's lease expired before the claim was written.
+                if error.code != "NOT_FOUND":
+                    await self._store.outage.pause(error, backoff)
+                continue
+            self._note_success()
+            if is_claimed:
+                await self._recorder.begin(self._next_due)
+                self._watch_run(self._interval)
+                return True
+        return False
+
+    async def _describe_next_run(self) -> str:
+        text = f"its next due time is {self._times.show(self._times.next_after(time.time()))}"
+        return f"{text}; {SIX_FIELDS}" if self._times.has_seconds else text
+
+    def run(self) -> object:
+        """Call the function, however late it is: no other process will begin a run that this one has claimed."""
+        self._pending = None
+        return super().run()
+
+    async def end(self) -> None:
+        try:
+            if self._pending is not None:
+                await self._withdraw(self._pending)
+        finally:
+            await super().end()
+
+    async def _await_due_time(self) -> bool:
+        """Wait until this process holds the lock, and a run may be due. Returns False if it is stopped first."""
+        while not self._is_stopped():
+            if not self._lock.is_held():
+                self._idle = range(0)
+                # Store the expression in the lock's key: a value there tells DOCTOR that holding the lock for long is
+                # intended.
+                await self._take_lock(self._times.expression.encode())
+            elif int(wall_time := time.time()) in self._idle:
+                await sleep(min(self._idle.stop - wall_time, POLL_S))
+            else:
+                return True
+        return False
+
+    async def _claim_latest(self) -> bool:
+        """Claim the latest due time within the grace period, unless it is claimed. Log the runs that are skipped."""
+        stored = await self._read_progress()
+        wall_time = time.time()
+        # Compute when `cron` was called by the present wall clock, which may have been corrected since the call.
+        called_at = max(int(wall_time - (now() - self._called_at)), 0)
+        start = called_at if stored is None else min(stored.start, called_at)
+        handled = start if stored is None else stored.handled
+        due = self._times.latest_between(max(start, wall_time - self._grace), wall_time)
+        if due is not None and due <= min(handled, wall_time - _HOUR_S) and handled <= wall_time:
+            # Skip this due time. It may have run already: if the process that claimed it had a shorter grace period,
+            # the claim may have expired by now.
+            due = None
+        if due is not None and await self._read(claim_suffix(due)) is not None:
+            due = None
+
+        progress = _Progress(start, int(wall_time) if due is None else due - 1)
+        unhandled = self._times.next_after(handled)
+        if stored is None or start < stored.start or handled > wall_time or unhandled <= progress.handled:
+            await self._record(progress, unhandled)
+
+        upcoming = self._times.next_after(wall_time)
+        if due is None:
+            self._idle = range(int(wall_time), upcoming)
+            self._recorder.expect(upcoming)
+            return False
+        self._interval = upcoming - due
+        self._next_due = upcoming
+        clock_error = min(max(_KEPT_CLAIMS * self._interval, _HOUR_S), _DAY_S)
+        ttl = min(int(self._grace) + clock_error, MAX_TTL_S)
+        claim = _Claim(claim_suffix(due), uuid4().hex.encode(), ttl, self._lock.holder().lease.id)
+        self._pending = claim
+        try:
+            await self._lock._mark(claim.suffix, claim.value, claim.ttl)
+        except NotApplied:
+            self._pending = None
+            raise
+        return True
+
+    async def _record(self, progress: _Progress, unhandled: int) -> None:
+        """Store the progress, and log the runs that were skipped from the due time `unhandled` up to
+        `progress.handled`."""
+        while unhandled <= progress.handled and await self._read(claim_suffix(unhandled)) is not None:
+            unhandled = self._times.next_after(unhandled)
+        ttl = self._times.next_after(progress.handled) - progress.handled + _PROGRESS_TTL_S
+        await self._lock._mark(PROGRESS, progress.encode(), ttl)
+        if (last := self._times.latest_between(unhandled - 1, progress.handled)) is not None:
+            first = self._times.show(unhandled)
+            runs = f"run of {first}" if last == unhandled else f"runs from {first} to {self._times.show(last)}"
+            text = "raftkv: the schedule %s skips the missed %s; it makes up only the latest run, for at most %g s"
+            LOG.warning(text, quoted(self._name), runs, self._grace)
+
+    async def _resolve(self, claim: _Claim) -> bool:
+        """Return whether a claim with an unknown outcome is written. If the lock is still held, write it again."""
+        is_held = self._lock.is_held()
+        if not is_held:
+            await self._store.revoke(claim.lease)  # else the write might still be applied after the read
+        value = await self._read(claim.suffix)
+        if value == claim.value:
+            return True
+        if value is None and is_held:
+            await self._lock._mark(claim.suffix, claim.value, claim.ttl)
+            return True
+        self._pending = None
+        return False
+
+    async def _withdraw(self, claim: _Claim) -> None:
+        """Delete the claim, so that the next process makes the run. This process was cancelled or stopped before the
+        run could begin."""
+        key = self._name + b"/" + claim.suffix
+        is_own = rpc.Compare(key=key, target=rpc.Compare.VALUE, value=claim.value)
+        deletion = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))
+        try:
+            await self._store.transact(
+                rpc.TxnRequest(compare=[is_own], success=[deletion]), monotonic() + _WITHDRAWAL_S
+            )
+        except Error as error:
+            text = "raftkv: the schedule %s may lose the run that it was about to begin: %s"
+            LOG.warning(text, quoted(self._name), error)
+
+    async def _read_progress(self) -> _Progress | None:
+        value = await self._read(PROGRESS) or b""
+        with suppress(ValueError):
+            return _Progress(int(value[:16], 16), int(value[16:32], 16))
+        return None
+
+    async def _read(self, suffix: bytes) -> bytes | None:
+        found = await self._store.range(rpc.RangeRequest(key=self._name + b"/" + suffix))
+        return found.kvs[0].value if found.kvs else None

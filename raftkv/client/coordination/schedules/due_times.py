@@ -1,0 +1,77 @@
+"""Computes the times at which a cron expression is due, in whole seconds since the epoch."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime, tzinfo
+from datetime import timezone as fixed_offset
+
+from raftkv.client.arguments import check_type
+from raftkv.client.coordination.schedules.cron_syntax import excerpt, refusal, translate
+from raftkv.client.errors import WrongType, WrongValue
+
+
+class DueTimes:
+    def __init__(self, expression: str, timezone: str | tzinfo, now: float) -> None:
+        """Raises WrongValue for a wrong expression, for one that never matches, and for an unknown zone."""
+        # Imported here, because nodes that run from a clone lack this package.
+        from cronsim import CronSim, CronSimError
+
+        check_type("expression", expression, str)
+        self.expression = expression
+        self._fields = translate(expression)
+        self.has_seconds = len(self._fields.split()) == 6
+        self._zone = _zone_of(timezone)
+        self.zone_name = str(self._zone)
+        self._iterate = CronSim
+        try:
+            self.next_after(now)
+        except WrongValue:
+            raise
+        except (CronSimError, ValueError, TypeError, AssertionError) as error:  # odd combinations raise the last three
+            raise refusal(expression, str(error) if isinstance(error, CronSimError) else None) from None
+
+    def next_after(self, time: float) -> int:
+        """Return the first due time after this time."""
+        for due in self._iterate(self._fields, datetime.fromtimestamp(int(time), self._zone)):
+            if due.timestamp() > time:  # in an hour that is repeated, cronsim may return a time of its first pass
+                return int(due.timestamp())
+        raise WrongValue(f"the cron expression {excerpt(self.expression)} never matches")
+
+    def latest_between(self, after: float, until: float) -> int | None:
+        """Return the last due time that is later than `after` and not later than `until`; None if there is none.
+
+        This bisects with `next_after`, since cronsim treats a change of the clocks differently when it iterates
+        backwards.
+        """
+        latest = None
+        end = until
+        while after < end:
+            middle = after if latest is None else (after + end) // 2
+            if (due := self.next_after(middle)) <= until:
+                latest = after = due
+            else:
+                end = middle
+        return latest
+
+    def show(self, time: int) -> str:
+        return datetime.fromtimestamp(time, self._zone).isoformat(" ")
+
+
+def _zone_of(zone: str | tzinfo) -> tzinfo:
+    # Imported here, because most programs do not need it.
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+
+    if isinstance(zone, ZoneInfo | fixed_offset):
+        return zone
+    if not isinstance(zone, str):  # a zone of pytz would give wrong offsets, since cronsim does not call `localize`
+        raise WrongType(f'timezone must be a name such as "Europe/Berlin" or a ZoneInfo, not {type(zone).__name__}')
+    if zone.upper() == "UTC":  # also on a system without a database of time zones
+        return fixed_offset.utc
+    with suppress(ZoneInfoNotFoundError, ValueError, OSError):
+        return ZoneInfo(zone)
+    for name in available_timezones():
+        if name.lower() == zone.lower():
+            return ZoneInfo(name)
+    advice = 'expected a name such as "Europe/Berlin"; if the system has no time zones, install the package tzdata'
+    raise WrongValue(f"unknown time zone {excerpt(zone)}: {advice}")

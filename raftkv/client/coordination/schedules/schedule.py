@@ -1,0 +1,291 @@
+"""Runs a function repeatedly in one of several processes. `Schedule` has what `client.every` and cron.py share.
+
+`every` compares no clocks. The process that holds the name's lock times the runs on its own monotonic clock, and
+*claims* each run beforehand: it writes the marker `<name>/tick`, guarded by the lock, with a time to live a little
+longer than the interval. The next holder of the lock waits until the cluster has deleted this key. A run begins only
+while its claim is sure to last for another whole interval, so the first run of a successor is at least an interval
+after the last one of its predecessor. A process that succeeds itself needs no such wait, and goes by its own clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import math
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+from typing import Final
+from uuid import uuid4
+
+from raftkv.client.arguments import check_function, check_signature, code_flags
+from raftkv.client.coordination.holds.activity import Activity
+from raftkv.client.coordination.holds.leases import LeaseRenewer
+from raftkv.client.coordination.holds.locks import AsyncLock
+from raftkv.client.coordination.holds.tickets import POLL_S, Stop, checked_stop
+from raftkv.client.coordination.schedules.schedule_recorder import ScheduleRecorder
+from raftkv.client.discovery.search import Backoff
+from raftkv.client.errors import Error, NotHeld, WrongType
+from raftkv.client.runtime.clock import now
+from raftkv.client.runtime.ending import hidden_interrupt
+from raftkv.client.runtime.tasks import Signal, Task, sleep
+from raftkv.client.watches.change import next_change
+from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.lock_keys import SCHEDULE_MARK
+from raftkv.protocol.schedule_records import EVERY, ScheduleRecord
+from raftkv.rpc.clock import monotonic
+from raftkv.rpc.sockets.portable import has_green_threads
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+from raftkv.wire.raft_pb2 import HoldReport
+
+LOG: Final = logging.getLogger("raftkv.client.coordination.schedule")
+_CLAIM_S: Final = 0.5
+"""The least time that a claim allows for its own write. A claim that takes longer is repeated with more time."""
+_DENIED_S: Final = 1.0
+_DESCRIBE_S: Final = 0.5
+"""How long the log line at the start of `every` waits for the cluster."""
+_JITTER: Final = 0.1
+"""A run that is late by less than this part of the interval does not shift the later ones."""
+_LONG_RUN: Final = 5
+"""A run that takes this many intervals, and at least a second, is logged with a warning."""
+
+
+def _ends_schedule(failure: BaseException) -> bool:
+    """Whether an exception that came out of the function is meant for the whole program, or kills its greenlet."""
+    if threading.current_thread() is threading.main_thread() and isinstance(failure, KeyboardInterrupt | SystemExit):
+        return True
+    # Ctrl-C reaches the greenlet that happens to run.
+    return type(failure).__name__ == "GreenletExit" or (isinstance(failure, KeyboardInterrupt) and has_green_threads())
+
+
+class Schedule:
+    """The base of `every` and `cron`. The client calls `claim`, `run` and `report` in a loop, and finally `end`. A
+    subclass decides when to run."""
+
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        lock: AsyncLock,
+        name: bytes,
+        definition: ScheduleRecord,
+        function: Callable[[], object],
+        stop: Stop | None,
+    ) -> None:
+        check_function("function", function)
+        check_signature(function, 0, "function is called without arguments, so bind them with functools.partial")
+        flags = code_flags(function)
+        is_awaited = flags & inspect.CO_ITERABLE_COROUTINE and not renewer.for_threads
+        if flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR) and not is_awaited:
+            raise WrongType("function is a generator function, so a call would not run its body")
+        if renewer.for_threads and inspect.iscoroutinefunction(function):
+            raise WrongType("function is a coroutine function: use an AsyncClient")
+        self._store = renewer.store
+        self._lock = lock
+        self._name = name
+        self._function = function
+        self._stop = checked_stop(stop)
+        self._recorder = ScheduleRecorder(self._store, name, definition)
+        self._has_started = False
+        self._run_ended = Signal()
+        self._running_since: float | None = None
+        self._established_at = now() + self._store.timeout
+        """Until this time, PERMISSION_DENIED is raised, since a right that is missing from the start is a mistake.
+        Later, or after the first claim, the schedule waits for the right to return: otherwise it would end in all
+        processes at once."""
+
+    async def claim(self) -> bool:
+        """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
+        self._run_ended.set()
+        if not self._has_started and LOG.isEnabledFor(logging.INFO):
+            LOG.info("raftkv: the schedule %s starts; %s", quoted(self._name), await self._describe_next_run())
+        self._has_started = True
+        while True:
+            try:
+                return await self._claim()
+            except Error as error:
+                if error.code != "PERMISSION_DENIED" or now() < self._established_at:
+                    raise
+                self._store.outage.begin(error)
+            await sleep(_DENIED_S)
+
+    async def _claim(self) -> bool:
+        raise NotImplementedError
+
+    async def _describe_next_run(self) -> str:
+        raise NotImplementedError
+
+    def run(self) -> object:
+        """Begin the claimed run. Call this in the program's thread."""
+        self._running_since = now()
+        return self._function()
+
+    def report(self, failure: BaseException | None) -> None:
+        """Record how a run has ended, and log what it has raised, or raise it again. Call this in the program's
+        thread."""
+        self._note_outcome(failure)
+        if failure is not None:
+            if _ends_schedule(failure):
+                raise failure
+            LOG.error("raftkv: the function of the schedule %s has failed", quoted(self._name), exc_info=failure)
+            if (interrupt := hidden_interrupt(failure, sys.exc_info()[1])) is not None and _ends_schedule(interrupt):
+                raise interrupt
+
+    def log_end(self, error: Error) -> None:
+        """Log the error that ends the schedule. It is raised too, but a program may never look at the result of a task
+        or a future."""
+        LOG.error("raftkv: the schedule %s ends in this process: %s", quoted(self._name), error)
+
+    async def end(self) -> None:
+        self._run_ended.set()
+        try:
+            self._note_outcome(asyncio.CancelledError())  # only a cancelled run is not reported yet
+            await self._recorder.flush()
+        finally:
+            try:
+                await self._lock.release()
+            finally:
+                self._recorder.close()
+
+    def _note_outcome(self, failure: BaseException | None) -> None:
+        if self._running_since is None:
+            self._recorder.withdraw()
+        else:
+            self._running_since = None
+            self._recorder.finish(failure)
+
+    async def _take_lock(self, value: bytes = b"") -> None:
+        """Wait until this process holds the lock, or is stopped."""
+        if await self._lock.take(self, True, -1, value, self._stop):
+            ticket = self._lock.holder()
+            ticket.lease._report_with(ticket.revision, self._activity)
+            await self._recorder.take_over(self._lock)
+
+    def _note_success(self) -> None:
+        self._store.outage.end()
+        self._established_at = -math.inf
+
+    def _watch_run(self, interval: float) -> None:
+        """Warn if the claimed run takes many intervals."""
+        self._run_ended = Signal()
+        self._store.spawn(self._warn_unless(self._run_ended, max(_LONG_RUN * interval, 1)))
+
+    async def _warn_unless(self, ended: Signal, seconds: float) -> None:
+        if not await ended.wait(seconds):
+            text = "raftkv: a run of the schedule %s has taken %g s so far; no process begins another until it ends"
+            LOG.warning(text, quoted(self._name), seconds)
+
+    def _activity(self) -> Activity:
+        since = self._running_since
+        return Activity(HoldReport.RESERVED) if since is None else Activity(HoldReport.RUNNING, now() - since)
+
+    def _is_stopped(self) -> bool:
+        return self._stop is not None and self._stop.is_set()
+
+
+class IntervalSchedule(Schedule):
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        lock: AsyncLock,
+        name: bytes,
+        interval: float,
+        function: Callable[[], object],
+        stop: Stop | None,
+    ) -> None:
+        super().__init__(renewer, lock, name, ScheduleRecord(EVERY, interval=interval), function, stop)
+        self._interval = interval
+        self._key = name + SCHEDULE_MARK
+        self._due = -math.inf
+        self._claim_s = _CLAIM_S
+        self._begin_by = -math.inf
+        """The latest time at which the claimed run may begin."""
+        self._claim_id = uuid4().hex.encode()
+        """The value that this process writes to the marker when it claims its next run. If the marker has this value,
+        the claimed run has not begun, so there is no need to wait for it."""
+        self._begun_claim_id: bytes | None = None
+        """The claim of this process's last run. If the marker has this value, no other process has run since, and
+        `_due` is valid. The marker would expire later than that if the cluster was down, or slept with this machine."""
+        self._is_successor = True
+        """Whether another process may have held the lock since this one last read the marker."""
+
+    async def _claim(self) -> bool:
+        backoff = Backoff()
+        while await self._await_run():
+            ttl = math.ceil(self._interval + self._claim_s)
+            sent = now()
+            try:
+                await self._lock._mark(SCHEDULE_MARK[1:], self._claim_id, ttl)
+            except NotHeld:
+                continue
+            except Error as error:
+                # Retry at once after NOT_FOUND. It comes from the fallback in old_nodes.py, if the process or the
+                # cluster was so slow that the claim's lease expired before the claim was written.
+                if error.code != "NOT_FOUND":
+                    await self._store.outage.pause(error, backoff)
+                continue
+            self._note_success()
+            self._begin_by = sent + ttl - self._interval
+            # Grow in steps: after a stall of an hour, the next claim must not keep a successor waiting for two hours.
+            self._claim_s = max(_CLAIM_S, min(2 * (now() - sent), 4 * self._claim_s))
+            # Leave half of the claim's time for the run to begin.
+            await self._recorder.begin(time.time() + self._interval, (self._begin_by - now()) / 2)
+            self._watch_run(self._interval)
+            return True
+        return False
+
+    def run(self) -> object:
+        """Call the function, unless it is too late for the claimed run."""
+        begin = now()
+        if begin > self._begin_by or not self._lock.is_held():
+            return None
+        is_on_time = begin - self._due < self._interval * _JITTER
+        self._due = (self._due if is_on_time else begin) + self._interval
+        self._begun_claim_id = self._claim_id
+        self._claim_id = uuid4().hex.encode()
+        return super().run()
+
+    async def _describe_next_run(self) -> str:
+        deadline = monotonic() + _DESCRIBE_S
+        with suppress(Error, OverflowError, ValueError, OSError):  # the last three: `datetime` lacks that year
+            markers = (await self._store.range(RangeRequest(key=self._key), deadline)).kvs
+            if not markers:
+                return "its next run is due at once"
+            if (seconds := await self._store.time_to_live(markers[0].lease, deadline)) is not None:
+                due = datetime.fromtimestamp(int(time.time()) + seconds).astimezone()
+                return f"its next run is due at about {due}"
+        return f"its next run is due {self._interval:g} s after the last one"
+
+    async def _await_run(self) -> bool:
+        while not self._is_stopped():
+            if not self._lock.is_held():
+                self._is_successor = True
+                await self._take_lock()
+            elif self._is_successor:
+                task = self._store.spawn(self._store.outage.outlast(self._await_predecessor), Task(is_awaited=True))
+                try:
+                    while self._lock.is_held() and not (self._is_stopped() or await task.ended.wait(POLL_S)):
+                        pass
+                    self._is_successor = not (task.ended.is_set() and await task.result())
+                finally:
+                    task.cancel()
+                if not self._is_successor and now() < self._due:
+                    self._recorder.expect(time.time() + self._due - now())
+            elif now() < self._due:
+                await sleep(min(self._due - now(), POLL_S))
+            else:
+                return True
+        return False
+
+    async def _await_predecessor(self) -> bool:
+        """Return True if no other process's marker exists, so that only this process's clock decides when to run.
+        Otherwise wait until the marker may have been deleted, and return False."""
+        found = await self._store.range(RangeRequest(key=self._key))
+        if not found.kvs or found.kvs[0].value in (self._claim_id, self._begun_claim_id):
+            return True
+        header = found.header
+        await next_change(self._store, self._key, header.revision, only_deletions=True, cluster_id=header.cluster_id)
+        return False

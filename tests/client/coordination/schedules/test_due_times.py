@@ -1,0 +1,167 @@
+"""The due times of cron expressions, also when daylight saving time begins and ends."""
+
+import re
+from datetime import datetime, timedelta, timezone, tzinfo
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from raftkv import WrongType, WrongValue
+from raftkv.client.coordination.schedules.due_times import DueTimes
+from tests.support.processes import ROOT
+
+SPRING = datetime.fromisoformat("2027-03-28 00:00+01:00").timestamp()
+AUTUMN = datetime.fromisoformat("2027-10-31 00:00+02:00").timestamp()
+
+
+@pytest.mark.parametrize(
+    ("expression", "midnight", "expected"),
+    [
+        ("30 2 * * *", SPRING, ["03:00:00+02:00"]),
+        ("0,30 2,3 * * *", SPRING, ["03:00:00+02:00", "03:30:00+02:00"]),
+        ("30 2 * * *", AUTUMN, ["02:30:00+02:00"]),
+        ("*/30 2 * * *", AUTUMN, ["02:00:00+02:00", "02:30:00+02:00", "02:00:00+01:00", "02:30:00+01:00"]),
+    ],
+)
+def test_due_times_are_the_same_from_whichever_moment_they_are_computed(expression, midnight, expected):
+    times = DueTimes(expression, "Europe/Berlin", midnight)
+    moments = [midnight + step * 450 + offset for step in range(40) for offset in (0, 0.5, 449)]
+    due_times = sorted({due for due in map(times.next_after, moments) if due < midnight + 6 * 3600})
+    assert [times.show(due).split()[1] for due in due_times] == expected
+    for moment in moments:
+        assert times.next_after(moment) > moment
+        assert times.latest_between(midnight, moment) == max((due for due in due_times if due <= moment), default=None)
+
+
+def test_span_includes_only_its_end():
+    times = DueTimes("* * * * *", "UTC", 0)
+    assert times.latest_between(60, 119.9) is None
+    assert times.latest_between(59.9, 60) == 60
+    assert times.latest_between(0, 6e9 + 59) == 6e9
+
+
+@pytest.mark.parametrize(
+    ("expression", "zone", "text"),
+    [
+        ("0 3 * *", "UTC", "wrong number of fields"),
+        ("0 24 * * *", "UTC", "bad hour"),
+        ("", "UTC", 'as in "0 3'),
+        ("@dayly", "UTC", "one of @yearly"),
+        ("@reboot", "UTC", "run_once"),
+        ("@every 5m", "UTC", "client.every"),
+        ("@daily /usr/bin/backup", "UTC", "'/usr/bin/backup' is the command"),
+        ("0 3 * * * /usr/bin/backup", "UTC", "'/usr/bin/backup' is not a day of week; if it is the command"),
+        ("0 3 * * * root echo a, b", "UTC", "command of a crontab line"),
+        ("0 3 * * * monitor", "UTC", "command of a crontab line"),
+        ("0 3 * * * ll -a", "UTC", "without a year or a command"),
+        ("CRON_TZ=Europe/Berlin 0 3 * * *", "UTC", "leave out CRON_TZ=, and pass the zone as timezone='Europe/Berlin'"),
+        ('TZ="Asia/Tokyo"\n@daily', "UTC", "timezone='Asia/Tokyo'"),
+        *[(each, "UTC", "space next to a comma") for each in ("0 9, 17 * * *", "0 9 ,17 * * *", "0 9 * * mon, fri")],
+        ("0 9, 13, 17 * * * backup", "UTC", "space next to a comma"),
+        *[(each, "UTC", "leave out the quotes") for each in ('"0 3 * * *"', "'0 0 3 * * *'", "\u201c@daily\u201d")],
+        ("cron(0 12 * * ? *)", "UTC", r"leave out cron\( \) and the year"),
+        ("rate(5 minutes)", "UTC", "client.every"),
+        *[(f"0 9 * * mon-fri {comment}", "UTC", "leave out the comment") for comment in ("# at work", "#work")],
+        ("0 9 * * 1\u20135", "UTC", "'\u2013' is not an ASCII character"),
+        *[(each, "UTC", "has three letters") for each in ("0 9 * * Monday", "0 9 * * mon-thurs", "0 0 1 january *")],
+        ("0 22-2 * * *", "UTC", "bad hour.*a range must ascend"),
+        ("0 24 * * 5-0", "UTC", r"\(bad hour\): expected minute"),
+        ("0 9 * * mon,", "UTC", "bad day-of-week"),
+        ("0 0 9 * * monday", "UTC", "bad day-of-week.*the first gives the second"),
+        *[
+            (f"* * * * * {last}", "UTC", "step above 7.*the first gives the second")
+            for last in ("*/15", "0/8", "1,*/030")
+        ],
+        ("0 12 * * ? *", "UTC", "no field for the year"),
+        *[(each, "UTC", "stands only for the whole day") for each in ("? 3 * * *", "0 3 ?/2 * *", "0 3 * ? *")],
+        ("0 0 12 * * ? 2027", "UTC", "without a year"),
+        ("0 0 * * 1#2/2", "UTC", "not valid"),
+        ("0 0 30 2 *", "UTC", "bad day-of-month"),
+        ("0 0 */20 * 1#2", "UTC", "never matches"),
+        *[("0 3 * * *", zone, "unknown time zone") for zone in ("Europe/Berlim", "Europe", "", "../x", "a\0")],
+    ],
+)
+def test_wrong_expression_or_zone_is_named(expression, zone, text):
+    with pytest.raises(WrongValue, match=text):
+        DueTimes(expression, zone, SPRING)
+
+
+@pytest.mark.parametrize("arguments", [(3, "UTC"), ("0 3 * * *", None), ("0 3 * * *", tzinfo())])
+def test_wrong_type_is_refused(arguments):
+    with pytest.raises(WrongType):
+        DueTimes(*arguments, SPRING)
+
+
+def first_times(expression, zone="Europe/Berlin"):
+    times = DueTimes(expression, zone, SPRING)
+    found = [SPRING]
+    for _ in range(15):
+        found.append(times.next_after(found[-1]))
+    return found
+
+
+@pytest.mark.parametrize(
+    ("written", "plain"),
+    [
+        ("@yearly", "0 0 1 jan *"),
+        ("@annually", "0 0 1 jan *"),
+        ("@monthly", "0 0 1 * *"),
+        ("@weekly", "0 0 * * sun"),
+        (" @Daily\r\n", "0 0 * * *"),
+        ("@midnight", "0 0 * * *"),
+        ("@hourly", "0 * * * *"),
+        ("0 3 ? * MON", "0 3 * * 1"),
+        ("0 0 3 15 * ?", "0 3 15 * *"),
+        ("0 3 * * mon-sun", "0 3 * * *"),
+        ("0 3 * * Tue,SAT-SUN", "0 3 * * 0,2,6"),
+        ("0 3 * * 5-0", "0 3 * * 0,5,6"),
+        ("0 3 * * wed-sun/2", "0 3 * * 0,3,5"),
+        ("0 3 * * sun-sun", "0 3 * * 0"),
+        ("0 3 * * 1-05", "0 3 * * 1-5"),
+        ("0 0 3 * * */7", "0 3 * * 0"),
+        ("0 3 * * */15", "0 3 * * 0"),
+        ("0 0 3 * * 5L,mon#2", "0 3 * * 5L,1#2"),
+    ],
+)
+def test_spellings_have_the_same_due_times(written, plain):
+    assert first_times(written) == first_times(plain)
+
+
+@pytest.mark.parametrize(
+    ("zone", "name"),
+    [
+        ("america/NEW_york", "America/New_York"),
+        (ZoneInfo("Europe/Berlin"), "Europe/Berlin"),
+        ("utc", "UTC"),
+        (timezone(timedelta(hours=9)), "Asia/Tokyo"),
+    ],
+)
+def test_zone_may_be_an_object_or_have_any_letter_case(zone, name):
+    assert first_times("30 2 * * *", zone) == first_times("30 2 * * *", name)
+
+
+@pytest.mark.parametrize(
+    ("expression", "zone"),
+    [
+        *[(start + "9" * 100_000, "UTC") for start in ("", "@", "@daily ", "TZ=", "0 3 * * * x", "* * * * * */")],
+        ("0 3 * * * " + "sunmonday" * 20_000 + "!", "UTC"),
+        ("0 0 */20 * 1#2" + " " * 100_000, "UTC"),
+        ("0 3 * * *", "x" * 100_000),
+    ],
+    ids=lambda text: text[:12],
+)
+def test_error_quotes_only_the_beginning_of_a_long_input(expression, zone):
+    with pytest.raises(WrongValue) as refusal:
+        DueTimes(expression, zone, SPRING)
+    assert len(str(refusal.value)) < 350
+
+
+def test_expressions_of_the_guide_are_due_when_it_says():
+    section = (ROOT / "docs/programming/schedules.md").read_text(encoding="utf-8").partition("### Cron expressions")[2]
+    expressions = re.findall(r"^\| `(.*?)` \|", section.partition("\n#")[0], re.M)
+    tuesday = datetime(2027, 1, 5, 12, 1, tzinfo=timezone.utc).timestamp()
+    times = [DueTimes(each, "UTC", tuesday) for each in expressions]
+    assert [each.show(each.next_after(tuesday))[5:16] for each in times] == [
+        *["01-05 12:15", "01-05 17:00", "01-09 08:00", "07-01 00:00", "02-01 03:00", "01-11 03:00", "01-31 03:00"],
+        *["01-11 03:00", "01-05 13:00", "01-06 00:00", "01-10 00:00", "02-01 00:00", "01-01 00:00"],
+    ]

@@ -1,0 +1,323 @@
+"""From a run of a schedule to `client.schedules`, SCHEDULES, DOCTOR, the metrics and the data of the page."""
+
+import asyncio
+import json
+import os
+import shlex
+import socket
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from datetime import datetime, timedelta, timezone
+from urllib.request import urlopen
+from uuid import uuid4
+
+import pytest
+
+from raftkv import AsyncClient, Client, NotApplied
+from raftkv.cli.client import main
+from raftkv.cli.commands.locks import locks
+from raftkv.client.coordination.holds.locks import AsyncLock
+from raftkv.client.coordination.schedules import schedule_recorder
+from raftkv.client.runtime.tasks import Signal
+from raftkv.protocol.schedule_records import ScheduleRecord
+from raftkv.testing import RaftCluster
+from tests.api.access.members import members_with_users
+from tests.support.long_tests import merge_test, slow_test
+from tests.support.processes import ROOT, Cluster, run, wait_until
+from tests.support.programs import run_main
+from tests.support.releases import BEFORE_STALLS, program_of
+
+ME = f"{socket.gethostname()}, process {os.getpid()}"
+YEARLY = "0 0 1 1 *"
+
+
+@pytest.fixture
+def name():
+    return uuid4().hex
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    """A busy machine must not end the short waits for the record."""
+    monkeypatch.setattr(schedule_recorder, "_WAIT_S", 30)
+
+
+def status(client, name):
+    return next(iter(client.schedules(name)), None)
+
+
+def run_once(client, name, function, interval=3600):
+    def call():
+        stop.set()
+        function()
+
+    stop = threading.Event()
+    client.every(name, interval, call, stop=stop)
+
+
+def fail():
+    raise json.JSONDecodeError("no \x1b[2J mailbox\nfor Zoë", "", 0)
+
+
+@contextmanager
+def running(schedule, *arguments, **options):
+    stop = threading.Event()
+    with ThreadPoolExecutor() as threads:
+        done = threads.submit(schedule, *arguments, **options, stop=stop)
+        try:
+            yield
+        finally:
+            stop.set()
+        done.result(60)
+
+
+def test_new_schedule_shows_its_process_and_its_first_due_time(client, name):
+    with running(client.cron, name, YEARLY, print, timezone="Asia/Tokyo"):
+        wait_until(lambda: status(client, name), "the record", 30)
+        found = status(client, name)
+    assert (found.kind, found.expression, found.timezone, found.interval) == ("cron", YEARLY, "Asia/Tokyo", None)
+    assert (found.state, found.last_run, f"{found.next_due:%m-%d %H:%M}") == ("waiting", None, "12-31 15:00")
+    assert found.process.startswith(ME)
+    assert status(client, name).process is None
+
+
+def test_run_is_shown_while_it_lasts_and_then_with_its_outcome(client, name):
+    during = []
+    with running(client.every, name, 3600, lambda: during.append(status(client, name))):
+        wait_until(lambda: during and status(client, name).last_run, "the outcome", 30)
+    found = status(client, name)
+    assert (found.state, found.interval, found.running_since) == ("waiting", 3600, None)
+    assert (found.last_run.outcome, found.last_run.process, found.last_run.exception) == ("succeeded", ME, "")
+    assert abs(found.next_due - found.last_run.began - timedelta(hours=1)) < timedelta(seconds=30)
+    assert abs(found.last_run.began - datetime.now(timezone.utc)) < timedelta(seconds=60)
+    if during[0] is not None and during[0].state != "unknown":  # `every` waits only a quarter of a second for the write
+        assert (during[0].state, during[0].running_since) == ("running", found.last_run.began)
+
+
+@merge_test
+def test_failed_run_is_in_every_view_and_the_printed_command_forgets_it(name):
+    with RaftCluster(1) as cluster, cluster.client() as client:
+        address = cluster.nodes[0].address
+        run_once(client, f"--{name} x", fail)
+        exception = "json.decoder.JSONDecodeError: no \\x1b[2J mailbox\\nfor Zoë: line 1 column 1 (char 0)"
+
+        first, last_run, next_run = run_main(main, address, "schedules").out.decode().splitlines()
+        assert first == f"'--{name} x' every 3600 s, run by no process"
+        assert f"on {ME}, and failed after" in last_run
+        assert last_run.endswith(exception)
+        assert next_run.startswith("  next run due at 20")
+
+        [row] = json.loads(run_main(main, address, "--json", "schedules").out)["value"]
+        assert (row["name"], row["state"], row["process"]) == (f"--{name} x", "waiting", None)
+        assert row["last_run"]["message"].startswith("no \x1b[2J mailbox\nfor Zoë")
+        assert datetime.fromisoformat(row["next_due"]) == client.schedules()[0].next_due
+
+        with urlopen(f"http://{address}/metrics") as response:
+            assert f'raftkv_schedule_last_run_failed{{schedule="--{name} x"}} 1' in response.read().decode()
+        with urlopen(f"http://{address}/schedules.json") as response:
+            assert json.load(response)["schedules"][0]["last_run"]["outcome"] == "failed"
+
+        report = run_main(main, address, "doctor").out.decode()
+        assert f"notice: the last run of the schedule '--{name}\\x20x' began at" in report
+        [command] = [line for line in report.splitlines() if "/.schedule" in line]
+        assert run_main(main, *shlex.split(command)[1:]).status == 0
+        assert client.schedules() == []
+        assert client.keys() == [f"--{name} x/tick".encode()]
+
+
+@slow_test
+def test_doctor_says_why_a_schedule_is_overdue(addresses, client, name):
+    def finding():
+        findings = json.loads(run_main(main, *addresses, "--json", "doctor").out)["value"]
+        [found] = [each for each in findings if name in each["problem"]]
+        assert found["name"] == "schedule_overdue"
+        assert found["problem"].startswith(f"the schedule '{name}' is overdue since 1970-01-02 00:00:00 UTC")
+        return found["problem"], found["mend"].endswith(f"del {name}/.schedule")
+
+    record = ScheduleRecord("cron", YEARLY, "UTC", next_due=86400)
+    client.set(f"{name}/.schedule", record.encode())
+    problem, can_forget = finding()
+    assert (problem.endswith("and no process runs it"), can_forget) == (True, True)
+    with client.lock(name) as lock:
+        problem, can_forget = finding()
+        assert (problem.endswith("holds its lock"), can_forget) == (True, False)
+        lease = client.entry(lock.compare().key).lease
+        client.set(f"{name}/.schedule", record._replace(lease=lease, running_since=1).encode())
+        problem, can_forget = finding()
+        assert (problem.endswith("has not ended"), can_forget) == (True, False)
+
+
+@slow_test
+def test_run_that_kills_its_process_is_lost_until_a_later_run_ends(addresses, client, name):
+    program = (
+        "import os; from raftkv import Client\n"
+        "from raftkv.client.coordination.schedules import schedule_recorder as recorder; "
+        f"recorder._WAIT_S = 30; Client({addresses}).cron({name!r}, '* * * * * *', lambda: os._exit(9), 2)"
+    )
+    assert run([sys.executable, "-c", program], ROOT, 60).status == 9
+    wait_until(lambda: status(client, name).process is None, "the lock has expired", 60)
+    lost = status(client, name).last_run
+    assert (lost.outcome, lost.duration) == ("lost", None)
+    with running(client.cron, name, YEARLY, print):
+        wait_until(lambda: status(client, name).expression == YEARLY, "the successor's record", 30)
+    assert status(client, name).last_run == lost
+    stop = threading.Event()
+    client.cron(name, "* * * * * *", stop.set, stop=stop)
+    assert status(client, name).last_run.outcome == "succeeded"
+
+
+def test_process_that_gets_its_lock_back_records_how_its_run_has_ended(client, name, monkeypatch):
+    take, taken = AsyncLock.take, []
+    monkeypatch.setattr(AsyncLock, "take", lambda self, *arguments: taken.append(self) or take(self, *arguments))
+
+    def lose_lock():
+        wait_until(lambda: status(client, name), "the beginning is recorded", 30)
+        taken[0].holder().lease.lose()
+
+    with running(client.every, name, 3600, lose_lock):
+        wait_until(lambda: getattr(status(client, name), "last_run", None), "a run has ended or is lost", 30)
+        wait_until(lambda: status(client, name).last_run.outcome == "succeeded", "the outcome", 30)
+
+
+def test_frequent_schedule_holds_successes_back_but_not_a_change_or_the_last_one(client, name, monkeypatch):
+    monkeypatch.setattr(schedule_recorder, "HOLD_BACK_S", 3600)
+    stop, runs = threading.Event(), []
+
+    def outcome():
+        return getattr(getattr(status(client, name), "last_run", None), "outcome", None)
+
+    def function():
+        runs.append(datetime.now(timezone.utc))
+        if len(runs) == 10:
+            fail()
+        if len(runs) == 11:
+            wait_until(lambda: outcome() == "failed", "the change", 30)
+        if len(runs) == 20:
+            stop.set()
+
+    client.every(name, 0.01, function, stop=stop)
+    assert client.entry(f"{name}/.schedule").version <= 8
+    last = json.loads(client.get(f"{name}/.schedule"))["last_run"]
+    assert last["outcome"] == "succeeded"
+    assert last["began"] > runs[-2].timestamp()
+
+
+async def test_cancelled_run_has_failed(addresses, name):
+    began = asyncio.Event()
+
+    async def hang():
+        began.set()
+        await asyncio.Future()
+
+    async with AsyncClient(addresses) as client:
+        task = asyncio.create_task(client.every(name, 3600, hang))
+        await began.wait()
+        task.cancel()
+        await asyncio.wait([task])
+        async with client.lock(name):
+            [found] = await client.schedules(name)
+    assert (found.last_run.outcome, found.last_run.exception) == ("failed", "asyncio.exceptions.CancelledError")
+
+
+def fill(client, name):
+    client.set_quota(f"{name}/", 4096)
+    with suppress(NotApplied):
+        for number in range(99):
+            client.set(f"{name}/filler/{number}", "")
+
+
+def test_schedule_runs_in_a_full_quota_without_a_record(client, name, caplog):
+    fill(client, name)
+    stop, runs = threading.Event(), []
+    client.every(name, 0.01, lambda: runs.append(1) or (len(runs) == 3 and stop.set()), stop=stop)
+    assert len(runs) == 3
+    assert client.schedules(name) == []
+    assert caplog.text.count("keeps running, but SCHEDULES will not show its runs") == 1
+
+
+def test_quota_that_fills_during_a_run_still_takes_its_outcome(client, name):
+    def fill_and_fail():
+        wait_until(lambda: status(client, name), "the beginning is recorded", 30)
+        fill(client, name)
+        raise ValueError("x" * 5000)
+
+    run_once(client, name, fill_and_fail)
+    last = status(client, name).last_run
+    assert (last.outcome, last.message) == ("failed", "x" * 100)
+
+
+def test_schedule_runs_without_the_right_to_write_its_record(client, name, monkeypatch):
+    async def refuse(*_):
+        raise NotApplied("permission denied", "PERMISSION_DENIED")
+
+    monkeypatch.setattr(schedule_recorder._HoldWriter, "_put", refuse)
+    stop = threading.Event()
+    client.cron(name, "* * * * * *", stop.set, stop=stop)
+    assert client.schedules(name) == []
+
+
+def test_frequent_schedule_does_not_repeat_a_refused_write_after_each_run(client, name, monkeypatch):
+    async def refuse(*_):
+        attempts.append(1)
+        raise NotApplied("permission denied", "PERMISSION_DENIED")
+
+    monkeypatch.setattr(schedule_recorder._HoldWriter, "_put", refuse)
+    stop, runs, attempts = threading.Event(), [], []
+    client.every(name, 0.01, lambda: runs.append(1) or (len(runs) == 20 and stop.set()), stop=stop)
+    assert 0 < len(attempts) <= 5
+
+
+def test_schedule_runs_while_the_write_of_its_record_hangs(client, name, monkeypatch):
+    monkeypatch.setattr(schedule_recorder, "_WAIT_S", 0.01)
+    monkeypatch.setattr(schedule_recorder._HoldWriter, "_put", lambda *_: Signal().wait())
+    runs = []
+    run_once(client, name, lambda: runs.append(1))
+    assert runs == [1]
+
+
+@merge_test
+def test_user_sees_only_its_own_schedules_and_the_metrics_name_none():
+    with members_with_users(1) as members:
+        node = members.leader()
+        address = node.membership.address_of(node.member_id)
+        with Client([address], user="root", password="root") as root:
+            for name in "a/visible", "b/hidden":
+                run_once(root, name, int)
+        with Client([address], user="alice", password="alice") as alice:
+            assert [each.name for each in alice.schedules()] == [b"a/visible"]
+        with urlopen(f"http://{address}/metrics") as response:
+            text = response.read().decode()
+        assert 'raftkv_schedule_last_run_failed{schedule="(others)"} 0' in text
+        assert "hidden" not in text
+
+
+@slow_test
+def test_leader_of_1_8_keeps_the_record_but_cannot_list_it(tmp_path):
+    with Cluster(tmp_path / "cluster", 1) as cluster:
+        cluster.program = [str(program_of(BEFORE_STALLS, tmp_path / "release"))]
+        cluster.start()
+        cluster.leader()
+        with Client(cluster.addresses) as client:
+            run_once(client, "report", fail)
+            assert json.loads(client.get("report/.schedule"))["last_run"]["outcome"] == "failed"
+            assert (locks(client), client.queues()) == ([], {})
+            with pytest.raises(NotApplied, match="upgrade the nodes"):
+                client.schedules()
+
+
+@slow_test
+def test_process_of_1_8_takes_turns_and_makes_the_state_unknown(addresses, client, name, tmp_path):
+    run_once(client, name, fail, interval=1)
+    program = (
+        "import threading; from raftkv import Client; stop = threading.Event(); "
+        f"Client({addresses}).every({name!r}, 3600, stop.set, stop=stop)"
+    )
+    assert run([sys.executable, "-c", program], program_of(BEFORE_STALLS, tmp_path).parent, 60).status == 0
+    assert (status(client, name).state, status(client, name).last_run) == ("unknown", None)
+    with running(client.every, name, 3600, print):
+        wait_until(lambda: status(client, name).state == "waiting", "the successor's record", 30)
+    found = status(client, name)
+    assert found.last_run is None
+    assert found.next_due > datetime.now(timezone.utc) + timedelta(minutes=50)
