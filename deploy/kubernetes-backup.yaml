@@ -22,6 +22,8 @@ spec:
       backoffLimit: 2
       activeDeadlineSeconds: 3000 # a backup that hangs would prevent all later ones
       template:
+        metadata:
+          labels: { app: raftkv-backup }
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
@@ -41,6 +43,7 @@ spec:
                 - { name: RAFTKV_ADDRESSES, value: "kv-client:50051" }
               resources:
                 requests: { cpu: 100m, memory: 256Mi }
+                limits: { memory: 256Mi } # a backup is streamed, so a larger store needs no more
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true

@@ -1,5 +1,5 @@
 # Runs `raftkv recover` on the volume of one stopped pod of kubernetes.yaml. "Loss of a majority" in the manual says how.
-# If you have changed the StatefulSet's image, environment or Secrets, make the same changes here.
+# If you have changed the StatefulSet's image, environment, memory or Secrets, make the same changes here.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -31,6 +31,7 @@ spec:
             - { name: RAFTKV_JOIN, value: "kv-{0..2}.kv.$(NAMESPACE).svc.cluster.local:50051" }
           resources:
             requests: { cpu: 500m, memory: 2304Mi }
+            limits: { memory: 5120Mi } # that of a member, which has to hold the same data
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,5 +1,7 @@
 """The Helm chart renders the cluster of `raftkv setup`, and refuses unsafe values. tests/hosts installs it."""
 
+import shutil
+
 import pytest
 import yaml
 
@@ -12,6 +14,12 @@ from tests.support.setup_folders import HOSTS, set_up
 ISSUER = {"issuer": {"name": "ca"}}
 SHOP = {"name": "shop", "quota": "1GiB"}
 EVERYTHING = {"tls": ISSUER, "applications": [SHOP], "settings": {"LEASES": "off"}, "addedMembers": 1}
+PLACEMENT = {
+    "imagePullSecrets": [{"name": "registry"}],
+    "nodeSelector": {"pool": "databases"},
+    "tolerations": [{"key": "databases", "operator": "Exists"}],
+    "priorityClassName": "high",
+}
 
 
 def test_chart_has_the_version_of_the_package():
@@ -112,6 +120,121 @@ def test_changed_quota_gives_the_job_another_name():
     assert [kind for kind, _ in first ^ second] == ["Job", "Job"]
 
 
+def pods(**values):
+    """The label `app` -> the template of those pods."""
+    parts = rendered(applications=[SHOP], **values)
+    parts |= by_name(parts["ConfigMap", "kv-recover"]["data"]["job"])
+    specs = [part["spec"] for (kind, _), part in parts.items() if kind in ("StatefulSet", "Job", "CronJob")]
+    templates = [spec["jobTemplate"]["spec"]["template"] if "schedule" in spec else spec["template"] for spec in specs]
+    found = {each["metadata"]["labels"]["app"]: each for each in templates}
+    assert found.keys() == {"raftkv", "raftkv-backup", "raftkv-app", "raftkv-recover"}
+    return found
+
+
+@needs_helm
+def test_every_pod_gets_the_placement_labels_and_annotations():
+    annotations = {"note": "two\nlines: <yes>"}
+    for app, pod in pods(**PLACEMENT, podLabels={"team": "1"}, podAnnotations=annotations).items():
+        assert pod["metadata"] == {"labels": {"app": app, "team": "1"}, "annotations": annotations}
+        assert {key: pod["spec"][key] for key in PLACEMENT} == PLACEMENT
+
+
+@needs_helm
+def test_every_pod_has_a_memory_limit_and_can_get_a_cpu_limit():
+    cpu = {"resources": {"limits": {"cpu": 2}}}
+    found = {app: pod["spec"]["containers"][0]["resources"] for app, pod in pods(**cpu, backup=cpu, appAdd=cpu).items()}
+    memory = {"raftkv": "4Gi", "raftkv-recover": "4Gi", "raftkv-backup": "256Mi", "raftkv-app": "128Mi"}
+    for app, resources in found.items():
+        assert resources["limits"] == {"cpu": 2, "memory": memory[app]}
+        assert resources["requests"].keys() == {"cpu", "memory"}
+
+
+@needs_helm
+def test_lower_memory_limit_lowers_the_request_too():
+    [node] = pods(resources={"limits": {"memory": "1Gi"}})["raftkv"]["spec"]["containers"]
+    assert node["resources"] == {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}
+
+
+@needs_helm
+def test_changed_pod_label_gives_the_job_another_name():
+    first, second = (rendered(applications=[SHOP], podLabels={"team": team}).keys() for team in "ab")
+    assert [kind for kind, _ in first ^ second] == ["Job", "Job"]
+
+
+@needs_helm
+def test_parent_chart_switches_the_chart_and_adds_its_pull_secrets(tmp_path):
+    dependency = {"name": "raftkv", "version": __version__, "condition": "raftkv.enabled"}
+    parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
+    (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(parent))
+    shutil.copytree(CHART, tmp_path / "charts/raftkv")
+
+    def objects(**own):
+        done = helm("template", "shop", tmp_path, raftkv=own, **{"global": {"imagePullSecrets": ["a", {"name": "b"}]}})
+        assert done.returncode == 0, done.stderr
+        return by_name(done.stdout)
+
+    assert objects(enabled=False) == {}
+    members = objects(enabled=True, image="raftkv", imagePullSecrets=[{"name": "a"}, "c"])["StatefulSet", "kv"]
+    assert members["spec"]["template"]["spec"]["imagePullSecrets"] == [{"name": name} for name in "abc"]
+
+
+@needs_helm
+def test_values_that_an_upgrade_reuses_need_none_of_the_later_ones():
+    later = [*PLACEMENT, "podLabels", "podAnnotations", "resources", "networkPolicy", "monitoring", "appAdd"]
+    without = {**dict.fromkeys(later), "tls": ISSUER | {"privateKey": None}, "backup": {"resources": None}}
+    assert rendered(**EVERYTHING | without) == rendered(**EVERYTHING)
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("given", "algorithm", "size"),
+    [({}, "ECDSA", 256), ({"algorithm": "RSA"}, "RSA", 2048), ({"algorithm": "RSA", "size": 4096}, "RSA", 4096)],
+)
+def test_key_of_the_certificates_can_be_chosen(given, algorithm, size):
+    spec = rendered(tls=ISSUER | {"privateKey": given})["Certificate", "kv-root-tls"]["spec"]
+    assert spec["privateKey"] == {"algorithm": algorithm, "size": size, "rotationPolicy": "Always"}
+
+
+@needs_helm
+def test_network_policy_can_be_switched_off_or_narrowed_without_locking_out_the_jobs():
+    def sources(**policy):
+        rules = rendered(networkPolicy=policy)["NetworkPolicy", "kv"]["spec"]["ingress"]
+        return {port["port"]: rule.get("from") for rule in rules for port in rule.get("ports", ())}
+
+    shop = {"namespaceSelector": {"matchLabels": {"team": "shop"}}}
+    jobs = [{"podSelector": {"matchLabels": {"app": app}}} for app in ("raftkv-backup", "raftkv-app")]
+    assert sources(clientsFrom=[shop]) == {"grpc": [*jobs, shop], "monitoring": None}
+    assert sources(monitoringFrom=[shop]) == {"grpc": None, "monitoring": [shop]}
+    assert rendered().keys() ^ rendered(networkPolicy={"enabled": False}).keys() == {("NetworkPolicy", "kv")}
+
+
+@needs_helm
+def test_pod_monitor_names_its_targets_as_the_service_monitor_does():
+    monitoring = {"podMonitorEnabled": True, "podMonitorAdditionalLabels": {"release": "prometheus"}}
+    monitor = rendered(monitoring=monitoring)["PodMonitor", "kv"]
+    expected = yaml.safe_load((CHART.parent / "monitoring/servicemonitor.yaml").read_text())["spec"]
+    assert monitor["spec"] == {"selector": expected["selector"], "podMetricsEndpoints": expected["endpoints"]}
+    assert monitor["metadata"]["labels"]["release"] == "prometheus"
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("values", "warned"),
+    [
+        ({"memory": "256Mi", "storage": "1Gi"}, []),
+        ({"memory": "1.5G", "storage": "1T"}, []),
+        ({"memory": "256M", "storage": "1G"}, ["256M", "1G"]),
+        ({"resources": {"limits": {"memory": "128Mi"}}}, ["128Mi"]),
+    ],
+)
+def test_notes_warn_of_too_little_memory_or_storage(tmp_path, values, warned):
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    # `helm template` does not print the notes.
+    (chart / "templates/notes.yaml").write_text('text: {{ include "raftkv/templates/NOTES.txt" . | quote }}')
+    notes = yaml.safe_load(helm("template", "kv", chart, "--show-only", "templates/notes.yaml", **values).stdout)
+    assert [line.split()[2] for line in notes["text"].splitlines() if line.startswith("WARNING")] == warned
+
+
 @needs_helm
 @slow_test
 @pytest.mark.parametrize(
@@ -127,6 +250,10 @@ def test_changed_quota_gives_the_job_another_name():
         ({"applications": [SHOP], "tls": ISSUER | {"secrets": {"root": "raftkv-shop"}}}, "share the Secret"),
         ({"tls": {"secrets": {"root": "kv-peer-tls"}}}, "a Secret of their own"),
         ({"tls": {"issuer": {"name": "ca", "kind": "clusterissuer"}}}, "Issuer or ClusterIssuer"),
+        ({"tls": ISSUER | {"privateKey": {"algorithm": "RSA", "size": 256}}}, "one of 2048"),
+        ({"podLabels": {"app": "shop"}}, "selectors use this label"),
+        ({"podLabels": {"job-name": "shop"}}, "selectors use this label"),
+        ({"networkPolicy": {"clientsFrom": [{"namespace": "shop"}]}}, "namespace"),
         ({"founders": 2}, "/founders"),
         ({"addedMembers": 3}, "/addedMembers"),
         ({"replicas": 5}, "replicas"),

@@ -2,6 +2,15 @@
 
 # Your registry's name of raftkv's image. It is required.
 image: ""
+# The Secrets for that registry: [{ name: registry }]. Those in global.imagePullSecrets are added.
+imagePullSecrets: []
+
+# These apply to all pods: the members, and the Jobs for backups, applications and recovery.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podLabels: {} # any but `app`, which the selectors use
+podAnnotations: {}
 
 # The number of founding members: 3 or 5. It cannot be changed after the installation.
 founders: 3
@@ -13,6 +22,8 @@ addedMembers: 0
 cpu: 500m
 memory: 4Gi
 storage: 10Gi
+# Further resources of each member and of the recovery Job: { limits: { cpu: 2 } }. They override `cpu` and `memory`.
+resources: {}
 # The storage class of all volumes; if empty, the default class. Neither it nor `storage` can be changed here later.
 storageClassName: ""
 
@@ -30,6 +41,8 @@ tls:
   issuer: { name: "", kind: Issuer, group: cert-manager.io }
   # The lifetime to ask the issuer for.
   duration: 2160h
+  # ECDSA or RSA, which Vault's default role demands. `size` is 256 or 2048 unless you add it.
+  privateKey: { algorithm: ECDSA }
   # Further host names in the certificate that the nodes present to clients, such as a load balancer's.
   dnsNames: []
   # Each Secret has tls.crt, tls.key and ca.crt.
@@ -44,8 +57,28 @@ backup:
   schedule: "0 * * * *"
   # The volume keeps 24 backups, and needs room for one more.
   storage: 40Gi
+  # By default, it requests 100m of CPU, and has 256Mi of memory. A larger store needs no more.
+  resources: {}
+
+networkPolicy:
+  # Without the policy, every pod can reach the members' port.
+  enabled: true
+  # Who may reach the clients' port and the monitoring port, as in a NetworkPolicy's `from`; if empty, everyone.
+  # The chart's own pods always reach the clients' port.
+  # - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: shop } }
+  clientsFrom: []
+  monitoringFrom: []
+
+monitoring:
+  # Creates a PodMonitor, which needs the Prometheus Operator.
+  podMonitorEnabled: false
+  # The labels that the podMonitorSelector of your Prometheus asks for.
+  podMonitorAdditionalLabels: {}
 
 # Each gets a user and its quotas. With an issuer, it also gets the Secret raftkv-NAME in `namespace`.
 # Quotas have raftkv's units (1GiB, not 1Gi). The names root and kv-0, kv-1 and so on are reserved.
 # - { name: shop, quota: 1GiB, cacheQuota: 100MiB, namespace: default }
 applications: []
+# The Job that adds each application. By default, it requests 10m of CPU, and has 128Mi of memory.
+appAdd:
+  resources: {}

@@ -1,3 +1,5 @@
+{{/* `helm upgrade --reuse-values` ignores a newer values.yaml. So a template has the default of each optional value. */}}
+
 {{- define "raftkv.domain" -}}
 kv.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -13,6 +15,20 @@ kv-{0..{{ sub .Values.founders 1 }}}.{{ include "raftkv.domain" . }}:2380
 {{- end }}
 {{- end }}
 
+{{/* Takes the chart's context and the pod's label `app`. */}}
+{{- define "raftkv.podMetadata" -}}
+{{- $values := (first .).Values }}
+{{- range $key, $_ := $values.podLabels }}
+  {{- if regexMatch `^(app|(batch\.kubernetes\.io/)?(job-name|controller-uid))$` $key }}
+    {{- fail (printf "podLabels.%s: selectors use this label; remove it" $key) }}
+  {{- end }}
+{{- end -}}
+labels: {{ merge (dict "app" (last .)) ($values.podLabels | default dict) | toJson }}
+{{- with $values.podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
 {{- define "raftkv.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -23,6 +39,22 @@ securityContext:
   fsGroup: 10001
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
+{{- $pullSecrets := list }}
+{{- range concat ((.Values.global).imagePullSecrets | default list) (.Values.imagePullSecrets | default list) }}
+  {{- $pullSecrets = append $pullSecrets (ternary (dict "name" .) . (kindIs "string" .)) }}
+{{- end }}
+{{- with $pullSecrets }}
+imagePullSecrets: {{ uniq . | toJson }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 {{- end }}
 
 {{- define "raftkv.container" -}}
@@ -86,9 +118,23 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/* Takes a container's `resources` from the values, its default CPU request, and its default memory. */}}
+{{- define "raftkv.resources" -}}
+{{- $given := first . | default dict }}
+{{- $memory := ($given.limits).memory | default (last .) -}}
+requests: {{ merge (dict) ($given.requests | default dict) (dict "cpu" (index . 1 | toString) "memory" $memory) | toJson }}
+limits: {{ merge (dict) ($given.limits | default dict) (dict "memory" $memory) | toJson }}
+{{- end }}
+
 {{- define "raftkv.nodeResources" -}}
-requests: { cpu: {{ .Values.cpu | quote }}, memory: {{ .Values.memory }} }
-limits: { memory: {{ .Values.memory }} }
+{{ include "raftkv.resources" (list .Values.resources .Values.cpu .Values.memory) }}
+{{- end }}
+
+{{/* Converts a quantity such as 1.5Gi. */}}
+{{- define "raftkv.bytes" -}}
+{{- $unit := regexFind "[A-Za-z]+$" . }}
+{{- $factors := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- mulf (trimSuffix $unit .) (get $factors $unit) | int64 }}
 {{- end }}
 
 {{/* Takes the chart's context and a size. */}}

@@ -19,13 +19,14 @@ containers:
     env:
       {{- include "raftkv.clientVariables" (list $chart "root") | nindent 6 }}
     resources:
-      requests: { cpu: 10m, memory: 128Mi }
+      {{- include "raftkv.resources" (list ($chart.Values.appAdd).resources "10m" "128Mi") | nindent 6 }}
     volumeMounts:
       {{- include "raftkv.secretMounts" (list "root") | trim | nindent 6 }}
 volumes:
   {{- include "raftkv.secretVolumes" (list $chart "root") | trim | nindent 2 }}
 {{- end }}
 
+{{- $metadata := include "raftkv.podMetadata" (list . "raftkv-app") }}
 {{- $names := list }}
 {{- range .Values.applications }}
 {{- if has .name $names }}
@@ -39,12 +40,14 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job can be neither changed nor run again, so each upgrade gives it a new name.
-  name: kv-app-{{ .name }}-{{ print $pod $.Release.Revision | sha256sum | trunc 8 }}
+  name: kv-app-{{ .name }}-{{ print $metadata $pod $.Release.Revision | sha256sum | trunc 8 }}
   namespace: {{ quote $.Release.Namespace }}
   labels: { app: raftkv-app }
 spec:
   backoffLimit: 1000
   template:
+    metadata:
+      {{- $metadata | nindent 6 }}
     spec:
       {{- $pod | nindent 6 }}
 {{- end }}

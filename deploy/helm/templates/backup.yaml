@@ -24,6 +24,8 @@ spec:
       backoffLimit: 2
       activeDeadlineSeconds: 3000 # a backup that hangs would prevent all later ones
       template:
+        metadata:
+          {{- include "raftkv.podMetadata" (list . "raftkv-backup") | nindent 10 }}
         spec:
           restartPolicy: Never
           {{- include "raftkv.pod" . | nindent 10 }}
@@ -34,7 +36,7 @@ spec:
               env:
                 {{- include "raftkv.clientVariables" (list . "backup") | nindent 16 }}
               resources:
-                requests: { cpu: 100m, memory: 256Mi }
+                {{- include "raftkv.resources" (list .Values.backup.resources "100m" "256Mi") | nindent 16 }}
               volumeMounts:
                 - { name: backups, mountPath: /backups }
                 {{- include "raftkv.secretMounts" (list "backup") | trim | nindent 16 }}

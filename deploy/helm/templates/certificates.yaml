@@ -7,6 +7,12 @@
 {{- if and (eq ($tls.issuer.group | default "cert-manager.io") "cert-manager.io") (not (has ($tls.issuer.kind | default "Issuer") (list "Issuer" "ClusterIssuer"))) }}
   {{- fail "tls.issuer.kind: write Issuer or ClusterIssuer, or set tls.issuer.group for an external issuer" }}
 {{- end }}
+{{- $algorithm := ($tls.privateKey).algorithm | default "ECDSA" }}
+{{- $sizes := ternary (list 2048 4096 8192) (list 256 384) (eq $algorithm "RSA") }}
+{{- $size := ($tls.privateKey).size | default (first $sizes) | int }}
+{{- if not (has $size $sizes) }}
+  {{- fail (printf "tls.privateKey.size: for %s, write one of %s" $algorithm (join ", " $sizes)) }}
+{{- end }}
 {{- $namespace := .Release.Namespace }}
 {{- $pods := print "*." (include "raftkv.domain" .) }}
 {{- $service := print "kv-client." $namespace }}
@@ -52,6 +58,6 @@ spec:
   dnsNames: {{ toJson . }}
   {{- end }}
   usages: {{ prepend .usages "digital signature" | toJson }}
-  privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Always }
+  privateKey: { algorithm: {{ $algorithm }}, size: {{ $size }}, rotationPolicy: Always }
 {{- end }}
 {{- end }}

@@ -25,6 +25,8 @@ spec:
   selector: { app: raftkv }
   ports:
     - { name: grpc, port: 2379, targetPort: grpc, appProtocol: tls }
+{{- $policy := .Values.networkPolicy | default dict }}
+{{- if dig "enabled" true $policy }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -36,6 +38,21 @@ spec:
   podSelector:
     matchLabels: { app: raftkv }
   ingress:
+    {{- if or $policy.clientsFrom $policy.monitoringFrom }}
+    - ports: [{ port: grpc }]
+      {{- with $policy.clientsFrom }}
+      from:
+        - podSelector: { matchLabels: { app: raftkv-backup } }
+        - podSelector: { matchLabels: { app: raftkv-app } }
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    - ports: [{ port: monitoring }]
+      {{- with $policy.monitoringFrom }}
+      from: {{ toJson . }}
+      {{- end }}
+    {{- else }}
     - ports: [{ port: grpc }, { port: monitoring }]
+    {{- end }}
     - from: [{ podSelector: { matchLabels: { app: raftkv } } }]
     - from: [{ podSelector: { matchLabels: { app: raftkv-recover } } }]
+{{- end }}

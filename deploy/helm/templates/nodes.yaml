@@ -33,7 +33,7 @@ spec:
     matchLabels: { app: raftkv }
   template:
     metadata:
-      labels: { app: raftkv }
+      {{- include "raftkv.podMetadata" (list . "raftkv") | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: 30
       {{- include "raftkv.pod" . | nindent 6 }}

@@ -15,7 +15,7 @@ data:
       backoffLimit: 0
       template:
         metadata:
-          labels: { app: raftkv-recover }
+          {{- include "raftkv.podMetadata" (list . "raftkv-recover") | nindent 10 }}
         spec:
           hostname: THE_POD
           restartPolicy: Never
@@ -28,7 +28,7 @@ data:
               env:
                 {{- include "raftkv.nodeVariables" . | trim | nindent 16 }}
               resources:
-                requests: { cpu: {{ .Values.cpu | quote }}, memory: {{ .Values.memory }} }
+                {{- include "raftkv.nodeResources" . | nindent 16 }}
               volumeMounts:
                 - { name: data, mountPath: /data }
                 {{- include "raftkv.secretMounts" (list "server" "peer") | trim | nindent 16 }}
