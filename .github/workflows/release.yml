@@ -1,5 +1,6 @@
-# Builds the packages and the image. On a tag, it creates the release with the packages, and publishes the image if the
-# repository's variable PUBLISH_IMAGE is `true`. On a branch, it only keeps the packages as artifacts.
+# Builds the packages and the image. On a tag, it creates the release with the packages. It then publishes the image, the
+# chart and the Python package, each if the repository's variable PUBLISH_IMAGE, PUBLISH_CHART or PUBLISH_PYPI is `true`.
+# On a branch, it only keeps the packages as artifacts.
 name: release
 
 on:
@@ -157,3 +158,48 @@ jobs:
           image=ghcr.io/${GITHUB_REPOSITORY,,}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           docker buildx imagetools create --tag "$image:${GITHUB_REF_NAME#v}" "$image:$GITHUB_SHA"-{amd64,arm64}
+
+  # This job and the next take the release's files, not the artifacts: a repeated run builds others, which would not
+  # match the published checksums.
+  chart:
+    name: chart in the registry
+    needs: release
+    if: github.ref_type == 'tag' && vars.PUBLISH_CHART == 'true'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - name: Push the chart, unless an earlier run has done so
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          # Without /charts, the chart would take the image's name and tag.
+          charts=oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts version=${GITHUB_REF_NAME#v}
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          if ! helm show chart "$charts/raftkv" --version "$version"; then
+            gh release download "$GITHUB_REF_NAME" --pattern "raftkv-$version.tgz"
+            helm push "raftkv-$version.tgz" "$charts"
+          fi
+
+  # Only this job can get PyPI's token, and it runs none of the repository's code.
+  pypi:
+    name: package on PyPI
+    needs: release
+    if: github.ref_type == 'tag' && vars.PUBLISH_PYPI == 'true'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    environment: pypi
+    permissions:
+      contents: read
+      id-token: write
+    steps:
+      - run: gh release download "$GITHUB_REF_NAME" --dir dist --pattern '*.whl' --pattern '*.tar.gz'
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          skip-existing: true # so that a repeated run completes the upload

@@ -1,6 +1,7 @@
-"""What the workflows' steps publish. Stand-ins record the commands of gh and docker."""
+"""What the workflows' steps publish. Stand-ins record the commands of gh, docker and helm."""
 
 import os
+from fnmatch import fnmatch
 
 import pytest
 import yaml
@@ -17,6 +18,7 @@ IMAGE = "ghcr.io/owner/raftkv"
 STAND_INS = """
 gh() { if [ "$2" = view ]; then [ -v ASSETS ] && echo "$ASSETS"; else echo "$*"; fi; }
 docker() { if [ "$3" = inspect ]; then [ "$PUBLISHED" ]; elif [ "$1" != login ]; then echo "$*"; fi; }
+helm() { if [ "$1" = show ]; then [ "$PUBLISHED" ]; elif [ "$2" != login ]; then echo "$*"; fi; }
 """
 
 
@@ -61,20 +63,35 @@ def test_the_tag_of_the_version_joins_the_images_that_were_pushed(tmp_path):
     assert run_last_script("manifest", tmp_path).stdout.split()[2:] == ["create", "--tag", f"{IMAGE}:1.2.3", *pushed]
 
 
-@pytest.mark.parametrize("job", ["release", "image"])
+def test_the_chart_of_the_release_is_pushed_under_another_name_than_the_image(tmp_path):
+    download, push = run_last_script("chart", tmp_path, GITHUB_REPOSITORY_OWNER="Owner").stdout.splitlines()
+    assert download == "release download v1.2.3 --pattern raftkv-1.2.3.tgz"
+    assert push == "push raftkv-1.2.3.tgz oci://ghcr.io/owner/charts"
+
+
+def test_pypi_gets_only_the_python_packages_of_the_release(tmp_path):
+    patterns = run_last_script("pypi", tmp_path).stdout.strip().split(" --pattern ")[1:]
+    files = [*PACKAGES, "raftkv-1.2.3.tgz", "SHA256SUMS"]
+    assert [name for name in files if any(fnmatch(name, pattern) for pattern in patterns)] == PACKAGES
+
+
+@pytest.mark.parametrize("job", ["release", "image", "chart"])
 def test_a_repeated_run_does_not_replace_what_is_published(tmp_path, job):
     done = run_last_script(job, tmp_path, PUBLISHED="yes", ASSETS="SHA256SUMS")
     assert done.status == 0
     assert {*done.stdout.split()}.isdisjoint({"create", "upload", "push"})
 
 
-def test_only_a_tag_publishes_and_the_image_needs_the_consent_of_the_owner():
+def test_only_a_tag_publishes_and_each_registry_needs_the_consent_of_the_owner():
     def conditions(command):
         steps = [(job, step) for job in JOBS.values() for step in job["steps"] if command in step.get("run", "")]
         return {step.get("if", job.get("if")) for job, step in steps}
 
-    assert conditions("gh release") == {"github.ref_type == 'tag'"}
+    assert conditions("gh release upload") == {"github.ref_type == 'tag'"}
     assert conditions("docker login") == {"github.ref_type == 'tag' && vars.PUBLISH_IMAGE == 'true'"}
+    assert conditions("helm push") == {"github.ref_type == 'tag' && vars.PUBLISH_CHART == 'true'"}
+    may_upload = [job["if"] for job in JOBS.values() if "id-token" in job.get("permissions", ())]
+    assert may_upload == ["github.ref_type == 'tag' && vars.PUBLISH_PYPI == 'true'"]
 
 
 def test_the_site_is_always_built_but_needs_the_consent_of_the_owner_to_be_published():
