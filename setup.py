@@ -44,7 +44,7 @@ GROUPS = {
         server/range_reads
     """,
     "raftkv._node": """
-        api/etcd/watch_stream api/peer_calls node/founding node/node node/replica_lock
+        api/etcd/watch_stream api/peer_calls node/founding node/host node/outbox node/replica_lock node/rounds
         peers/cluster_identity server/leader_link server/watches/hub server/watches/responses server/watches/watchers
     """,
 }

@@ -35,7 +35,7 @@ from raftkv.cli.startup import STOP_SIGNALS, flush_or_discard_output, missing_pa
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.deployment import container_warnings
 from raftkv.node.discovery import find_address
-from raftkv.node.memory_release import reserve_pools
+from raftkv.node.fitting.memory_release import reserve_pools
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, check_fallbacks, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls

@@ -32,7 +32,7 @@ from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.config import NodeConfig
 from raftkv.config.budget import peak_budget
-from raftkv.node.memory import measure_memory
+from raftkv.node.fitting.memory import measure_memory
 from raftkv.node.settings import full_settings
 from raftkv.peers.belonging.lineage import Lineage
 from raftkv.protocol.addresses import canonical

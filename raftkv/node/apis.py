@@ -110,6 +110,10 @@ class Apis:
         self._warn_of_open_port()
         self._listener.start()
 
+    @property
+    def has_work(self) -> bool:
+        return self.relays.has_work
+
     def tick(self) -> None:
         self._follow_schemes()
         self._warn_of_open_port()

@@ -6,7 +6,7 @@ from raftkv.config import NodeConfig
 from raftkv.config.fields import is_derived
 from raftkv.config.memory import EXCESS_ADVICE, describe_excess
 from raftkv.config.node_config import FIELDS
-from raftkv.node.memory import measure_memory, ulimit_warning
+from raftkv.node.fitting.memory import measure_memory, ulimit_warning
 from raftkv.wire import raft_pb2 as wire
 
 

@@ -140,7 +140,7 @@ class RaftNode:
     def is_leader(self) -> bool:
         """Whether this node is the Raft leader, as far as it knows. After a network partition or a pause, a leader may
         not know yet that it was replaced. So do not rely on this for mutual exclusion: use `Client.election`."""
-        return self._runs_here and self._node.is_leader
+        return self._runs_here and self._node.host.is_leader
 
     def status(self) -> NodeStatus:
         """Return this node's own status, which is available even without a quorum. A stopped node has the role
@@ -164,11 +164,11 @@ class RaftNode:
                 quota_bytes=machine.max_state_bytes,
                 version=__version__,
                 lacks_vote=self.id in found.configuration.voters and not found.has_vote,
-                awaits_init=runtime.awaits_init,
+                awaits_init=runtime.host.awaits_init,
             )
 
         # With the replica's lock, so that role, term and leader belong together; without it only if the disk hangs.
-        runtime.delegate(LocalQuery(read, caller))
+        runtime.lock.delegate(LocalQuery(read, caller))
         outcome = caller.wait(_STATUS_WAIT_S)
         status: NodeStatus = outcome.value if isinstance(outcome, Served) else read(runtime.state)
         return status
@@ -291,8 +291,8 @@ class RaftNode:
         is_stopped = False
         while not is_stopped:
             is_stopped = self._stopped.wait(_LEADERSHIP_POLL_S)
-            term = self._node.term
-            term = term if self._is_running and self._node.leads(term) else 0
+            term = self._node.host.term
+            term = term if self._is_running and self._node.host.leads(term) else 0
             changes = [False] * bool(reported_term) + [True] * bool(term) if term != reported_term else []
             reported_term = term
             for leads in changes:

@@ -17,6 +17,7 @@ from raftkv.peers.belonging.types import Action, State
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.control_stream import PING_INTERVAL_S
 from raftkv.peers.registry import PeerRegistry
+from raftkv.protocol import clock
 from raftkv.replica.inputs import Input, Wake
 from raftkv.replica.replica import Replica, ReplicaStatus
 from raftkv.server.server import Server
@@ -67,11 +68,13 @@ class Founding:
         storage: LogStorage,
         replica: Replica,
         peers: PeerRegistry,
+        status: Callable[[], ReplicaStatus],
         delegate: Callable[[Input], None],
     ) -> None:
         self._config = config
         self._replica = replica
         self._peers = peers
+        self._status = status
         self._delegate = delegate
         self.mode = mode
         self._was_empty = not storage.last_index()
@@ -103,7 +106,12 @@ class Founding:
         elif raft.configuration.voters == {raft.id}:
             start_and_stop.await_check(raft, self._config, server)
 
-    def tick(self, now: float) -> None:
+    @property
+    def has_work(self) -> bool:
+        return not self._replica.raft.leader_id or self.identity.needs_update
+
+    def tick(self) -> None:
+        now = clock.now()
         if now >= self._poll_at:
             self._poll_at = now + status_poll.INTERVAL_S
             senders = self._peers.senders_in_use
@@ -113,8 +121,9 @@ class Founding:
             self._ask(self.identity.awaited_peers())
         if self.identity.needs_update:
             self._delegate(Wake())
+        self._log_wait(self._status(), now)
 
-    def log_wait(self, status: ReplicaStatus, now: float) -> None:
+    def _log_wait(self, status: ReplicaStatus, now: float) -> None:
         if status.leader_id:
             # Drop the polled statuses, which would be out of date by the time that the leader is lost.
             self._poll.outcomes.clear()

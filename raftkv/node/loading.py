@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 
 from raftkv.config.budget import peak_budget
-from raftkv.node.memory import measure_memory
+from raftkv.node.fitting.memory import measure_memory
 from raftkv.protocol.units import show_bytes
 from raftkv.replica.saving import load_snapshot
 from raftkv.state.hooks import NO_HOOKS, Hooks
@@ -15,6 +15,22 @@ from raftkv.state.sorting import replay
 from raftkv.storage.interface import LogStorage
 
 log = logging.getLogger("raftkv")
+
+
+class DeferredHooks:
+    """Hooks that do nothing until they have a `target`. A node replays its log before it builds its other parts."""
+
+    def __init__(self) -> None:
+        self.target = NO_HOOKS
+
+    def for_machine(self) -> Hooks:
+        return Hooks(
+            lambda: self.target.pause(),
+            lambda: self.target.before_compaction(),
+            lambda: self.target.auth_changed(),
+            lambda: self.target.session_observer(),
+            lambda before, after: self.target.clock_advanced(before, after),
+        )
 
 
 def recover(

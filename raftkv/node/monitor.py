@@ -14,12 +14,11 @@ from raftkv.config import NodeConfig
 from raftkv.config.fitted_limits import FittedLimits
 from raftkv.node import measurements
 from raftkv.node.apis import Apis
-from raftkv.node.budget_monitor import BudgetMonitor
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.deployment import describe_deployment
 from raftkv.node.disk_monitor import DiskMonitor
+from raftkv.node.fitting.fitting import Fitting
 from raftkv.node.founding import Founding
-from raftkv.node.limit_fitter import LimitFitter
 from raftkv.node.ports import correct_port
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.snapshot_sender import SnapshotSenders
@@ -37,16 +36,15 @@ from raftkv.wire import raft_pb2 as wire
 class Monitor:
     """Collects the measurements of a node's parts. The methods are safe from any thread.
 
-    The node updates `delays`, `commit_times` and `recorder` itself, with the replica's lock held, so that a round in
-    which nothing is measured costs no call.
+    The rounds update `delays`, `commit_times` and `recorder` themselves, with the replica's lock held, so that a round
+    in which nothing is measured costs no call.
     """
 
     config: NodeConfig
     now: Callable[[], float]
     storage: LogStorage
     disk: DiskMonitor
-    budget: BudgetMonitor
-    fitter: LimitFitter
+    fitting: Fitting
     replica: Replica
     checks: ChecksThread
     listener: Listener
@@ -74,8 +72,8 @@ class Monitor:
             *measurements.of_disk(self.storage, self.replica.snapshots),
             measurements.of_stall(self.disk.describe()),
             *self._space.collect(),
-            *measurements.of_limits(self.fitter.fitted if self.server.host.is_leader else FittedLimits()),
-            measurements.of_overhead(self.budget.budget),
+            *measurements.of_limits(self.fitting.limits.fitted if self.server.host.is_leader else FittedLimits()),
+            measurements.of_overhead(self.fitting.monitor.budget),
             *measurements.of_checks(self.checks, self.storage),
             measurements.of_rivals(self.founding.identity),
             measurements.of_backlog(raft),

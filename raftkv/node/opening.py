@@ -15,9 +15,9 @@ from typing import Final
 
 from raftkv.api.listener import Listener
 from raftkv.config import NodeConfig
+from raftkv.node.fitting.memory import memory_limit
 from raftkv.node.founding import StartMode
 from raftkv.node.joining import RemotePeers
-from raftkv.node.memory import memory_limit
 from raftkv.node.node import Fail, NodeRuntime
 from raftkv.node.ports import plan_ports
 from raftkv.node.settings import listener_limits
@@ -167,18 +167,25 @@ def listener_for(
 
     The listener is created first, so that no data is touched if an address is in use.
     """
+
+    def run_queued() -> None:
+        """The event loops call this when they have read all that has arrived."""
+        running = node()
+        running.server.backend.flush()
+        running.lock.run_queued()
+
     has_http = not falls_back("h11")
     return Listener(
         listener_limits(config, memory_limit()),
         peers,
         fail,
         tls and tls.with_members(lambda: node().member_addresses),
-        lambda: node().run_queued(),
+        run_queued,
         (lambda connection: node().apis.http.begin_http1(connection)) if has_http else _refuse_http,
         (lambda call: node().apis.http.begin_http2(call)) if has_http else None,
         lambda call: node().server.callers.name_for_limits(call),
-        lambda: node().server.directory.client_address(node().membership.me),
-        lambda: node().server.host.state.auth.enabled,
+        lambda: node().server.directory.client_address(node().host.membership.me),
+        lambda: node().state.auth.enabled,
         lambda: node().server.response_budget.spare_memory(),
     )
 

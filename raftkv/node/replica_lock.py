@@ -55,16 +55,9 @@ def _take_all(arrived: deque[Input]) -> list[Input]:
 
 
 class ReplicaLock(Generic[Input]):
-    def __init__(
-        self,
-        worker: InputProcessor[Input],
-        clock: Callable[[], float],
-        fail: Callable[[BaseException], None],
-        max_rounds: int = 4,
-    ) -> None:
+    def __init__(self, clock: Callable[[], float], fail: Callable[[BaseException], None], max_rounds: int = 4) -> None:
         """`fail` is called once, by the thread whose round raised, and has to stop the node. A thread other than the
         timer runs at most `max_rounds` rounds at a time."""
-        self._worker = worker
         self._clock = clock
         self._fail = fail
         self._max_rounds = max_rounds
@@ -75,7 +68,6 @@ class ReplicaLock(Generic[Input]):
         """Thread id of each event loop that will call `run_queued` -> whether that loop has queued an input. Each
         thread changes only its own item."""
         self._lock = threading.Lock()
-        self._deadline = worker.deadline()
         self._unfinished = False
         """Another round is due at once. Written by the holder."""
         self._failed = False
@@ -87,6 +79,11 @@ class ReplicaLock(Generic[Input]):
         self.is_timer_only = False
         """Whether all other threads leave their inputs to the timer, as in `delegate`. Written by the holder."""
         self._timer = threading.Thread(target=self._run_timer, name="timer", daemon=True)
+
+    def attach(self, worker: InputProcessor[Input]) -> None:
+        """Let this worker process the inputs. Call this before the first input."""
+        self._worker = worker
+        self._deadline = worker.deadline()
 
     def start(self) -> None:
         """Start the timer. Inputs may be submitted earlier."""
@@ -151,8 +148,7 @@ class ReplicaLock(Generic[Input]):
         if self._timer.is_alive():
             self._timer.join()
         with self._lock:
-            self._worker = last_worker()
-            self._deadline = self._worker.deadline()
+            self.attach(last_worker())
             self._unfinished = False
         self._try_run()
 

@@ -59,7 +59,7 @@ class PeerRegistry:
         self._storage = storage
         self._raft = raft
         self._connect = connect
-        self._announce = announce
+        self.announce = announce
         self._address = identity.address or identity.members[me]
         """The address at which the others reached this node when it was started."""
         self._listens_apart = listens_apart
@@ -204,7 +204,7 @@ class PeerRegistry:
             self._follow_addresses(former)
         new = [m for m in members_to_wire(self.membership, configuration) if m.address != before.get(m.id)]
         if new:
-            self._announce(new)
+            self.announce(new)
 
     def _claimed_address(self, address: str) -> str:
         """Return the value for `Membership.claimed_address`, given that the cluster has this member at `address`.

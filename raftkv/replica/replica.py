@@ -271,21 +271,6 @@ class Replica:
             except core.NotLeaderError as error:
                 respond_not_leader(item, error.leader_id)
 
-    def finish_deferred_sync(
-        self,
-        serve_queued_reads: Callable[[], None],
-        run_round: Callable[[list[Input], float], bool],
-        clock: Callable[[], float],
-    ) -> bool:
-        """Run rounds without inputs until the sync is done, and serve reads before each. Call this only if
-        `raft.is_sync_deferred`. The first two arguments are the caller's wrappers of `serve_reads` and `run_round`.
-        Returns the result of the last round."""
-        is_more = True
-        while self.raft.is_sync_deferred:
-            serve_queued_reads()
-            is_more = run_round([], clock())
-        return is_more
-
     def pause_writes(self, now: float) -> None:
         """Let a leader hold new writes until its next heartbeat. Call this after a sync that has taken seconds.
 

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 from raftkv.config.fitted_limits import FittedLimits
+from raftkv.protocol import clock
 from raftkv.protocol.checks import ENCODING_BYTES
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import RequestKind, request_operation
@@ -157,6 +158,8 @@ class Server:
         self._announced_auth = machine.auth
         self._pending: set[Operation] = set()
         self.ticker = Ticker()
+        self.grace_period_end = 0.0
+        """Until this time of `clock.now`, no call times out, since a long round is making progress."""
 
     def start(self) -> None:
         self.watches.start()
@@ -256,6 +259,8 @@ class Server:
 
     def tick(self) -> None:
         """Repeat what has failed, and end what has timed out. Called at each tick of the `ticker`."""
+        if clock.now() < self.grace_period_end:
+            return
         self.backend.tick()
         self.kv.ranges.tick()
         self.kv.deletions.tick()

@@ -16,7 +16,7 @@ from raftkv.client.internal import cluster_of
 from raftkv.doctor.diagnosis import production_report_on, report_on
 from raftkv.doctor.production_checks import check_backups
 from raftkv.doctor.view import ExaminedCluster
-from raftkv.node.memory import memory_limit
+from raftkv.node.fitting.memory import memory_limit
 from raftkv.wire.raft_pb2 import Deployment
 from tests.doctor.test_findings import NOW, cluster
 from tests.support.long_tests import slow_test

@@ -71,11 +71,11 @@ def test_cluster_works_with_ipv6(steady):
     members.start()
     leader = members.elect(1)
     follower = members.followers()[0]
-    with Client([follower.membership.addresses[follower.membership.me]]) as client:
+    with Client([follower.host.membership.addresses[follower.host.membership.me]]) as client:
         client.set("k", "v")
         assert {member.id: member.address for member in client.members()} == members.addresses
     # A follower asks the leader for the read index.
-    address = members.addresses[follower.membership.me]
+    address = members.addresses[follower.host.membership.me]
     response = call(address, "/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"k"), rpc.RangeResponse, 10.0)
     assert response.kvs[0].value == b"v"
     program = [sys.executable, str(ROOT / "client.py"), address, "--json", "-c", "GET k", "-c", "STATUS"]

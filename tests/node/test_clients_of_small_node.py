@@ -64,7 +64,7 @@ def node(tmp_path, monkeypatch, transport):
     monkeypatch.setattr(Headroom, "spare_memory", 0)
     with closing(Members(tmp_path, 1, replace(QUICK, transport=transport))) as members, ExitStack() as stack:
         members.start()
-        wait_until(lambda: members.nodes[1].etcd_api_enabled, "the node serves")
+        wait_until(lambda: members.nodes[1].host.etcd_api_enabled, "the node serves")
         yield SmallNode(members, stack)
 
 

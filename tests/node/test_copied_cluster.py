@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -36,8 +37,12 @@ class SlowNode(NodeRuntime):
 
     last_index = 0
 
-    def run_round(self, inputs: list[Input], now: float) -> bool:
-        return super().run_round([self._shortened(item) for item in inputs], now)
+    def start(self) -> None:
+        rounds = self._rounds
+        self.lock.attach(
+            Mock(wraps=rounds, run_round=lambda inputs, now: rounds.run_round([*map(self._shortened, inputs)], now))
+        )
+        super().start()
 
     def _shortened(self, item: Input) -> Input:
         if not isinstance(item, AppendEntries):

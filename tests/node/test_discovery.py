@@ -66,9 +66,9 @@ def test_member_that_was_added_later_joins(tmp_path):
     members.start(1, 2)
     first = members.elect(1)
     try:
-        wait_until(lambda: first.membership.cluster_id, "the cluster has its id")
+        wait_until(lambda: first.host.membership.cluster_id, "the cluster has its id")
         late = place_of(3, members)
-        assert (late.founders, late.cluster_id, late.joined) == (members.addresses, first.membership.cluster_id, 0)
+        assert (late.founders, late.cluster_id, late.joined) == (members.addresses, first.host.membership.cluster_id, 0)
         with Client([members.addresses[1]]) as client:
             client.remove_member(3)
             with pytest.raises(CannotJoin, match="node 3 is not one of its members"):
@@ -95,8 +95,8 @@ def test_members_without_a_leader_know_who_was_added_again(tmp_path, monkeypatch
     members = Members(tmp_path, 3, QUICK)
     members.start(1, 2)
     try:
-        leader = members.leader().membership.me
-        wait_until(lambda: members.nodes[3 - leader].membership.cluster_id, "the follower knows the cluster")
+        leader = members.leader().host.membership.me
+        wait_until(lambda: members.nodes[3 - leader].host.membership.cluster_id, "the follower knows the cluster")
         members.stop(leader)
         assert place_of(3, members).cluster_id
         members.start(leader)
@@ -104,7 +104,7 @@ def test_members_without_a_leader_know_who_was_added_again(tmp_path, monkeypatch
         with Client([members.addresses[1], members.addresses[2]]) as client:
             client.remove_member(3)
             client.add_member(3, members.addresses[3])
-        members.stop(members.leader().membership.me)
+        members.stop(members.leader().host.membership.me)
         with pytest.raises(CannotJoin, match="cannot join the cluster"):
             place_of(3, members)
     finally:

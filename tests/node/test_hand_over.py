@@ -22,7 +22,7 @@ def test_leader_hands_over_before_it_stops(steady: Members) -> None:
     assert leader.hand_over()
     wait_until(lambda: steady.leader() is not leader, "another member serves")
     refused = steady.ask(leader, "SET k w")
-    assert (refused.success, refused.leader_id) == (False, steady.leader().membership.me)
+    assert (refused.success, refused.leader_id) == (False, steady.leader().host.membership.me)
     assert steady.ask(steady.leader(), "GET k").data == "v"
 
 
@@ -66,7 +66,7 @@ def test_leader_without_followers_gives_up(new_members) -> None:
     three = new_members(3)
     three.start()
     leader = three.leader()
-    three.stop(*(node.membership.me for node in three.followers()))
+    three.stop(*(node.host.membership.me for node in three.followers()))
     assert not leader.hand_over()
 
 
@@ -103,5 +103,5 @@ def test_stopped_node_responds_with_not_leader(steady: Members) -> None:
     leader = steady.elect(1)
     steady.stop(1)
     responses: list[TransferOutcome] = []
-    leader.submit(TransferRequest(0, responses.append))
+    leader.host.submit(TransferRequest(0, responses.append))
     assert responses == [NotLeader(0)]

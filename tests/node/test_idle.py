@@ -40,7 +40,11 @@ def test_write_wakes_the_periodic_threads_of_all_members(idle, monkeypatch):
             calls = [
                 record_calls(monkeypatch, *method)
                 for node in idle.nodes.values()
-                for method in [(node.server, "tick"), (node.server.retention, "tick"), (node._budget, "measure")]
+                for method in [
+                    (node.server, "tick"),
+                    (node.server.retention, "tick"),
+                    (node._fitting.monitor, "measure"),
+                ]
             ]
             client.set(key, "")
             wait_until(lambda calls=calls: all(calls), "each thread has worked")

@@ -23,7 +23,7 @@ def test_heartbeats_get_a_response_and_reads_wait_while_all_members_delete_a_ran
 
     def take_long(node, pause):
         while 0 < len(node.state) < 1500 and not may_go_on.wait(0.005):
-            busy.add(node.member_id)
+            busy.add(node.host.member_id)
             pause()
 
     def responded():
@@ -43,7 +43,7 @@ def test_heartbeats_get_a_response_and_reads_wait_while_all_members_delete_a_ran
             wait_until(lambda: len(busy) == 3, "all members apply the entry")
             readers = [BlockingCaller() for _ in members.nodes]
             for node, reader in zip(members.nodes.values(), readers, strict=True):
-                node.submit(LocalQuery(len, reader))
+                node.host.submit(LocalQuery(len, reader))
             before = responded()
             wait_until(lambda: responded() >= before + 6, "the followers respond to heartbeats")
             may_go_on.set()
@@ -66,7 +66,7 @@ def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_s
             check = threading.Thread(target=successor.server.leases.lessor.check)
             check.start()
             checks.append(check)
-            queue = successor._replica_lock._queue
+            queue = successor.lock._queue
             wait_until(lambda: any(isinstance(each, LocalQuery) for each in queue.copy()), "the check waits")
         return more
 
@@ -75,13 +75,13 @@ def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_s
     with Calls(members.addresses[1]) as calls:
         calls.Lease.LeaseGrant(ID=7, TTL=1000)
         wait_until(lambda: successor.state.has_renewals, "the successor knows the time of the lease")
-        run_usual_round, successor.run_round = successor.run_round, run_round
+        run_usual_round, successor._rounds.run_round = successor._rounds.run_round, run_round
         for _ in range(20):
             calls.KV.Put(key=b"k", value=bytes(300_000))
         leader._replica.raft.role.log_time_ms += 900_000
         assert next(calls.Lease.LeaseKeepAlive(iter([rpc.LeaseKeepAliveRequest(ID=7)]))).TTL == 1000
         calls.KV.Put(key=b"k", value=b"")
-    leader.submit(TransferRequest(2, lambda _: None))
+    leader.host.submit(TransferRequest(2, lambda _: None))
     wait_until(lambda: checks, "the check begins")[0].join()
     with Calls(members.addresses[2]) as calls:
         assert calls.Lease.LeaseTimeToLive(ID=7).TTL > 500
@@ -89,21 +89,24 @@ def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_s
 
 @slow_test
 def test_call_does_not_time_out_while_its_long_entry_is_applied(new_members, monkeypatch):
-    monkeypatch.setattr("raftkv.node.node._GRACE_PERIOD", 60.0)
-    monkeypatch.setattr("raftkv.node.node._VERY_LONG_ROUND", 0.0)
-    monkeypatch.setattr("raftkv.node.node._LONG_ROUND", 0.0)
-    monkeypatch.setattr("raftkv.node.node.TICK_S", 3600.0)  # the test ticks
+    monkeypatch.setattr("raftkv.node.rounds._GRACE_PERIOD", 60.0)
+    monkeypatch.setattr("raftkv.node.rounds._VERY_LONG_ROUND", 0.0)
+    monkeypatch.setattr("raftkv.node.rounds._LONG_ROUND", 0.0)
+    monkeypatch.setattr("raftkv.node.ticks.TICK_S", 3600.0)  # the test ticks
     members = new_members(1, STEADY)
 
     def take_long():
         pause()
         backend = leader.server.backend
         backend._deadlines = deque((0.0, *rest) for _, *rest in backend._deadlines.copy())
-        leader._tick()
+        leader.server.tick()
 
     members.start()
     leader = members.leader()
-    wait_until(lambda: leader._tick() or leader.etcd_api_enabled, "the leader has written its settings")
+    wait_until(
+        lambda: leader._fitting.tick() or leader.apis.tick() or leader.host.etcd_api_enabled,
+        "the leader has written its settings",
+    )
     with Calls(members.addresses[1]) as calls:
         calls.KV.Put(key=b"k", value=b"v")
         pause, leader.state.pause = leader.state.pause, take_long

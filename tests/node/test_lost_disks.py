@@ -34,7 +34,7 @@ def test_incarnation_stored_by_an_earlier_version_has_the_vote_until_the_log_nam
     node = steady.open(1)
     stand(node)
 
-    node.submit(RequestVoteReply(2, 1, 1, granted=True, pre_vote=True, incarnation=incarnation))
+    node.host.submit(RequestVoteReply(2, 1, 1, granted=True, pre_vote=True, incarnation=incarnation))
 
     assert node.status().role == role
 
@@ -89,7 +89,7 @@ def stand(node: NodeRuntime) -> None:
     role = node._replica.raft.role
     assert isinstance(role, Follower)
     role.election_deadline = 0.0
-    node.submit(Unreachable(node.membership.me))  # any input will do
+    node.host.submit(Unreachable(node.host.membership.me))  # any input will do
 
 
 def test_each_process_begins_a_term_with_another_entry_and_keeps_the_cluster(tmp_path):

@@ -8,7 +8,7 @@ import pytest
 from raftkv.cli.cluster.rendering.node_settings import MIN_MEMORY, limits_for
 from raftkv.config.budget import Budget, Memory, disk_budget, memory_budget
 from raftkv.config.fields import GIB, MIB
-from raftkv.node.memory import measure_memory
+from raftkv.node.fitting.memory import measure_memory
 from tests.support.platforms import needs_linux
 from tests.support.processes import ROOT, run
 
@@ -48,7 +48,7 @@ def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, te
     ],
 )
 def test_ulimit_counts_as_a_limit_that_includes_the_stacks(flag, limit, stack, usable, advice):
-    program = "from raftkv.node import memory; print(memory.memory_limit(), memory.ulimit_warning())"
+    program = "from raftkv.node.fitting import memory; print(memory.memory_limit(), memory.ulimit_warning())"
     limits = f"ulimit {flag} {limit << 10} && ulimit -s {stack << 10}"
     done = run(["sh", "-c", f'{limits} && exec "$@"', "sh", sys.executable, "-c", program], ROOT)
     found, _, warning = done.stdout.strip().partition(" ")

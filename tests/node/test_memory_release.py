@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from raftkv.node import memory_release
-from raftkv.node.memory_release import MemoryRelease
+from raftkv.node.fitting import memory_release
+from raftkv.node.fitting.memory_release import MemoryRelease
 from tests.support.memory_storage import MemoryStorage
 from tests.support.state_driver import Driver, delete, set_
 

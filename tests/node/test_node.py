@@ -57,7 +57,7 @@ def test_write_is_read_at_the_leader_and_reaches_all_members(steady: Members) ->
 
 def test_open_snapshot_refuses_a_snapshot_that_was_replaced(steady: Members) -> None:
     steady.start()
-    assert steady.nodes[1].open_snapshot(SnapshotMeta(LogPosition(1, 1))) is None
+    assert steady.nodes[1].host.open_snapshot(SnapshotMeta(LogPosition(1, 1))) is None
 
 
 def test_progress_of_the_replay_counts_only_entries_after_the_snapshot() -> None:
@@ -115,7 +115,7 @@ def test_only_voter_does_not_forward_its_first_requests_to_itself(tmp_path: Path
 
     with closing(Members(tmp_path, 1)) as members:
         members.start()
-        wait_until(lambda: members.nodes[1].etcd_api_enabled, "it has written its settings")
+        wait_until(lambda: members.nodes[1].host.etcd_api_enabled, "it has written its settings")
         assert members.ask_leader("SET k v").success  # makes the commit index durable
         members.stop()
         node, outcomes = members.open(1, listen=free_addresses(1)[0]), list[object]()
@@ -159,9 +159,9 @@ def test_watches_follow_new_changes_before_the_same_entry_compacts_them(
     members = new_members(1)
     members.start()
     node, outcomes, compacted = members.leader(), list[object](), list[int]()
-    wait_until(lambda: node.etcd_api_enabled, "the history has begun")
+    wait_until(lambda: node.host.etcd_api_enabled, "the history has begun")
     monkeypatch.setattr(node.server.watches, "follow", lambda machine, _: compacted.append(machine.history.compacted))
-    backend, revision = node.server.backend, node.revision + 2
+    backend, revision = node.server.backend, node.host.revision + 2
     for _ in range(2):
         backend.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
     compaction = rpc.CompactionRequest(revision=revision + 1)
@@ -176,7 +176,7 @@ def test_stopped_leader_is_replaced_and_catches_up_later(three: Members) -> None
     three.start()
     three.wait_until_settled()
     three.ask_leader("SET a 1")
-    old = three.leader().membership.me
+    old = three.leader().host.membership.me
     three.stop(old)
     three.ask_leader("SET b 2")
     assert three.ask_leader("GET a").data == "1"
@@ -208,12 +208,14 @@ def test_all_concurrent_writes_get_a_response(steady: Members) -> None:
 def test_every_member_remembers_the_id_of_its_cluster(steady: Members) -> None:
     steady.start()
     assert steady.ask(steady.elect(1), "SET k v").success
-    wait_until(lambda: all(node.membership.cluster_id for node in steady.nodes.values()), "all members know the id")
-    ids = [node.membership.cluster_id for node in steady.nodes.values()]
+    wait_until(
+        lambda: all(node.host.membership.cluster_id for node in steady.nodes.values()), "all members know the id"
+    )
+    ids = [node.host.membership.cluster_id for node in steady.nodes.values()]
     assert len(set(ids)) == 1
     assert len(ids[0]) == 16
     steady.stop()
-    assert [steady.open(id).membership.cluster_id for id in steady.addresses] == ids
+    assert [steady.open(id).host.membership.cluster_id for id in steady.addresses] == ids
 
 
 def test_refused_peer_is_logged_once_for_each_reason_and_again_after_an_hour(
@@ -221,12 +223,12 @@ def test_refused_peer_is_logged_once_for_each_reason_and_again_after_an_hour(
 ) -> None:
     node = three.open(1)
     for why in ("another cluster", "another cluster", "another list", "another list"):
-        node.note_misdirected(2, "ipv4:1.2.3.4:5", why)
+        node.host.note_misdirected(2, "ipv4:1.2.3.4:5", why)
     for claimed in range(4, 1000):
-        node.note_misdirected(claimed, "ipv4:1.2.3.4:5", f"no peer with id {claimed}")
-    much_later = node.now() + 3600
-    monkeypatch.setattr(node, "now", lambda: much_later)
-    node.note_misdirected(2, "ipv4:1.2.3.4:5", "another list")
+        node.host.note_misdirected(claimed, "ipv4:1.2.3.4:5", f"no peer with id {claimed}")
+    much_later = node.host.now() + 3600
+    monkeypatch.setattr(node.host, "now", lambda: much_later)
+    node.host.note_misdirected(2, "ipv4:1.2.3.4:5", "another list")
     lines = [record.getMessage() for record in caplog.records]
     assert lines == [
         "refuses node 2 at ipv4:1.2.3.4:5: another cluster",
@@ -292,7 +294,7 @@ def cut_off(members: Members) -> NodeRuntime:
     """A leader whose followers have stopped, and which does not know it yet."""
     members.start()
     leader = members.elect(1)
-    members.stop(*(node.membership.me for node in members.followers()))
+    members.stop(*(node.host.membership.me for node in members.followers()))
     return leader
 
 
@@ -308,7 +310,7 @@ def test_write_without_a_quorum_ends_as_unknown_when_the_node_stops(steady: Memb
     last = leader.status().last_log_index
     calls = [steady.begin(leader, f"SET k{i} v", timeout=3600) for i in range(5)]
     wait_until(lambda: leader.status().last_log_index == last + 5, "the writes are proposed")
-    stop_without_hanging(steady.nodes.pop(leader.membership.me), grace=0.1)
+    stop_without_hanging(steady.nodes.pop(leader.host.membership.me), grace=0.1)
     for call in calls:
         error = call.exception(timeout=5)
         assert error.code() is grpc.StatusCode.UNAVAILABLE
@@ -333,13 +335,13 @@ def test_call_that_has_not_begun_ends_as_not_leader_when_the_node_stops(new_memb
     )
     calls = [change.future(wire.ChangeMembershipRequest(remove=3), timeout=30) for _ in range(4)]
     wait_until(lambda: members.listeners[1].calls.count == 4, "the calls wait for a thread")
-    abandon, enqueue = leader._replica.abandon, leader.enqueue
+    abandon, enqueue = leader._replica.abandon, leader.host.enqueue
 
     def enqueue_late(item: Input) -> None:
         wait()
         enqueue(item)
 
-    leader.enqueue = enqueue_late  # type: ignore[method-assign]
+    leader.host.enqueue = enqueue_late  # type: ignore[method-assign]
     calls.append(members.begin(leader, "SET k v", timeout=30))
     wait_until(lambda: members.listeners[1].calls.count == 5, "a write has arrived")
 
@@ -357,7 +359,7 @@ def test_read_without_a_quorum_gets_a_response_when_the_node_stops(steady: Membe
     leader = cut_off(steady)
     call = steady.begin(leader, "GET k", timeout=3600)
     wait_until(lambda: steady.listeners[1].calls.count == 1, "the read has arrived")
-    stop_without_hanging(steady.nodes.pop(leader.membership.me), grace=0.1)
+    stop_without_hanging(steady.nodes.pop(leader.host.membership.me), grace=0.1)
     wait_until(call.done, "the response", seconds=5)
     wait_until(lambda: steady.listeners[1].calls.count == 0, "the call is over", seconds=5)
 
@@ -474,10 +476,10 @@ def test_exception_in_any_thread_stops_the_node(doomed: Members, thread: str, is
 
     def has_failed() -> bool:
         calls.append(doomed.begin(leader, "SET k v", timeout=0.2))
-        return bool(doomed.failures[victim.membership.me])
+        return bool(doomed.failures[victim.host.membership.me])
 
     wait_until(has_failed, "the node is told to stop")
-    assert doomed.failures[victim.membership.me] == [sabotage.bug]
+    assert doomed.failures[victim.host.membership.me] == [sabotage.bug]
 
 
 @plain_only
@@ -520,9 +522,9 @@ def test_snapshot_for_a_member_without_an_address_fails_at_once(new_members, mon
     """Or the leader would wait for the end of a transfer that never began."""
     members = new_members(1)
     node, submitted = members.open(1), list[Input]()
-    monkeypatch.setattr(node, "submit", submitted.append)
+    monkeypatch.setattr(node.host, "submit", submitted.append)
 
-    node._send(InstallSnapshot(1, 9, 1, SnapshotMeta(LogPosition(1, 1))))
+    node._replica.send(InstallSnapshot(1, 9, 1, SnapshotMeta(LogPosition(1, 1))))
 
     assert submitted == [Unreachable(9)]
     monkeypatch.undo()
@@ -534,9 +536,9 @@ def test_vote_request_of_an_empty_member_counts_like_its_ping(
     new_members, monkeypatch: pytest.MonkeyPatch, last_index: int, reachable: list[int]
 ) -> None:
     node, noted = new_members(3).open(1), list[int]()
-    monkeypatch.setattr(node, "note_reachable", noted.append)
+    monkeypatch.setattr(node.host, "note_reachable", noted.append)
 
-    node.note_admitted(wire.RequestVoteRequest(term=1, candidate_id=2, last_log_index=last_index))
+    node.host.note_admitted(wire.RequestVoteRequest(term=1, candidate_id=2, last_log_index=last_index))
 
     assert noted == reachable
 
@@ -553,11 +555,13 @@ def test_node_responds_unless_a_thread_holds_the_replica_lock_for_long(steady: M
 def test_settings_are_not_proposed_again_while_they_wait_for_their_commit(new_members, monkeypatch) -> None:
     members = new_members(1)
     node, proposed = members.open(1), []
-    delegate = node.delegate
-    monkeypatch.setattr(node, "delegate", lambda item: (proposed.append if isinstance(item, Write) else delegate)(item))
+    delegate = node.host.delegate
+    monkeypatch.setattr(
+        node.host, "delegate", lambda item: (proposed.append if isinstance(item, Write) else delegate)(item)
+    )
     node.start()
     wait_until(lambda: len(proposed) >= 2, "the version and the limits are proposed")
-    node.propose_settings()
+    node._fitting.tick()
     assert len(proposed) == 2
     for write in proposed[:2]:
         write.caller.respond(NotLeader(0))

@@ -33,17 +33,17 @@ def test_follower_sends_nothing_to_a_leader_of_another_cluster(tmp_path, monkeyp
         return connect(place, seconds)
 
     monkeypatch.setattr(stream, "connect", redirect)
-    before = foreign.revision
+    before = foreign.host.revision
     try:
         with Calls(ours.addresses[2]) as calls:
-            wait_until(lambda: leader.etcd_api_enabled, "both members take etcd's requests")
+            wait_until(lambda: leader.host.etcd_api_enabled, "both members take etcd's requests")
             with pytest.raises(grpc.RpcError):
                 calls.KV.Put(key=b"k", value=b"v", timeout=1.0)
             with pytest.raises(grpc.RpcError):
                 calls.Cluster.MemberAdd(peerURLs=["http://127.0.0.1:1"], isLearner=True, timeout=1.0)
             assert tried
-            assert foreign.revision == before
-            assert list(foreign.membership.addresses) == [1]
+            assert foreign.host.revision == before
+            assert list(foreign.host.membership.addresses) == [1]
             monkeypatch.setattr(stream, "connect", connect)
             calls.KV.Put(key=b"k", value=b"v", timeout=10.0)
     finally:

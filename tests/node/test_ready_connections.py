@@ -60,7 +60,7 @@ def test_leader_hands_over_at_once_after_another_member_has_stopped(new_members)
 def test_leader_contacts_a_restarted_member_without_waiting_for_its_back_off(new_members):
     members = connected(new_members)
     leader = members.nodes[1]
-    leader._ping_at = math.inf  # its own pings would end the pause, too
+    leader._rounds._ping_at = math.inf  # its own pings would end the pause, too
     members.stop(3)
     sender = leader._peers.senders[3]
     wait_until(lambda: sender.is_paused, "the leader has noticed the stop")
@@ -74,7 +74,7 @@ def test_leader_contacts_a_restarted_member_without_waiting_for_its_back_off(new
 def test_members_close_their_connections_to_a_removed_one(new_members):
     members = connected(new_members)
     caller = BlockingCaller()
-    members.nodes[1].submit(ConfigurationChange(Remove(3), caller))
+    members.nodes[1].host.submit(ConfigurationChange(Remove(3), caller))
     assert isinstance(caller.wait(10), Applied)
     wait_until(lambda: members.nodes[2]._peers.senders.keys() == {1}, "the follower has closed its sender")
     assert members.ask_leader("SET k v").success

@@ -76,7 +76,8 @@ class Running:
     def __init__(self, max_rounds: int = 4) -> None:
         self.worker = Worker()
         self.failures: list[BaseException] = []
-        self.lock: ReplicaLock[int] = ReplicaLock(self.worker, clock.now, self.failures.append, max_rounds)
+        self.lock: ReplicaLock[int] = ReplicaLock(clock.now, self.failures.append, max_rounds)
+        self.lock.attach(self.worker)
         self.lock.start()
         wait_until(lambda: self.lock._sleeps_until == NEVER, "the timer has found the queue empty")
 
@@ -141,9 +142,8 @@ def test_timer_runs_the_round_of_a_delegated_input(running: Running) -> None:
 def test_delegating_thread_never_runs_a_round() -> None:
     """Or a slow disk would block the thread that receives the heartbeats."""
     worker = Worker()
-    lock: ReplicaLock[int] = ReplicaLock(
-        worker, clock.now, lambda error: pytest.fail(str(error))
-    )  # the timer is not started
+    lock: ReplicaLock[int] = ReplicaLock(clock.now, lambda error: pytest.fail(str(error)))  # the timer is not started
+    lock.attach(worker)
     lock.delegate(1)
     lock.run_queued()
     assert not worker.batches
@@ -198,7 +198,8 @@ def test_input_submitted_during_step_only_is_processed(running: Running) -> None
 
 def test_delegated_input_is_processed_before_the_start_and_after_the_end() -> None:
     worker, last = Worker(), Worker()
-    lock: ReplicaLock[int] = ReplicaLock(worker, clock.now, lambda error: pytest.fail(str(error)))
+    lock: ReplicaLock[int] = ReplicaLock(clock.now, lambda error: pytest.fail(str(error)))
+    lock.attach(worker)
     lock.delegate(1)
     lock.start()
     worker.wait_for_rounds(1)
@@ -210,7 +211,8 @@ def test_delegated_input_is_processed_before_the_start_and_after_the_end() -> No
 def test_submitting_thread_empties_the_queue_after_the_end() -> None:
     """There is no timer any more that could process the rest."""
     last = Worker()
-    lock: ReplicaLock[int] = ReplicaLock(Worker(), clock.now, lambda error: pytest.fail(str(error)), max_rounds=2)
+    lock: ReplicaLock[int] = ReplicaLock(clock.now, lambda error: pytest.fail(str(error)), max_rounds=2)
+    lock.attach(Worker())
     lock.start()
     lock.finish(lambda: last)
     more = iter(range(2, 8))
@@ -263,7 +265,8 @@ def test_time_of_a_round_is_not_before_its_inputs() -> None:
             lock.submit(2)
         return now
 
-    lock: ReplicaLock[int] = ReplicaLock(Reader(), now_then_suspended, lambda error: None)
+    lock: ReplicaLock[int] = ReplicaLock(now_then_suspended, lambda error: None)
+    lock.attach(Reader())
     lock.submit(1)
     assert [inputs for inputs, _ in rounds] == [[1], [2]]
     assert rounds[1][1] >= arrived[0]

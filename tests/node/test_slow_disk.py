@@ -48,7 +48,7 @@ def held_disk(node):
 
 
 def await_queued(node, kind):
-    wait_until(lambda: any(isinstance(item, kind) for item in node._replica_lock._queue.copy()), f"a {kind} waits")
+    wait_until(lambda: any(isinstance(item, kind) for item in node.lock._queue.copy()), f"a {kind} waits")
 
 
 @pytest.fixture
@@ -117,7 +117,9 @@ def test_read_that_arrives_during_the_apply_does_not_wait_for_the_next_sync(memb
         disk.await_sync()
         writes.append(members.begin(leader, "SET k second"))
         await_queued(leader, Write)
-        leader.delegate(Query(lambda _: leader.delegate(Query(lambda state: state.get(b"k"), late)), BlockingCaller()))
+        leader.host.delegate(
+            Query(lambda _: leader.host.delegate(Query(lambda state: state.get(b"k"), late)), BlockingCaller())
+        )
         disk.finish()
         disk.await_sync()
         assert late.wait(0).value == b"first"
@@ -129,8 +131,8 @@ def test_hung_disk_fails_the_liveness_check_and_ends_reads_with_the_lease(member
         write = members.begin(leader, "SET k new")
         disk.await_sync()
         assert not leader.responds(0.2)
-        assert leader.read_with_revision(b"k") is not None
-        assert leader.read_with_revision(b"k", clock=lambda: leader.now() + 9.0) is None
+        assert leader.host.read_with_revision(b"k") is not None
+        assert leader.host.read_with_revision(b"k", clock=lambda: leader.host.now() + 9.0) is None
     assert write.result().success
 
 
@@ -144,18 +146,18 @@ def test_pipelined_writes_keep_their_order_and_a_read_sees_those_that_have_retur
 def held_write(members, client, monkeypatch):
     """The future of a write that the leader holds until `client` writes again."""
     leader = members.leader()
-    synced = leader._gathering.synced
+    synced = leader._rounds.gathering.synced
     monkeypatch.setattr(gathering, "_LONGEST_WAIT_S", 600.0)
-    monkeypatch.setattr(leader._gathering, "synced", lambda now, _: synced(now, 600.0))
+    monkeypatch.setattr(leader._rounds.gathering, "synced", lambda now, _: synced(now, 600.0))
     with Client(members.addresses[1], timeout=60) as other:
         other.get("k")
         client.set("k", "old")
         write = other.set_async("k", "held")
-        wait_until(lambda: leader._gathering.held, "the write is held")
+        wait_until(lambda: leader._rounds.gathering.held, "the write is held")
         yield write
         write.cancel()
         monkeypatch.setattr(gathering, "_LONGEST_WAIT_S", 0.0)
-        leader._gathering.deadline = 0.0
+        leader._rounds.gathering.deadline = 0.0
 
 
 def test_held_write_delays_no_read_and_precedes_the_awaited_one(client, held_write):
@@ -167,9 +169,9 @@ def test_held_write_delays_no_read_and_precedes_the_awaited_one(client, held_wri
 
 def test_held_write_gets_a_response_when_the_leader_stops(members, held_write):
     leader = members.leader()
-    [held] = leader._gathering.held
+    [held] = leader._rounds.gathering.held
     outcomes = []
-    leader._gathering.held[:] = [
+    leader._rounds.gathering.held[:] = [
         replace(held, caller=SimpleNamespace(is_waiting=lambda: True, respond=outcomes.append))
     ]
     leader.stop()

@@ -14,8 +14,8 @@ from raftkv.config.budget import Budget, Memory, memory_budget
 from raftkv.config.fields import GIB, MIB
 from raftkv.config.fitted_limits import FittedLimits
 from raftkv.doctor.diagnosis import diagnose
-from raftkv.node.budget_monitor import BudgetMonitor
-from raftkv.node.limit_fitter import LimitFitter
+from raftkv.node.fitting.budget_monitor import BudgetMonitor
+from raftkv.node.fitting.limit_fitter import LimitFitter
 from raftkv.node.settings import service_limits
 from raftkv.replica.headroom import Headroom
 from raftkv.server.leases.limit import LeaseLimit
@@ -36,7 +36,7 @@ def short_of_disk(tmp_path, monkeypatch):
     members = Members(tmp_path, 1, replace(QUICK, nospace_alarm=True))
     members.start()
     node = members.nodes[1]
-    wait_until(lambda: node.etcd_api_enabled and node.state.max_state_bytes < 10 * MIB, "the limit is lowered")
+    wait_until(lambda: node.host.etcd_api_enabled and node.state.max_state_bytes < 10 * MIB, "the limit is lowered")
     with Client(members.addresses[1], timeout=30) as client:
         yield node, client
     members.close()
@@ -59,7 +59,7 @@ def test_every_kind_of_write_names_the_resource_and_raises_no_alarm(short_of_dis
         client.transaction([], [Put("more", bytes(100_000))])
     with pytest.raises(NotApplied, match=reason):
         client.queue("jobs").put("x" * 100_000)
-    caller = PlainCaller(node.membership.address_of(1))
+    caller = PlainCaller(node.host.membership.address_of(1))
     with caller.channel:
         with pytest.raises(Exception, match=reason):
             caller.ask("SET more " + "x" * 100_000)
@@ -146,9 +146,9 @@ def test_follower_that_delays_entries_tells_the_leader_that_they_are_not_lost(st
     deliver = follower._peer_calls.deliver
     monkeypatch.setattr(follower._peer_calls, "deliver", lambda reply: replies.append(reply) or deliver(reply))
     with monkeypatch.context() as short_of_room, Client(steady.addresses[1]) as client:
-        short_of_room.setattr(follower._headroom, "allowance", lambda: 0)
-        short_of_room.setattr(follower._headroom, "is_frozen", True)
-        short_of_room.setattr(follower._throttle, "_overdraft_at", math.inf)
+        short_of_room.setattr(follower._replica.snapshots.headroom, "allowance", lambda: 0)
+        short_of_room.setattr(follower._replica.snapshots.headroom, "is_frozen", True)
+        short_of_room.setattr(follower._rounds.throttle, "_overdraft_at", math.inf)
         client.set("key", "value")
         wait_until(lambda: replies and replies[-1].is_busy, "the follower says that it is busy")
     wait_until(lambda: not replies[-1].is_busy, "the entries have passed")
@@ -168,7 +168,10 @@ class Measured:
         self.usage = usage
         self.machine = machine = StateMachine()
         self.headroom = Headroom(machine)
-        self.monitor = BudgetMonitor(self, machine, self.headroom, file_system, lambda: Memory(memory))
+        self.peers_file_systems = {}
+        self.monitor = BudgetMonitor(
+            self, machine, self.headroom, file_system, self.peers_file_systems, lambda: Memory(memory)
+        )
 
     def space(self):
         return self.disk_usage().free, 0
@@ -234,17 +237,17 @@ def test_members_that_share_a_file_system_divide_its_free_space():
     measured = Measured(DiskUsage(3 * GIB, used=100 * MIB))
     alone = measured.budget()
     for peer in 2, 3:
-        measured.monitor.note_file_system(peer, ON_DISK.id)
+        measured.peers_file_systems[peer] = ON_DISK.id
     assert measured.budget() == Measured(DiskUsage(GIB, used=100 * MIB)).budget()
     assert (measured.headroom.disk_share, measured.headroom.free_disk) == (GIB, 3 * GIB)
-    measured.monitor.note_file_system(2, b"moved")
+    measured.peers_file_systems[2] = b"moved"
     assert measured.budget(members=(1, 2)) == alone
 
 
 def test_members_with_unknown_file_systems_do_not_divide():
     measured = Measured(DiskUsage(GIB), file_system=FileSystem())
     alone = measured.budget()
-    measured.monitor.note_file_system(2, b"")
+    measured.peers_file_systems[2] = b""
     assert measured.budget(now=10) == alone
 
 
@@ -255,7 +258,8 @@ def test_every_member_of_a_cluster_on_one_disk_learns_its_share(tmp_path, monkey
         nodes = members.nodes.values()
         wait_until(lambda: all(60 * MIB < node.state.max_state_bytes < 80 * MIB for node in nodes), "the limit falls")
         wait_until(
-            lambda: all(node._headroom.disk_share < GIB / 2 for node in nodes), "the followers know their shares"
+            lambda: all(node._replica.snapshots.headroom.disk_share < GIB / 2 for node in nodes),
+            "the followers know their shares",
         )
 
 

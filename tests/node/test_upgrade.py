@@ -14,9 +14,9 @@ def upgrade(members: Members, id: int) -> None:
     """Restart a node as one of the next version."""
     members.stop(id)
     node = members.open(id)
-    node._peers.membership = replace(node.membership, protocol=PROTOCOL + 1)
+    node._peers.membership = replace(node.host.membership, protocol=PROTOCOL + 1)
     for sender in node._peers.senders.values():
-        sender.update_identity(node.membership)
+        sender.update_identity(node.host.membership)
     node.start()
 
 
@@ -31,17 +31,17 @@ def test_members_can_be_upgraded_one_after_the_other(steady: Members) -> None:
     steady.elect(1)
     assert steady.ask_leader("SET k 1").success
     # The first new member follows the old version, and counts for its majority, but can't lead.
-    first = steady.followers()[0].membership.me
+    first = steady.followers()[0].host.membership.me
     upgrade(steady, first)
-    stopped = next(node.membership.me for node in steady.followers() if node.membership.me != first)
+    stopped = next(node.host.membership.me for node in steady.followers() if node.host.membership.me != first)
     steady.stop(stopped)
     assert steady.ask_leader("SET k 2").success
-    assert steady.leader().membership.me != first
+    assert steady.leader().host.membership.me != first
     steady.start(stopped)
     assert steady.ask_leader("SET k 3").success
     steady.wait_until_equal()
     # With a majority the new version can lead. The old member refuses its entries, and disturbs no other member.
-    second = next(node.membership.me for node in steady.followers() if node.membership.me != first)
+    second = next(node.host.membership.me for node in steady.followers() if node.host.membership.me != first)
     upgrade(steady, second)
     steady.wait_until_equal()
     (old,) = {1, 2, 3} - {first, second}

@@ -30,12 +30,12 @@ def test_only_the_new_operation_is_refused_until_the_members_are_upgraded(steady
     monkeypatch.setattr("raftkv.peers.conversion.STATE_VERSION", OLDEST_PEER_VERSION)
     steady.start()
     leader = steady.elect(1)
-    with Client([leader.membership.address_of(1)], timeout=30) as client:
+    with Client([leader.host.membership.address_of(1)], timeout=30) as client:
         before, number, after = client.set_async("k", "1"), client.incr_async("n"), client.set_async("k", "2")
         assert (before.result(), after.result(), client.get("k"), client.get("n")) == (None, None, b"2", None)
         assert (type(number.exception()), number.exception().code) == (NotApplied, "FAILED_PRECONDITION")
         monkeypatch.setattr("raftkv.peers.conversion.STATE_VERSION", STATE_VERSION)
-        wait_until(lambda: leader.supports(STATE_VERSION), "all members have reported the new version")
+        wait_until(lambda: leader.host.supports(STATE_VERSION), "all members have reported the new version")
         assert client.incr("n") == 1
 
 
@@ -49,18 +49,18 @@ def test_new_cluster_records_its_version_before_it_serves_etcds_api(steady, monk
         silence.setattr(PeerRegistry, "reported_versions", lambda _: {})
         steady.start()
         leader = steady.elect(1)
-        propose = leader.propose_settings
-        monkeypatch.setattr(leader, "propose_settings", lambda: asked.append(propose()))
+        propose = leader._fitting.tick
+        monkeypatch.setattr(leader._fitting, "tick", lambda: asked.append(propose()))
         wait_until(lambda: asked, "the leader has considered its settings")
         assert steady.ask(leader, "SET k v").success
-        assert not leader.etcd_api_enabled
+        assert not leader.host.etcd_api_enabled
         if reports:
             silence.undo()
         else:
             monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 0)
-        wait_until(lambda: leader.etcd_api_enabled, "etcd's API is served")
+        wait_until(lambda: leader.host.etcd_api_enabled, "etcd's API is served")
         assert leader.state.cluster_version == (STATE_VERSION if reports else OLDEST_PEER_VERSION)
-        with Client([leader.membership.address_of(1)], timeout=30) as client:
+        with Client([leader.host.membership.address_of(1)], timeout=30) as client:
             assert client.set_async("session", "x", 600).exception() is None
     wait_until(lambda: leader.state.cluster_version == STATE_VERSION, "all members have reported")
 

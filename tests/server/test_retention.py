@@ -134,12 +134,14 @@ def test_all_members_drop_what_the_leader_finds_too_old(tmp_path):
     members.start()
     try:
         leader, outcomes = members.elect(1), []
-        wait_until(lambda: leader.etcd_api_enabled, "the history has begun")
+        wait_until(lambda: leader.host.etcd_api_enabled, "the history has begun")
         for _ in range(3):
             leader.server.backend.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
         wait_until(lambda: len(outcomes) == 3, "all are applied")
         nodes = members.nodes.values()
-        wait_until(lambda: all(node.state.history.compacted == leader.revision for node in nodes), "all have compacted")
+        wait_until(
+            lambda: all(node.state.history.compacted == leader.host.revision for node in nodes), "all have compacted"
+        )
     finally:
         members.close()
 

@@ -60,7 +60,7 @@ def test_members_have_the_same_users_after_random_requests(tmp_path):
         opened.callback(members.close)
         members.wait_until_settled()
         servers = {id: opened.enter_context(closing(Server(address))) for id, address in members.addresses.items()}
-        stopped = members.followers()[0].membership.me
+        stopped = members.followers()[0].host.membership.me
         was_enabled = 0
         for number in range(90):
             if number == 30:

@@ -588,8 +588,9 @@ class Member:
             inputs = throttle.admit(inputs, self._time_in_round())
         durable_index = raft.log.durable_index
         more = self._run_replica(inputs, self._time_in_round())
-        if self.replica.raft.is_sync_deferred:
-            more = self.replica.finish_deferred_sync(self._serve_queued_reads, self._run_replica, self._time_in_round)
+        while raft.is_sync_deferred:
+            self._serve_queued_reads()
+            more = self._run_replica([], self._time_in_round())
         if gathers and raft.log.durable_index != durable_index:
             gathering.synced(self._time_in_round(), raft.disk_speed.sync_time)
         assert self._snapshots is not None

@@ -37,20 +37,20 @@ def metrics_of(node: NodeRuntime) -> dict[str, float]:
 
 def stalled(node: NodeRuntime) -> AbstractContextManager[object]:
     """Meanwhile the node's replica does nothing, as if its disk hung."""
-    return node._replica_lock._lock
+    return node.lock._lock
 
 
 def are_settled(nodes: Collection[NodeRuntime]) -> bool:
     """Whether these voters have applied all that their leader writes by itself: their votes, version and settings.
     Until then a leader that serves may hold writes back, and the cluster may not survive the loss of a member."""
     leader = next((node for node in nodes if node.status().serving), None)
-    if leader is None or not leader.etcd_api_enabled:
+    if leader is None or not leader.host.etcd_api_enabled:
         return False
-    if not leader.state.cluster_version and leader.supports(STATE_VERSION) is not False:
+    if not leader.state.cluster_version and leader.host.supports(STATE_VERSION) is not False:
         return False
-    if any(leader.status().configuration.is_vacant(node.member_id) for node in nodes):
+    if any(leader.status().configuration.is_vacant(node.host.member_id) for node in nodes):
         return False
-    expected = leader.member_id, leader.status().last_log_index
+    expected = leader.host.member_id, leader.status().last_log_index
     return all((node.status().leader_id, node.status().applied_index) == expected for node in nodes)
 
 
@@ -92,7 +92,7 @@ class Members:
             if time.monotonic() >= again_at and isinstance(role, Follower | PreCandidate):
                 again_at = time.monotonic() + 1.0
                 role.election_deadline = 0.0
-                node.submit(Unreachable(id))  # any input will do
+                node.host.submit(Unreachable(id))  # any input will do
             return node.status().serving
 
         wait_until(serves, f"node {id} serves")
@@ -148,7 +148,7 @@ class Members:
         return call.future(wire.ServeClientRequest(**fields), timeout=timeout, wait_for_ready=True)
 
     def channel_to(self, node: NodeRuntime) -> grpc.Channel:
-        id = node.membership.me
+        id = node.host.membership.me
         if id not in self._channels:
             options = [
                 ("grpc.use_local_subchannel_pool", 1),

@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.config import ConfigError
 from raftkv.config.budget import Budget, disk_budget, memory_budget, memory_for_files
 from raftkv.config.fields import is_derived
-from raftkv.node.memory import measure_memory
+from raftkv.node.fitting.memory import measure_memory
 from raftkv.node.opening import Start
 from raftkv.node.ports import plan_ports
 from raftkv.node.tls import check_own_certificate

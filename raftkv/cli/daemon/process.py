@@ -9,7 +9,7 @@ import threading
 from contextlib import suppress
 from typing import Final
 
-from raftkv.node.memory import LARGEST_STACK, read_ulimits
+from raftkv.node.fitting.memory import LARGEST_STACK, read_ulimits
 
 CAN_RESTART: Final = sys.platform != "win32"
 """Whether a node can restart itself by exec. On Windows, exec starts a new process and ends this one, so the node would

@@ -78,7 +78,7 @@ def _has_its_place(node: NodeRuntime) -> bool:
     A member that was added without --learner refuses clients until it has its vote.
     """
     status = node.status()
-    return status.has_vote or (status.has_caught_up and node.member_id in status.configuration.held)
+    return status.has_vote or (status.has_caught_up and node.host.member_id in status.configuration.held)
 
 
 def announce(client_urls: str, node: NodeRuntime) -> None:
@@ -90,7 +90,7 @@ def announce(client_urls: str, node: NodeRuntime) -> None:
         # Bitnami's script concludes from this line that the member has not been removed.
         if len(status.configuration.members) > 1:
             log.info("established TCP streaming connection with remote peer")
-        while not (node.etcd_api_enabled and _has_its_place(node)):
+        while not (node.host.etcd_api_enabled and _has_its_place(node)):
             time.sleep(0.02)
         log.info("published local member to cluster through raft")
         log.info("ready to serve client requests")

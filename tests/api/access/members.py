@@ -59,7 +59,7 @@ def change_users(leader: NodeRuntime, *settings: Setting) -> None:
     """Change users and roles without a check of the caller."""
     operations = [request_operation(*setting) for setting in settings]
     caller = BlockingCaller()
-    leader.submit(Write(proposal_of(encode_operations(operations, 0, 0), leader.state.auth.revision), caller))
+    leader.host.submit(Write(proposal_of(encode_operations(operations, 0, 0), leader.state.auth.revision), caller))
     outcome = caller.wait(10.0)
     assert isinstance(outcome, Applied), outcome
     assert {result.status for result in outcome.results} == {Status.DONE}, outcome
@@ -71,7 +71,7 @@ def members_with_users(size: int = 1, transport: str = "builtin") -> Iterator[Me
         members = Members(Path(directory), size, replace(_CONFIG, transport=transport))
         members.start()
         leader = members.elect(1) if size > 1 else members.leader()  # a single node is one at once
-        wait_until(lambda: all(node.etcd_api_enabled for node in members.nodes.values()), "all serve etcd's API")
+        wait_until(lambda: all(node.host.etcd_api_enabled for node in members.nodes.values()), "all serve etcd's API")
         settings: list[Setting] = [
             (RequestKind.ROLE_ADD, rpc.AuthRoleAddRequest(name="a"), b""),
             grant("a", b"a/", b"a0"),

@@ -45,7 +45,7 @@ def calls(members):
         def calls(user, at_follower=False):
             node = members.followers()[0] if at_follower else members.leader()
             wait_until(lambda: node.state.auth == members.leader().state.auth, "the node knows the latest passwords")
-            address = members.addresses[node.membership.me]
+            address = members.addresses[node.host.membership.me]
             return opened.enter_context(Calls(address, ("token", token_of(members, user))))
 
         yield calls
@@ -240,7 +240,7 @@ def test_waiting_for_a_lock_ends_with_the_right_to_it(members, calls):
 @pytest.mark.parametrize("prefix", ["", "Bearer "])
 def test_json_client_sends_its_token_as_authorization(members, prefix):
     def post(path, body, headers):
-        url = f"http://{members.addresses[members.leader().membership.me]}/v3/{path}"
+        url = f"http://{members.addresses[members.leader().host.membership.me]}/v3/{path}"
         request = urllib.request.Request(url, json.dumps(body).encode(), headers)
         with urllib.request.urlopen(request, timeout=10) as response:
             return json.load(response)
@@ -279,5 +279,5 @@ def test_node_can_join_without_a_user(members):
     with client(members, "root") as root:
         root.add_member(9, free_addresses(1)[0])
         place = find_place(9, None, members.addresses.values())
-        assert place.cluster_id == members.leader().membership.cluster_id
+        assert place.cluster_id == members.leader().host.membership.cluster_id
         root.remove_member(9)

@@ -30,7 +30,7 @@ def test_token_in_use_is_valid_at_other_members_also_after_their_restart(monkeyp
     monkeypatch.setattr(token_exchange, "INTERVAL_S", 1.0)
     with members_with_users(3) as members:
         token = old_token_in_use(members.leader(), "alice")
-        follower = members.followers()[0].membership.me
+        follower = members.followers()[0].host.membership.me
 
         def is_accepted():
             channel = members.channel_to(members.nodes[follower])

@@ -204,7 +204,7 @@ def new_node(size=1, **settings):
         try:
             node = members.nodes[1]
             if size == 1:
-                wait_until(lambda: node.etcd_api_enabled, "the node serves etcd's API")
+                wait_until(lambda: node.host.etcd_api_enabled, "the node serves etcd's API")
                 change_users(node, *STATE)
             else:
                 members.elect(1)

@@ -64,7 +64,7 @@ def test_backup_has_every_write_that_was_acknowledged_before_it(members: Members
             machine = restored(tmp_path / f"backup-{round}")
             assert before <= int(machine.get(b"count") or 0)
             assert (made.last_index, made.keys) == (machine.applied_index, 1)
-            assert made.cluster_id == leader.membership.cluster_id
+            assert made.cluster_id == leader.host.membership.cluster_id
     stop.set()
     thread.join()
     members.wait_until_equal()

@@ -47,7 +47,7 @@ def me():
 
 
 def address_of(node):
-    return node.membership.address_of(node.member_id)
+    return node.host.membership.address_of(node.host.member_id)
 
 
 @pytest.fixture(scope="module")

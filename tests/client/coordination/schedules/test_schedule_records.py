@@ -281,7 +281,7 @@ def test_schedule_runs_while_the_write_of_its_record_hangs(client, name, monkeyp
 def test_user_sees_only_its_own_schedules_and_the_metrics_name_none():
     with members_with_users(1) as members:
         node = members.leader()
-        address = node.membership.address_of(node.member_id)
+        address = node.host.membership.address_of(node.host.member_id)
         with Client([address], user="root", password="root") as root:
             for name in "a/visible", "b/hidden":
                 run_once(root, name, int)

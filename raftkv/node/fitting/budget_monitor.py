@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import math
 from array import array
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from raftkv.config import budget
 from raftkv.config.budget import UNLIMITED, Budget, Memory
 from raftkv.config.fields import GIB
-from raftkv.node.memory import measure_memory
+from raftkv.node.fitting.memory import measure_memory
 from raftkv.replica.headroom import Headroom
 from raftkv.replica.saving import KEY_SAVING
 from raftkv.state.machine import StateMachine
@@ -48,19 +48,20 @@ class BudgetMonitor:
         machine: StateMachine,
         headroom: Headroom,
         file_system: FileSystem,
+        peers_file_systems: Mapping[int, bytes],
         memory: Callable[[], Memory] = measure_memory,
     ) -> None:
         self._storage = storage
         self._machine = machine
         self._headroom = headroom
         self._file_system = file_system
+        self._peers_file_systems = peers_file_systems
         self._read_memory = memory
         self._memory = Memory()
         self._memory_read_at = -math.inf
         self.usable_memory = 0.0
         """The memory that the process may allocate; 0: not known."""
         self._uncounted = 0
-        self._peers_file_systems: dict[int, bytes] = {}
         self._sharers = 1
         """The number of members that are known to use this file system, including this one."""
         self._usage: DiskUsage | None = None
@@ -90,11 +91,6 @@ class BudgetMonitor:
         if self._headroom.incoming_bytes:
             return math.inf
         return 0.0 if self._machine.can_freeze else budget.RESIDENT_RATIO * self._headroom.retained_bytes
-
-    def note_file_system(self, peer: int, id: bytes) -> None:
-        """Record the id in a peer's ping. It stays valid while the peer is down, since the peer will need its share
-        again. Safe from any thread."""
-        self._peers_file_systems[peer] = id
 
     def measure(self, now: float, members: Iterable[int] = (), overhead: int = 0) -> None:
         """Measure the memory and the disk, and update `budget` and the `Headroom`. Called at each tick of the `Ticker`.

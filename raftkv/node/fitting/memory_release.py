@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from raftkv.node.memory import anonymous_memory, resident_memory
+from raftkv.node.fitting.memory import anonymous_memory, resident_memory
 from raftkv.state.machine import StateMachine
 from raftkv.storage.interface import LogStorage
 
