@@ -59,7 +59,7 @@ from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.rpc.sockets.system import raise_descriptor_limit
 from raftkv.storage.data_directory import files_of, read_identity
 from raftkv.storage.disk import OS_DISK
-from raftkv.storage.interface import Identity, MustRestart, StorageError
+from raftkv.storage.interface import DirectoryMoved, Identity, MustRestart, StorageError
 from raftkv.storage.replacement import complete_replacement
 
 log = logging.getLogger("raftkv")
@@ -105,8 +105,8 @@ class NodeProgram:
 
 def main(argv: Sequence[str] | None = None, *, port_option: str = "") -> int:
     """Run the program, which is also installed as `raftkv-node`. Returns the exit status: 0 stopped by a signal, 1
-    cannot run, 2 wrong arguments or settings. With --health or --live: 0 yes, 1 no. With --check: 0, or the status
-    with which a start would fail."""
+    cannot run, 2 wrong arguments or settings, or the data directory is gone. With --health or --live: 0 yes, 1 no. With
+    --check: 0, or the status with which a start would fail."""
     try:
         arguments = parse_arguments(_program(), argv, os.environ)
         config = load_config(arguments.config, os.environ)
@@ -192,7 +192,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         return _exit_status(1, node_log)
     except (ConfigError, CannotJoin, StorageError) as error:
         node_log.refuse(program.name, _refusal(program, error))
-        return _exit_status(2 if isinstance(error, ConfigError) else 1, node_log)
+        return _exit_status(2 if isinstance(error, ConfigError) else _status_after(error), node_log)
     except Exception as error:
         fail(error)
     signals.is_starting = False
@@ -435,7 +435,7 @@ class _ReplayProgress:
 
 
 def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoReturn:
-    """End the process after an exception in any thread: say why on stderr, and exit with status 1."""
+    """End the process after an exception in any thread: say why on stderr, and exit."""
     _FAILING.acquire()  # and never released: only the first error is printed
     try:
         if isinstance(error, Misplaced | MustRestart):
@@ -458,4 +458,10 @@ def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoRetur
             node_log.fail(f"stopped: a bug, {type(error).__name__}: {error}; report this with the log", error)
     finally:
         # Exit even if printing fails, for example because stderr is a file on a full disk.
-        os._exit(1)
+        os._exit(_status_after(error))
+
+
+def _status_after(error: BaseException) -> int:
+    """Return the exit status after an error. The systemd unit restarts a node after 1, but not after 2: nodes that all
+    restart without their data would found a new cluster."""
+    return 2 if isinstance(error, DirectoryMoved) and not error.has_identity else 1

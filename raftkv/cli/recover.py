@@ -55,6 +55,7 @@ from raftkv.storage.data_directory import (
     make_directories,
     read_identity,
 )
+from raftkv.storage.directory_lock import DirectoryLock
 from raftkv.storage.disk import OS_DISK, belongs_to_root, disk_errors, share_access
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.interface import Identity, StorageError
@@ -170,8 +171,8 @@ def _run(argv: Sequence[str]) -> list[str]:
             if arguments.confirm is not None and not name:
                 raise Failed(f"{node.directory}: the token is mistyped, used up, or for another directory; {_AGAIN}")
             _require_directory(node.directory, bool(arguments.backup))
-        with locked(node.directory):
-            return _report_or_act(arguments, node, name)
+        with locked(node.directory) as lock:
+            return _report_or_act(arguments, node, lock, name)
     except NoStoppedNode as error:
         raise Failed(str(error)) from None
     except StorageError as error:
@@ -205,7 +206,7 @@ def _require_directory(directory: Path, may_create: bool) -> None:
         share_access(missing[-1].parent.stat(), each)
 
 
-def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> list[str]:
+def _report_or_act(arguments: argparse.Namespace, node: _Node, lock: DirectoryLock, name: str) -> list[str]:
     """Make the plan, and report it or carry it out.
 
     `name` is the directory's random name from the confirmed token. If it is empty, the plan is only reported.
@@ -243,7 +244,7 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
     if token != arguments.confirm.strip():
         problem = "the token is incomplete, for another end of the log, or for other options"
         raise Failed(f"{node.directory}: {problem}; {_AGAIN}")
-    kept = replace_files(node.directory, plan.write)
+    kept = replace_files(lock, plan.write)
     return [
         *([f"the old files of member {node.id} are in {kept}"] if has_files else []),
         *([f"`raftkv EXPORT --backup {shell.quote(str(kept))}` prints their keys"] if old.last.index else []),

@@ -53,10 +53,12 @@ from raftkv.storage.data_directory import (
     DataDirectory,
     NoStoppedNode,
     enclosing_data_directory,
+    make_directories,
+    moved,
     stopped_node,
     without_system_files,
 )
-from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors, lock_descriptor, read_file
+from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors, has_moved, lock_descriptor, read_file
 from raftkv.storage.interface import Identity, OtherVersion, StorageError
 from raftkv.storage.metadata import Metadata
 from raftkv.storage.segment_format import decode_segment_header
@@ -394,13 +396,18 @@ def make_directory(
     check_directory(directory)
     unfinished = os.path.join(directory, UNFINISHED)
     with _advising("empty the directory, then run this command again"), disk_errors(directory):
-        write_member(unfinished, state, term, member_id, members, cluster_id, lineage, progress)
-        for name in sorted(OS_DISK.names(unfinished), key=lambda name: name == IDENTITY):
-            if name == IDENTITY:
-                OS_DISK.sync_directory(directory)
-            OS_DISK.replace(os.path.join(unfinished, name), os.path.join(directory, name))
-        OS_DISK.remove_directory(unfinished)
-        OS_DISK.sync_directory(directory)
+        make_directories(OS_DISK, directory)
+        with closing(OS_DISK.open_directory(directory)) as disk:
+            write_member(unfinished, state, term, member_id, members, cluster_id, lineage, progress)
+            is_still_empty = without_system_files(disk.names(directory)) == [UNFINISHED]
+            if has_moved(OS_DISK, directory, disk) or not is_still_empty:
+                raise Failed(f"{moved(directory).problem}; look at what is there now, and name an empty directory")
+            for name in sorted(disk.names(unfinished), key=lambda name: name == IDENTITY):
+                if name == IDENTITY:
+                    disk.sync_directory(directory)
+                disk.replace(os.path.join(unfinished, name), os.path.join(directory, name))
+            disk.remove_directory(unfinished)
+            disk.sync_directory(directory)
 
 
 def write_member(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -28,7 +28,8 @@ from raftkv.protocol.packages import falls_back, refuse_fallbacks
 from raftkv.rpc.connection import Http1Refusal, ServerConnection
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.storage import Storage
-from raftkv.storage.data_directory import DataDirectory, check_owner
+from raftkv.storage.data_directory import DataDirectory, check_owner, moved, read_identity
+from raftkv.storage.disk import Disk
 from raftkv.storage.diverged import refuse_diverged
 from raftkv.storage.interface import Damaged, Identity
 from raftkv.storage.replacement import locked, was_replaced
@@ -77,6 +78,14 @@ class Start:
     def peers(self) -> RemotePeers:
         return RemotePeers(None if self.tls is None else self.tls.members, self.config.transport)
 
+    def refuse_moved(self, locked: Disk) -> None:
+        """Raise DirectoryMoved unless the locked directory is the one that `known` was read from. A start may wait long
+        for its peers in between, and what they have said holds only for that directory."""
+        path = os.path.abspath(self.directory)
+        found = read_identity(path, locked)
+        if (found and found.incarnation) != (self.known and self.known.incarnation):
+            raise moved(path)
+
 
 def locate(start: Start) -> Place:
     """Find out where the node has to listen, and whether its cluster runs already. Raises CannotJoin or
@@ -87,20 +96,21 @@ def locate(start: Start) -> Place:
     is_empty = start.known is None or DataDirectory(path).is_empty()
     if not is_empty or start.founders is not None:
         check_owner(path, start.known, start.id)  # first, since the members' advice would be for the wrong id
-    with storing_refusal(Path(path)):
+    with storing_refusal(Path(path), start.refuse_moved):
         return decide_start(start.known, is_empty, start.command, start.peers)
 
 
 @contextmanager
-def storing_refusal(directory: Path) -> Iterator[None]:
+def storing_refusal(directory: Path, check: Callable[[Disk], None]) -> Iterator[None]:
     """Mark the directory as superseded if the block raises Superseded, and raise StorageError instead. This is for a
-    member that gives way before it has opened its directory."""
+    member that gives way before it has opened its directory. `check` is as for `Storage`."""
     try:
         yield
     except Superseded as reason:
         # Locking fails if a node runs in this directory. That node decides for itself whether it is superseded.
-        with locked(directory):
-            raise mark_superseded(str(directory), str(reason)) from None
+        with locked(directory) as lock:
+            check(lock.disk)
+            raise mark_superseded(str(directory), str(reason), lock.disk) from None
 
 
 def build_node(
@@ -217,7 +227,7 @@ def _open_or_clear(start: Start, place: Place, create: Callable[[Storage], NodeR
             found = decide_repair(start.known, directory.incarnations(), place.address, command, start.peers)
         except CannotJoin as error:
             raise CannotJoin(f"{damage.problem}; {error}") from None
-        folder = directory.clear()
+        folder = directory.clear(start.refuse_moved)
         storage, node = _open(replace(start, known=None), replace(found, founders=place.founders), create)
         storage.notes.append(f"{damage.problem}; its files are in {folder} now, and the leader repairs this member")
         return storage, node
@@ -225,7 +235,8 @@ def _open_or_clear(start: Start, place: Place, create: Callable[[Storage], NodeR
 
 def _open(start: Start, place: Place, create: Callable[[Storage], NodeRuntime]) -> tuple[Storage, NodeRuntime]:
     if start.known is not None and place.action is Action.JOIN:
-        with closing(Storage(start.directory, member_id=start.known.member_id, members=None)) as storage:
+        known_id = start.known.member_id
+        with Storage(start.directory, member_id=known_id, members=None, check=start.refuse_moved) as storage:
             if not storage.last_index():
                 storage.change_identity(identity_at(place, start.command, storage.identity))
     with ExitStack() as opened:
@@ -237,6 +248,7 @@ def _open(start: Start, place: Place, create: Callable[[Storage], NodeRuntime]) 
             cluster_id=place.cluster_id,
             address=place.address if place.founders is None or place.is_current else "",
             joined=place.joined,
+            check=start.refuse_moved,
         )
         opened.callback(storage.close)
         if not storage.last_index():

@@ -15,7 +15,7 @@ from typing import Final
 
 from raftkv.protocol.checksum import crc32c
 from raftkv.raft.types import ORIGIN, LogPosition
-from raftkv.storage.disk import Disk, disk_error, read_file, replace_file
+from raftkv.storage.disk import Disk, disk_error, has_lost_name, read_file, replace_file, restore_file
 
 _POSITION: Final = struct.Struct("<QQ")
 _CHECKSUM: Final = struct.Struct("<I")
@@ -37,7 +37,8 @@ class CommitMark:
     """Keeps the file `committed` open, and overwrites the mark in it. Raises StorageError."""
 
     def __init__(self, disk: Disk, path: str, incarnation: bytes, index: int, term: int) -> None:
-        self._path = path
+        self._disk = disk
+        self.path = path
         self._incarnation = incarnation
         self._file = replace_file(disk, path, _encode(index, term, incarnation))
 
@@ -45,7 +46,13 @@ class CommitMark:
         try:
             self._file.write(0, _encode(index, term, self._incarnation))
         except OSError as error:
-            raise disk_error(error, self._path) from error
+            raise disk_error(error, self.path) from error
+
+    def has_lost_file(self) -> bool:
+        return has_lost_name(self._disk, self.path, self._file.inode)
+
+    def restore_file(self) -> None:
+        self._file = restore_file(self._disk, self.path, self._file)
 
     def close(self) -> None:
         self._file.close()

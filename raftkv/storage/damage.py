@@ -5,6 +5,9 @@ report counts only if, with the replica's lock held, the storage still needs a f
 
 `identity` and `metadata` are written again at once, from memory. A snapshot or a segment stays until a new snapshot has
 made it unnecessary (replica/snapshots.py). Damaged files are moved aside, never deleted.
+
+A deleted file is replaced in the same way, unless it is still open: `committed` and the last segment are copied from
+their descriptors. So the entries that are not committed yet, which no snapshot may include, are saved too.
 """
 
 from __future__ import annotations
@@ -13,13 +16,15 @@ import errno
 import os
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.protocol.checksum import crc32c
-from raftkv.storage.data_directory import IDENTITY, DataDirectory
-from raftkv.storage.disk import READ_BYTES, Disk, File, disk_errors, replace_file
+from raftkv.storage.commit_mark import CommitMark
+from raftkv.storage.data_directory import IDENTITY, DataDirectory, read_identity
+from raftkv.storage.directory_lock import LOCK, DirectoryLock
+from raftkv.storage.disk import READ_BYTES, File, disk_errors, has_lost_name, replace_file
 from raftkv.storage.interface import Damaged, SnapshotReader, StorageError
 from raftkv.storage.metadata import decode_identity
 from raftkv.storage.quarantine import is_quarantine, set_aside
@@ -31,6 +36,7 @@ _DAMAGE: Final = {errno.ENOENT, errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEA
 _STEP_BATCHES: Final = 200
 """The number of batches that one step checks. For small batches, this takes about a millisecond."""
 _LOOK_AHEAD: Final = 1 << 16
+_WRITTEN_AGAIN: Final = "has written it again from memory"
 
 
 def is_damage(error: StorageError) -> bool:
@@ -57,20 +63,27 @@ class DamagedFiles:
     def __init__(
         self,
         directory: DataDirectory,
-        disk: Disk,
+        lock: DirectoryLock,
         log: SegmentedLog,
+        commit_mark: CommitMark,
         snapshot: Callable[[], StoredFile | None],
         start_segment: Callable[[], None],
+        writing: AbstractContextManager[None],
     ) -> None:
-        """`snapshot` returns the file of the valid snapshot. `start_segment` ends the log's last segment."""
+        """`snapshot` returns the file of the valid snapshot. `start_segment` ends the log's last segment. `writing`
+        encloses the writes after whose failure the storage must not be used."""
         self._directory = directory
-        self._disk = disk
+        self._lock = lock
+        self._disk = lock.disk
         self._log = log
+        self._commit_mark = commit_mark
+        self._writing = writing
         self._snapshot = snapshot
         self._start_segment = start_segment
         self._reports: deque[tuple[StoredFile, str]] = deque()
         self._files: dict[str, StoredFile] = {}
         """Path -> a snapshot or segment that is known to be damaged."""
+        self._may_have_lost_files = False
         self.is_pending = False
         self.count = 0
 
@@ -81,8 +94,6 @@ class DamagedFiles:
             return 0  # the checks of the files will report the error
 
     def _stored_files(self) -> list[StoredFile]:
-        # Sorting puts the identity before the metadata, so that `_rewrite` notices a replaced data directory before it
-        # overwrites any file there.
         written = sorted(self._directory.written.items())
         small = [StoredFile(self._directory.path_of(name), len(data), crc32c(data)) for name, data in written]
         log = self._log
@@ -99,6 +110,8 @@ class DamagedFiles:
         return self._check([file for file in self._stored_files() if file.path not in self._files])
 
     def _check(self, files: list[StoredFile]) -> Generator[None, None, None]:
+        if self._lock.is_deleted():
+            return  # a repair would fail and stop the member, whose memory may be the last copy of the data
         for stored in files:
             try:
                 with disk_errors(stored.path), closing(self._disk.open(stored.path)) as file:
@@ -117,6 +130,18 @@ class DamagedFiles:
     def report_segment(self, number: int, error: StorageError) -> None:
         self.report(next(file for file in self._stored_files() if file.path == self._log.path(number)), error)
 
+    def has_lost_files(self) -> bool:
+        has_lost_open_file = self._lock.has_lost_file() or self._commit_mark.has_lost_file()
+        return has_lost_open_file or self._log.has_lost_last_segment() or bool(self._missing_files())
+
+    def _missing_files(self) -> list[StoredFile]:
+        files = [file for file in self._stored_files() if file.path not in self._files]
+        return [file for file in files if has_lost_name(self._disk, file.path)]
+
+    def report_lost_files(self) -> None:
+        self._may_have_lost_files = True
+        self.is_pending = True
+
     def open_snapshot(self, open_file: Callable[[str], SnapshotReader]) -> SnapshotReader:
         """Open the valid snapshot. Damage that is found while it is opened or read is passed to `report`. Raises
         StorageError."""
@@ -133,41 +158,64 @@ class DamagedFiles:
     # ---- replacing damaged files -------------------------------------------------------------------------------------
 
     def confirm(self) -> list[str]:
-        lines = []
         self.is_pending = False  # before the reports are taken, so that none is missed
-        while self._reports:
-            file, problem = self._reports.popleft()
-            if file.path in self._files or file not in self._stored_files():
-                continue
-            self.count += 1
-            name = os.path.basename(file.path)
-            if name in self._directory.written:
-                self._rewrite(name)
-                lines.append(f"{problem}; has written it again from memory; check the disk")
-                continue
-            self._files[file.path] = file
-            if file.segment and file.segment.number == self._log.last_segment:
-                self._start_segment()
-            lines.append(f"{problem}; replaces it by a new snapshot of the state in memory; check the disk")
+        reports = [self._reports.popleft() for _ in range(len(self._reports))]
+        lines: dict[str, str] = {}
+        if reports or self._may_have_lost_files:
+            self._may_have_lost_files = False
+            for path, repair in self._save_lost_files():
+                lines[path] = f"{path}: deleted or replaced; {repair}; find out what does that, or check the disk"
+        for file, problem in reports:
+            if file.path not in lines and file.path not in self._files and file in self._stored_files():
+                lines[file.path] = f"{problem}; {self._replace(file)}; check the disk"
+        self.count += len(lines)
         if self._files:
             self.is_pending = True
-        return lines
+        return [*lines.values()]
 
-    def _rewrite(self, name: str) -> None:
-        path = self._directory.path_of(name)
-        data = self._directory.written[name]
-        if name == IDENTITY and self._incarnation_on_disk() not in (None, decode_identity(data, path).incarnation):
-            what = "has been replaced by another data directory while its node was running"
-            raise StorageError(f"{self._directory.path}: {what}; put the right one back, and start the node again")
+    def _save_lost_files(self) -> Iterator[tuple[str, str]]:
+        """Replace the files that were deleted, and yield the path of each with a text as that of `_replace`."""
+        if self._lock.has_lost_file():
+            self._lock.renew()  # first, since nothing else keeps a second node out
+            if not self._lock.is_deleted():
+                yield self._directory.path_of(LOCK), "has made and locked it again"
+        if self._lock.is_deleted():
+            return
+        self._refuse_other_identity()
+        if self._log.has_lost_last_segment():
+            path = self._log.path(self._log.last_segment)
+            with self._writing:
+                self._write_again(path, self._log.restore_last_segment)
+            yield path, _WRITTEN_AGAIN
+        if self._commit_mark.has_lost_file():
+            self._commit_mark.restore_file()
+            yield self._commit_mark.path, _WRITTEN_AGAIN
+        for file in self._missing_files():
+            yield file.path, self._replace(file)
+
+    def _refuse_other_identity(self) -> None:
+        own = decode_identity(self._directory.written[IDENTITY], IDENTITY)
+        found = read_identity(self._directory.path, self._disk)
+        if found is not None and found.incarnation != own.incarnation:
+            what = "its files have been replaced by another data directory's while its node was running"
+            raise StorageError(f"{self._directory.path}: {what}; put the right ones back, and start the node again")
+
+    def _replace(self, file: StoredFile) -> str:
+        """Replace a damaged or missing file, or leave that to a new snapshot. Returns which, as a text for the log."""
+        if data := self._directory.written.get(os.path.basename(file.path)):
+            self._write_again(file.path, lambda: replace_file(self._disk, file.path, data).close())
+            return _WRITTEN_AGAIN
+        self._files[file.path] = file
+        if file.segment and file.segment.number == self._log.last_segment:
+            with self._writing:
+                self._start_segment()
+        return "replaces it by a new snapshot of the state in memory"
+
+    def _write_again(self, path: str, write: Callable[[], None]) -> None:
         try:
             self._set_aside([path])
-        finally:  # even if the node has to stop: its vote may exist only in memory
-            replace_file(self._disk, path, data).close()
-
-    def _incarnation_on_disk(self) -> bytes | None:
-        with suppress(StorageError):
-            return self._directory.read_identity().incarnation
-        return None
+        finally:  # even if the node has to stop: its vote or its last entries may exist nowhere else
+            write()
 
     @property
     def needs_snapshot(self) -> bool:

@@ -1,6 +1,6 @@
 """The data directory of a member: its files, its lock, and which member may open it.
 
-    lock        locked while a node runs, so that no two nodes share a directory
+    lock        locked while a node runs, so that no two nodes share a directory (directory_lock.py)
     identity    the member and the cluster of the directory, and the founding members (metadata.py)
     metadata    term and vote, and which snapshot and log segments are current (metadata.py)
     snapshot-<index>    the state up to that entry (snapshot_file.py)
@@ -20,21 +20,21 @@ import dataclasses
 import errno
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
 from raftkv.raft.types import ORIGIN, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.commit_mark import read_commit_mark
-from raftkv.storage.disk import OS_DISK, TEMPORARY_SUFFIX, Disk, Lock, disk_errors, read_file, replace_file
-from raftkv.storage.interface import Damaged, Identity, StorageError
+from raftkv.storage.directory_lock import LOCK, DirectoryLock
+from raftkv.storage.disk import OS_DISK, TEMPORARY_SUFFIX, Disk, disk_errors, read_file, replace_file
+from raftkv.storage.interface import Damaged, DirectoryMoved, Identity, StorageError
 from raftkv.storage.metadata import Metadata, decode_identity, decode_metadata, encode_identity, encode_metadata
 from raftkv.storage.quarantine import is_quarantine, move_into, newest_folder, set_aside
 from raftkv.storage.segment_format import HEADER_BYTES, decode_segment_header
 from raftkv.storage.segmented_log import SegmentedLog, segment_name, segment_numbers
 from raftkv.storage.snapshot_file import SnapshotFile, is_snapshot, snapshot_name
 
-LOCK: Final = "lock"
 IDENTITY: Final = "identity"
 METADATA: Final = "metadata"
 COMMITTED: Final = "committed"
@@ -131,8 +131,8 @@ class DataDirectory:
 
     # Opening, by a node that starts
 
-    def lock(self) -> Lock:
-        """Lock the directory. Create it first if it does not exist."""
+    def lock(self) -> DirectoryLock:
+        """Open and lock the directory. Create it first if it does not exist. The lock's `disk` reaches its files."""
         with disk_errors(self.path):
             try:
                 names = self._disk.names(self.path)
@@ -142,7 +142,7 @@ class DataDirectory:
                 self.refuse_foreign_files(names)
                 make_directories(self._disk, self.path)
             try:
-                return self._disk.lock(self.path_of(LOCK))
+                return DirectoryLock(self._disk, self.path)
             except BlockingIOError:
                 advice = "stop that one first, or give this node a directory of its own"
                 raise StorageError(f"{self.path}: in use by another process", advice) from None
@@ -214,15 +214,18 @@ class DataDirectory:
                     found.add(header.incarnation)
         return found
 
-    def clear(self) -> str:
+    def clear(self, check: Callable[[Disk], None] = lambda disk: None) -> str:
         """Move the member's files aside, so that the next start makes a new incarnation. Returns their folder. A crash
-        leaves a directory that is still damaged or already empty, since the metadata are moved first."""
+        leaves a directory that is still damaged or already empty, since the metadata are moved first. `check` is as for
+        `Storage`."""
         with disk_errors(self.path):
-            lock = self._disk.lock(self.path_of(LOCK))
+            lock = DirectoryLock(self._disk, self.path)
         try:
-            names = sorted(filter(is_data, self.names()), key=lambda name: (name != METADATA, name == IDENTITY, name))
-            folder = self._unfinished_folder(names)
-            return move_into(self._disk, folder, names) if folder else set_aside(self._disk, self.path, names)
+            check(lock.disk)
+            locked = DataDirectory(self.path, lock.disk)
+            names = sorted(filter(is_data, locked.names()), key=lambda name: (name != METADATA, name == IDENTITY, name))
+            folder = locked._unfinished_folder(names)
+            return move_into(lock.disk, folder, names) if folder else set_aside(lock.disk, self.path, names)
         finally:
             lock.release()
 
@@ -272,6 +275,17 @@ def files_of(directory: str) -> str:
     """The directory with the node's files: this one, or the one in it that `raftkv-etcd` uses."""
     nested = os.path.join(directory, NESTED)
     return nested if os.path.isdir(nested) and read_identity(directory) is None else directory
+
+
+def moved(path: str) -> DirectoryMoved:
+    """Return the error for a path that leads to another directory than before."""
+    return DirectoryMoved(path, os.path.exists(os.path.join(files_of(path), IDENTITY)))
+
+
+def refuse_moved(lock: DirectoryLock) -> None:
+    """Raise DirectoryMoved if the path of a locked directory no longer leads to it."""
+    if lock.has_moved():
+        raise moved(lock.path)
 
 
 def check_owner(path: str, identity: Identity | None, member_id: int) -> None:

@@ -11,6 +11,7 @@
 
 from __future__ import annotations
 
+import copy
 import errno
 import hashlib
 import os
@@ -21,9 +22,10 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from raftkv.storage.interface import Damaged, FileSystem, StorageError
+from raftkv.storage.open_directory import OpenDirectory
 
 if sys.platform == "win32":
     from raftkv.storage import windows as _system
@@ -35,8 +37,13 @@ try:
 except ImportError:  # Windows and Pyodide
     fcntl = None  # type: ignore[assignment]
 
+_Result = TypeVar("_Result")
+
 
 class File(Protocol):
+    def inode(self) -> object:
+        """Identify the file, as `Disk.inode` does."""
+
     def size(self) -> int:
         """The size in bytes."""
 
@@ -64,11 +71,25 @@ class File(Protocol):
 class Lock(Protocol):
     """A held lock. It also ends with the process."""
 
+    def inode(self) -> object:
+        """Identify the locked file, as `Disk.inode` does."""
+
     def release(self) -> None: ...
 
 
 class Disk(Protocol):
     """The files and directories of one machine."""
+
+    def open_directory(self, directory: str) -> Disk:
+        """Return a disk for the paths within this directory. It reaches the files of the directory that is there now,
+        even if the path later leads to another one. Only `space` and `file_system` still follow the path."""
+
+    def close(self) -> None:
+        """End the use of a disk that `open_directory` has returned."""
+
+    def inode(self, path: str) -> object:
+        """Identify a file or directory. The result may be compared only with a fresh one, since some file systems
+        renumber their files. Raises FileNotFoundError."""
 
     def names(self, directory: str) -> list[str]:
         """Return the names of the files in the directory. Raises FileNotFoundError, NotADirectoryError."""
@@ -94,8 +115,8 @@ class Disk(Protocol):
     def remove(self, path: str) -> None: ...
 
     def shorten(self, path: str, count: int) -> int:
-        """Cut off the last `count` bytes, or all if there are fewer, and return the new size. Works even if no file
-        descriptor is free."""
+        """Cut off the last `count` bytes, or all if there are fewer, and return the new size. A file that has another
+        hard link, such as a backup's, is left as it is, and the result is 0."""
 
     def allocated(self, path: str) -> int:
         """How many bytes of the file system the file takes. Raises FileNotFoundError."""
@@ -111,6 +132,7 @@ class Disk(Protocol):
         are allowed. Does not wait for a running process: raises BlockingIOError if another lock conflicts."""
 
 
+_FILE_MODE: Final = 0o600
 _NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 _FS_IOC_FSGETXATTR: Final = 0x801C581F
 """Linux's request for a file's `struct fsxattr`, which has 28 bytes."""
@@ -165,9 +187,17 @@ def _sync(descriptor: int) -> None:
 _datasync = _sync if hasattr(fcntl, "F_FULLFSYNC") else getattr(os, "fdatasync", _sync)
 
 
+def _inode(status: os.stat_result) -> object:
+    # On Windows, `stat` and `fstat` may give one file different numbers. But nothing can take an open file's place.
+    return None if sys.platform == "win32" else (status.st_dev, status.st_ino)
+
+
 class _OsFile:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+
+    def inode(self) -> object:
+        return _inode(os.fstat(self._descriptor))
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
@@ -214,7 +244,7 @@ class _OsFile:
 
 def open_descriptor(path: str, flags: int) -> int:
     """Like `os.open`. On every system, the file is binary, and may be renamed or deleted while it is open."""
-    return _system.open(path, flags, 0o600)
+    return _system.open(path, flags, _FILE_MODE)
 
 
 def lock_descriptor(descriptor: int, *, shared: bool = False) -> None:
@@ -259,6 +289,9 @@ class _OsLock:
         self.descriptor = descriptor
         _held_locks.add(self)
 
+    def inode(self) -> object:
+        return _inode(os.fstat(self.descriptor))
+
     def release(self) -> None:
         if self in _held_locks:
             _held_locks.remove(self)
@@ -293,19 +326,33 @@ class OsDisk:
         self._reserved: list[int] = []
         """Reserved descriptors, open on /dev/null."""
         self._reserve_size = 0
+        self._directory: OpenDirectory | None = None
 
     def reserve_descriptors(self, descriptors: int) -> None:
         self._reserve_size = descriptors
         self._refill()
 
+    def open_directory(self, directory: str) -> Disk:
+        opened = copy.copy(self)  # it shares the reserved descriptors
+        if sys.platform != "win32":  # Windows does not rename a directory that has an open file, so paths suffice
+            opened._directory = OpenDirectory(directory, self._open(directory, os.O_RDONLY | os.O_DIRECTORY))
+        return opened
+
+    def close(self) -> None:
+        if self._directory is not None:
+            self._directory.close()
+
+    def inode(self, path: str) -> object:
+        return _inode(self._call(os.stat, path))
+
     def names(self, directory: str) -> list[str]:
-        return _system.listdir(directory)
+        return _system.listdir(directory) if self._directory is None else self._directory.names(directory)
 
     def make_directory(self, directory: str) -> None:
-        _system.mkdir(directory, 0o700)
+        self._call(_system.mkdir, directory, 0o700)
 
     def remove_directory(self, directory: str) -> None:
-        _system.rmdir(directory)
+        self._call(_system.rmdir, directory)
 
     def sync_directory(self, directory: str) -> None:
         if sys.platform == "win32":
@@ -322,25 +369,35 @@ class OsDisk:
         descriptor = self._open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
         if sys.platform != "win32":
             with suppress(PermissionError):  # only the owner of a file may change its mode
-                os.fchmod(descriptor, 0o600)  # an older file may be readable by others
+                os.fchmod(descriptor, _FILE_MODE)  # an older file may be readable by others
         return _OsFile(descriptor)
 
     def open(self, path: str, *, writable: bool = False) -> File:
         return _OsFile(self._open(path, os.O_RDWR if writable else os.O_RDONLY))
 
     def replace(self, source: str, target: str) -> None:
-        _system.replace(source, target)
+        if self._directory is None:
+            _system.replace(source, target)
+        else:
+            self._directory.replace(source, target)
 
     def remove(self, path: str) -> None:
-        _system.remove(path)
+        self._call(_system.remove, path)
 
     def shorten(self, path: str, count: int) -> int:
-        left = max(0, os.stat(path).st_size - count)
-        _system.truncate(path, left)
-        return left
+        descriptor = self._call(_system.open, path, os.O_RDWR)  # this is not worth a reserved descriptor
+        try:
+            status = os.fstat(descriptor)
+            if status.st_nlink > 1:
+                return 0
+            left = max(0, status.st_size - count)
+            _system.ftruncate(descriptor, left)
+            return left
+        finally:
+            os.close(descriptor)
 
     def allocated(self, path: str) -> int:
-        status = os.stat(path)
+        status = self._call(os.stat, path)
         blocks: int = getattr(status, "st_blocks", status.st_size)  # Windows does not report them
         return min(status.st_size, 512 * blocks)
 
@@ -369,10 +426,15 @@ class OsDisk:
             raise
         return _OsLock(descriptor)
 
+    def _call(self, function: Callable[..., _Result], path: str, *arguments: int) -> _Result:
+        if self._directory is None:
+            return function(path, *arguments)
+        return self._directory.call(function, path, *arguments)
+
     def _open(self, path: str, flags: int) -> int:
         while True:
             try:
-                return open_descriptor(path, flags)
+                return self._call(_system.open, path, flags, _FILE_MODE)
             except OSError as error:
                 # A new connection may take the descriptor that is closed here, so this may need several tries.
                 if error.errno not in (errno.EMFILE, errno.ENFILE) or not self._release_reserved():
@@ -480,3 +542,26 @@ def replace_file(disk: Disk, path: str, data: bytes) -> File:
         disk.replace(path + TEMPORARY_SUFFIX, path)
         disk.sync_directory(os.path.dirname(path))
         return disk.open(path, writable=True)
+
+
+def has_lost_name(disk: Disk, path: str, inode: Callable[[], object] | None = None) -> bool:
+    """Whether no file is at this path, or another one than the open file whose `inode` is given. An error other than a
+    missing file proves nothing."""
+    try:
+        found = disk.inode(path)
+        return inode is not None and found != inode()
+    except OSError as error:
+        return error.errno == errno.ENOENT
+
+
+def has_moved(disk: Disk, directory: str, opened: Disk) -> bool:
+    """Whether the path leads to another directory than when `disk.open_directory` returned `opened`, or to none."""
+    return has_lost_name(disk, directory, lambda: opened.inode(directory))
+
+
+def restore_file(disk: Disk, path: str, lost: File) -> File:
+    """Copy an open file that has lost its name to that path, like `replace_file`, and close it."""
+    with disk_errors(path):
+        restored = replace_file(disk, path, lost.read(0, lost.size()))
+        lost.close()
+    return restored

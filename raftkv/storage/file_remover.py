@@ -26,10 +26,10 @@ class FileRemover:
         self._piece_bytes = piece_bytes
         self._paths: deque[str] = deque()
         self._readers: list[SnapshotFile] = []
-        """The snapshots that are open. A closed one stays here until the next is opened. The list is never changed,
-        only replaced: another thread reads it."""
+        """The snapshots that are open. A closed one stays here until the next is opened."""
         self._holders: list[SnapshotFile] = []
-        """The readers of obsolete snapshots. Like `_readers`, it may have closed ones, and is only replaced."""
+        """The readers of obsolete snapshots. It may have closed ones. The list is never changed, only replaced: other
+        threads read it."""
 
     def add(self, paths: Iterable[str]) -> None:
         """Add files to delete. After this, no thread may open them."""
@@ -42,7 +42,7 @@ class FileRemover:
     def paths(self) -> list[str]:
         """The files that wait to be deleted, except the held ones, whose deletion frees no space. Safe from any
         thread."""
-        return [path for path in self._paths.copy() if not self._is_read(path)]  # this copy is atomic
+        return [path for path in self._paths.copy() if not self._is_held(path)]  # this copy is atomic
 
     @property
     def held_bytes(self) -> int:
@@ -53,9 +53,9 @@ class FileRemover:
 
     def revoke_held(self) -> None:
         """Close the held files for their readers."""
-        holders, self._holders = self._holders, []
-        for reader in holders:
+        for reader in self._holders:
             reader.revoke()
+        self._holders = []
 
     def open_snapshot(self, path: str) -> SnapshotFile:
         """Open a snapshot that is not obsolete yet. It stays readable when it becomes obsolete. Raises StorageError."""
@@ -70,11 +70,11 @@ class FileRemover:
             yield
             path = self._paths[0]
             with suppress(OSError):
-                while not self._is_read(path) and self._disk.shorten(path, self._piece_bytes):
+                while not self._is_held(path) and self._disk.shorten(path, self._piece_bytes):
                     yield
             with suppress(OSError):
                 self._disk.remove(path)
             self._paths.popleft()
 
-    def _is_read(self, path: str) -> bool:
-        return any(reader.name == path and not reader.is_closed for reader in self._readers)
+    def _is_held(self, path: str) -> bool:
+        return any(reader.name == path and not reader.is_closed for reader in self._holders)

@@ -39,6 +39,22 @@ class MustRestart(StorageError):
     them."""
 
 
+class DirectoryMoved(StorageError):
+    """The path of a data directory leads to another directory than before, or to none."""
+
+    def __init__(self, path: str, has_identity: bool) -> None:
+        self.has_identity = has_identity
+        """Whether a member's data are at that path now. Otherwise a restarted node would begin without data."""
+        super().__init__(
+            f"{path}: is no longer the same directory, after a mount, an unmount, a move or the change of a link; "
+            "whatever is at that path now is untouched",
+            "if those are this member's real data, start the node again; otherwise put the right directory back first"
+            if has_identity
+            else "it has no member's data, so put the directory back or give its new path with --data-dir, and only "
+            "then start the node",
+        )
+
+
 class Damaged(StorageError):
     """A file is missing, or does not have what was written to it. The member may have lost something that it had
     acknowledged."""
@@ -223,6 +239,13 @@ class Damage(Protocol):
         """Return a generator that reads all present files in steps, and reports the damaged ones. Any thread may run
         it. Each step takes about a millisecond, plus disk time."""
 
+    def has_lost_files(self) -> bool:
+        """Whether a file of the member was deleted. Reads no contents. It is safe from any thread, but the result may
+        be wrong unless the caller holds the replica's lock."""
+
+    def report_lost_files(self) -> None:
+        """Let `confirm` look for deleted files, and save them again. Safe from any thread."""
+
     def confirm(self) -> list[str]:
         """Process the reports, and return a line for the node's log about each damaged file. Raises StorageError,
         which is final."""
@@ -245,6 +268,13 @@ class LogStorage(LogStore, Protocol):
 
     @property
     def damage(self) -> Damage: ...
+
+    def is_deleted(self) -> bool:
+        """Whether the directory itself was deleted, so that no restart will find what is written. Safe from any
+        thread."""
+
+    def refuse_moved(self) -> None:
+        """Raise DirectoryMoved if the directory's path no longer leads to it. Safe from any thread."""
 
     def mark_diverged(self, reason: str) -> StorageError:
         """Keep all nodes from starting with these data. Returns the error with which the member has to stop."""

@@ -18,8 +18,9 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from raftkv.storage.data_directory import IDENTITY, LOCK, RECOVERY, NoStoppedNode, is_data, is_replaced
-from raftkv.storage.disk import OS_DISK, disk_errors, share_access
+from raftkv.storage.data_directory import IDENTITY, RECOVERY, NoStoppedNode, is_data, is_replaced, refuse_moved
+from raftkv.storage.directory_lock import LOCK, DirectoryLock
+from raftkv.storage.disk import OS_DISK, Disk, disk_errors, share_access
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.superseded import SUPERSEDED
 
@@ -28,19 +29,19 @@ _OLD: Final = "old"
 
 
 @contextmanager
-def locked(directory: Path) -> Iterator[None]:
+def locked(directory: Path) -> Iterator[DirectoryLock]:
     """Lock the directory against nodes, and complete a replacement that a crash has interrupted. Raises
     StorageError."""
     with disk_errors(str(directory)):
         try:
-            lock = OS_DISK.lock(str(directory / LOCK))
+            lock = DirectoryLock(OS_DISK, str(directory))
         except BlockingIOError:
             raise NoStoppedNode(f"{directory}: in use by another process; stop its node first") from None
         try:
             share_access(_model(directory), directory / LOCK)
-            if (directory / RECOVERY).is_dir():
-                _complete(directory)
-            yield
+            if RECOVERY in lock.disk.names(lock.path):
+                _complete(lock.disk, directory)
+            yield lock
         finally:
             lock.release()
 
@@ -59,55 +60,59 @@ def was_replaced(directory: str | os.PathLike[str]) -> bool:
     return False
 
 
-def member_files(directory: Path) -> list[str]:
+def member_files(directory: Path, disk: Disk = OS_DISK) -> list[str]:
     """Return the names of the member's files. The identity comes first, so that it is moved away first: no release
     starts on the other files without it."""
     marks = DIVERGED, SUPERSEDED
-    names = [name for name in os.listdir(directory) if is_data(name) or name.removesuffix(".tmp") in marks]
+    names = [name for name in disk.names(str(directory)) if is_data(name) or name.removesuffix(".tmp") in marks]
     return sorted(names, key=lambda name: (name != IDENTITY, name))
 
 
-def replace_files(directory: Path, write: Callable[[str], None]) -> Path:
+def replace_files(lock: DirectoryLock, write: Callable[[str], None]) -> Path:
     """Replace the member's files by those that `write` creates at the given path, if any. Returns the folder of the old
-    files. Call this within `locked`."""
+    files. `lock` is the result of `locked`."""
+    refuse_moved(lock)  # the caller has read the files by their paths
+    directory = Path(lock.path)
     unfinished = directory / _UNFINISHED
     model = _model(directory)
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
-        OS_DISK.make_directory(str(unfinished))
+        lock.disk.make_directory(str(unfinished))
         share_access(model, unfinished)
         write(str(unfinished))
+        refuse_moved(lock)
         (unfinished / LOCK).unlink(missing_ok=True)
-        OS_DISK.make_directory(str(unfinished / _OLD))
+        lock.disk.make_directory(str(unfinished / _OLD))
         for path in unfinished.iterdir():
             share_access(model, path)
-        OS_DISK.sync_directory(str(unfinished))
-        _move(unfinished, directory / RECOVERY)
+        lock.disk.sync_directory(str(unfinished))
+        _move(lock.disk, unfinished, directory / RECOVERY)
     finally:
         shutil.rmtree(unfinished, ignore_errors=True)
-    return _complete(directory)
+    return _complete(lock.disk, directory)
 
 
-def _complete(directory: Path) -> Path:
+def _complete(disk: Disk, directory: Path) -> Path:
     new = directory / RECOVERY
-    kept = next(path for number in count(1) if not (path := directory / f"replaced-{number}").exists())
+    names = disk.names(str(directory))
+    kept = directory / next(name for number in count(1) if (name := f"replaced-{number}") not in names)
     for folder in directory, new:  # the process that has renamed last may have ended before its sync
-        OS_DISK.sync_directory(str(folder))
-    if (new / _OLD).exists():
-        for name in member_files(directory):
-            _move(directory / name, new / _OLD / name)
-        _move(new / _OLD, kept)
-    for name in reversed(member_files(new)):
-        _move(new / name, directory / name)
-    OS_DISK.remove_directory(str(new))
-    OS_DISK.sync_directory(str(directory))
+        disk.sync_directory(str(folder))
+    if _OLD in disk.names(str(new)):
+        for name in member_files(directory, disk):
+            _move(disk, directory / name, new / _OLD / name)
+        _move(disk, new / _OLD, kept)
+    for name in reversed(member_files(new, disk)):
+        _move(disk, new / name, directory / name)
+    disk.remove_directory(str(new))
+    disk.sync_directory(str(directory))
     return kept
 
 
-def _move(source: Path, target: Path) -> None:
-    OS_DISK.replace(str(source), str(target))
+def _move(disk: Disk, source: Path, target: Path) -> None:
+    disk.replace(str(source), str(target))
     for folder in target.parent, source.parent:
-        OS_DISK.sync_directory(str(folder))
+        disk.sync_directory(str(folder))
 
 
 def _model(directory: Path) -> os.stat_result:

@@ -30,7 +30,17 @@ from time import perf_counter
 from typing import Final
 
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, LogPosition
-from raftkv.storage.disk import READ_BYTES, Disk, File, disk_error, disk_errors, read_file, replace_file
+from raftkv.storage.disk import (
+    READ_BYTES,
+    Disk,
+    File,
+    disk_error,
+    disk_errors,
+    has_lost_name,
+    read_file,
+    replace_file,
+    restore_file,
+)
 from raftkv.storage.durations import Durations
 from raftkv.storage.interface import Damaged, StorageError
 from raftkv.storage.log_index import EntryLocation, LogIndex
@@ -312,6 +322,16 @@ class SegmentedLog:
     def _next_segment(self) -> SegmentHeader:
         previous = LogPosition(self.index.last_term, self.index.last_index)
         return SegmentHeader(self.last_segment + 1, self._incarnation, self._last_batch + 1, previous)
+
+    def has_lost_last_segment(self) -> bool:
+        """Whether the file to which the log appends was deleted or replaced."""
+        writer = self._writer
+        return writer is not None and has_lost_name(self._disk, self.path(self.last_segment), writer.inode)
+
+    def restore_last_segment(self) -> None:
+        """Write the lost last segment again. It can still be read, since it is open."""
+        assert self._writer is not None, "the log is not open"
+        self._writer = restore_file(self._disk, self.path(self.last_segment), self._writer)
 
     # Dropping segments
 

@@ -107,27 +107,27 @@ class SnapshotFile:
     def finish(self) -> None:
         with disk_errors(self.name):
             self._file.sync()
+            # If the file was deleted meanwhile, fail now. An error in `move_to` would stop the member.
+            self._disk.inode(self.name)
         self.is_finished = True
 
     def discard(self) -> None:
-        if not self.is_closed:  # a second close could close another file that has this descriptor by now
-            with suppress(OSError):
-                self.close()
+        with suppress(OSError):
+            self.close()
         with suppress(OSError):
             self._disk.remove(self.name)
 
     def close(self) -> None:
         with self._lock:
-            self.is_closed = True
-            if not self._is_revoked:
+            if not self.is_closed:  # a second close could close another file that has this descriptor by now
+                self.is_closed = True
                 self._file.close()
 
     def revoke(self) -> None:
         """Close the file for its reader, whose further reads raise StorageError. Safe from any thread."""
-        with self._lock, suppress(OSError):
-            if not self.is_closed:
-                self.is_closed = self._is_revoked = True
-                self._file.close()
+        self._is_revoked = True
+        with suppress(OSError):
+            self.close()
 
     def move_to(self, path: str) -> None:
         """Rename the finished file, durably. Raises StorageError."""

@@ -8,13 +8,15 @@ The order of the writes makes a crash at any moment harmless:
 * A new snapshot is durable before the metadata name it, and the files that it replaces are removed after that. So there
   is always one valid snapshot with all of the log after it.
 
+All files are reached through the directory that was opened and locked, never by their paths alone (open_directory.py).
+
 Nothing is repaired here except the unfinished end of the log: all other damage raises Damaged.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
 from typing import Final
@@ -24,7 +26,7 @@ from raftkv.raft.log import Compacted, limit_size
 from raftkv.raft.types import Entry, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.commit_mark import CommitMark
 from raftkv.storage.damage import DamagedFiles, StoredFile
-from raftkv.storage.data_directory import COMMITTED, DataDirectory
+from raftkv.storage.data_directory import COMMITTED, DataDirectory, refuse_moved
 from raftkv.storage.disk import OS_DISK, READ_BYTES, TEMPORARY_SUFFIX, Disk, disk_errors
 from raftkv.storage.diverged import mark_diverged
 from raftkv.storage.durations import Durations
@@ -75,6 +77,7 @@ class Storage:
         cluster_id: bytes = b"",
         address: str = "",
         joined: int = 0,
+        check: Callable[[Disk], None] | None = None,
     ) -> None:
         """Open the directory of member `member_id`, or create it.
 
@@ -86,10 +89,10 @@ class Storage:
         small enough that a step of the padding (segmented_log.py) does not exceed a segment. The last `cache_bytes` of
         the log are kept in memory. Files are removed in steps of `piece_bytes`.
 
+        `check` gets the disk of the locked directory before any file is changed, and may raise.
+
         Raises StorageError, and changes nothing, if the directory is in use, belongs to another member, or is damaged.
         """
-        self._directory = DataDirectory(os.path.abspath(path), disk)
-        self._disk = disk
         self._segment_bytes = segment_bytes
         self._cache = EntryCache(cache_bytes)
         self._unusable = ""
@@ -104,21 +107,34 @@ class Storage:
         self._snapshot_numbers = count(1)
         self._marked_index = 0
         """The index in the file `committed` when the storage was opened."""
-        self._file_remover = FileRemover(disk, piece_bytes)
         member = Identity(member_id, dict(members or {}), incarnation or os.urandom(16), cluster_id, address, joined)
         with ExitStack() as opened:
-            opened.callback(self._directory.lock().release)
+            self._lock = DataDirectory(os.path.abspath(path), disk).lock()
+            opened.callback(self._lock.release)
+            self._disk = self._lock.disk
+            if check is not None:
+                check(self._disk)
+            self._directory = DataDirectory(self._lock.path, self._disk)
+            self._file_remover = FileRemover(self._disk, piece_bytes)
             self.identity = self._directory.open(member, joins=members is None)
             if fill_bytes is None:
                 fill_bytes = min(FILL_BYTES, max(segment_bytes // FILLS_PER_PADDING, 1))
             self._log = self._directory.open_log(self.identity, min(fill_bytes, segment_bytes))
             opened.callback(self._log.close)
-            self.damage = DamagedFiles(self._directory, disk, self._log, self._snapshot_file, self._end_segment)
             self._recover()
             path = self._directory.path_of(COMMITTED)
-            incarnation = self.identity.incarnation
-            self._commit_mark = CommitMark(disk, path, incarnation, self.commit_index, self.term(self.commit_index))
+            committed = self.commit_index
+            self._commit_mark = CommitMark(self._disk, path, self.identity.incarnation, committed, self.term(committed))
             opened.callback(self._commit_mark.close)
+            self.damage = DamagedFiles(
+                self._directory,
+                self._lock,
+                self._log,
+                self._commit_mark,
+                self._snapshot_file,
+                self._start_segment,
+                self._writing,
+            )
             self._opened = opened.pop_all()
 
     @property
@@ -368,9 +384,11 @@ class Storage:
             return None
         return StoredFile(self._snapshot_path(self.snapshot), self.snapshot_bytes, self._snapshot_checksum)
 
-    def _end_segment(self) -> None:
-        with self._writing:
-            self._start_segment()
+    def is_deleted(self) -> bool:
+        return self._lock.is_deleted()
+
+    def refuse_moved(self) -> None:
+        refuse_moved(self._lock)
 
     def mark_diverged(self, reason: str) -> StorageError:
         return mark_diverged(self._directory.path, reason, self._disk)

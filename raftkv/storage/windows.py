@@ -120,14 +120,6 @@ def ftruncate(descriptor: int, length: int) -> None:
     _retry(lambda: _check(_kernel.SetFileInformationByHandle(handle, _END_OF_FILE_INFO, end, ctypes.sizeof(c_int64))))
 
 
-def truncate(path: str, length: int) -> None:
-    descriptor = open(path, os.O_RDWR)
-    try:
-        ftruncate(descriptor, length)
-    finally:
-        os.close(descriptor)
-
-
 def fsync(descriptor: int) -> None:
     """Make a file durable. `os.fsync` would report every failure as EBADF, even a full disk."""
     _check(_kernel.FlushFileBuffers(_handle(descriptor)))

@@ -17,6 +17,7 @@ from typing import NoReturn
 
 import pytest
 
+from raftkv.cli import restore
 from raftkv.cli.admin import CONFIRMATION, main
 from raftkv.cli.program import Failed
 from raftkv.cli.restore import UNFINISHED, make_directory, read_survivor
@@ -342,6 +343,25 @@ def test_restore_fills_the_top_of_a_mounted_volume(admin: Admin, backup: Path, d
     assert Path("volume/lost+found").is_dir()
     assert {path.stat().st_mode & 0o777 for path in Path("volume").iterdir() if path.is_file()} == {0o600}
     assert records_of(opened("volume", 1, NEW_MEMBERS)[1]) == records_of(driver.machine)
+
+
+@pytest.mark.parametrize("is_before", [True, False], ids=["before the writing", "after it"])
+def test_restore_does_not_overwrite_a_directory_that_is_mounted_meanwhile(admin, backup, monkeypatch, is_before):
+    Storage("real", member_id=1, members=NEW_MEMBERS).close()
+    real = contents(Path("real"))
+    write_member = restore.write_member
+
+    def mount_and_write(*arguments):
+        if not is_before:
+            write_member(*arguments)
+        os.rename("data/node-1", "hidden")
+        os.rename("real", "data/node-1")
+        if is_before:
+            write_member(*arguments)
+
+    monkeypatch.setattr(restore, "write_member", mount_and_write)
+    assert "is no longer the same directory" in admin.refused("restore", "backup", "1", *ADDRESSES)
+    assert {name: Path("data/node-1", name).read_bytes() for name in real} == real
 
 
 @pytest.mark.parametrize("step", range(5))

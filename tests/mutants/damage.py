@@ -136,11 +136,11 @@ _REPAIRS = [
     ),
     (
         "a repair moves the files of other programs aside",
-        *(_DIRECTORY, "DataDirectory.clear", "filter(is_data, self.names())", "set(self.names()) - {LOCK}"),
+        *(_DIRECTORY, "DataDirectory.clear", "filter(is_data, locked.names())", "set(locked.names()) - {LOCK}"),
     ),
     (
         "each interrupted repair uses up a folder",
-        *(_DIRECTORY, "DataDirectory.clear", "self._unfinished_folder(names)", '""'),
+        *(_DIRECTORY, "DataDirectory.clear", "locked._unfinished_folder(names)", '""'),
     ),
     (
         "a repair overwrites the files of an earlier one",

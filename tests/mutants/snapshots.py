@@ -161,7 +161,7 @@ SNAPSHOTS = [
     ),
     _mutant(
         "a snapshot is truncated while it is still read",
-        (_LEFTOVERS, "FileRemover.remove", "not self._is_read(path) and", ""),
+        (_LEFTOVERS, "FileRemover.remove", "not self._is_held(path) and", ""),
         (*_CONTRACT, "tests/storage"),
     ),
     _mutant(

@@ -85,7 +85,7 @@ STORAGE = [
     ),
     Mutant(
         "a file that others could read stays readable when it is replaced",
-        (Patch("storage/disk.py", "OsDisk.create", "os.fchmod(descriptor, 0o600)", "pass"),),
+        (Patch("storage/disk.py", "OsDisk.create", "os.fchmod(descriptor, _FILE_MODE)", "pass"),),
         ("tests/storage/test_disk.py",),
     ),
 ]

@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from raftkv import Error
-from raftkv.storage.data_directory import LOCK, read_identity
+from raftkv.storage.data_directory import read_identity
+from raftkv.storage.directory_lock import LOCK
 from raftkv.storage.interface import REPAIR
 from tests.nemesis.fault_context import Fault, FaultContext, Script
 from tests.support.processes import Cluster, Node, free_port, unexpected_in

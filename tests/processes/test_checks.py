@@ -138,7 +138,7 @@ def test_node_finds_a_missing_segment_in_the_background_and_loses_nothing(make_c
     with cluster.client() as client:
         client.set("k", "v")
     max(cluster[1].data_dir.glob("log-*")).unlink()
-    wait_until(lambda: "has saved its state" in cluster[1].log, "a snapshot has replaced the log", TIMEOUT_S)
+    wait_until(lambda: "has written it again" in cluster[1].log, "the segment is saved again", TIMEOUT_S)
     cluster.kill()
     cluster.start()
     with cluster.client() as client:

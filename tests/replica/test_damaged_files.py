@@ -12,8 +12,8 @@ from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import SnapshotRequest, Write
 from raftkv.state.snapshot_format import check
 from raftkv.storage import Storage
-from raftkv.storage.disk import OS_DISK
-from raftkv.storage.interface import StorageError
+from raftkv.storage.disk import OsDisk
+from raftkv.storage.interface import DirectoryMoved, StorageError
 from raftkv.storage.quarantine import MAX_FOLDERS
 from raftkv.storage.snapshot_file import checksum_of
 from tests.support.lone_replica import POLICY, SavingReplica
@@ -57,6 +57,12 @@ class Member(SavingReplica):
         self.run_round()
         self.save()
 
+    def look_for_lost_files(self):
+        assert self.storage.damage.has_lost_files()
+        self.storage.damage.report_lost_files()
+        self.run_round()
+        self.save()
+
     def file(self, name):
         segments = sorted(self.directory.glob("log-*"), key=lambda path: int(path.name[4:]))
         known = {"first segment": segments[0], "middle segment": segments[-2], "last segment": segments[-1]}
@@ -95,6 +101,15 @@ def flip(path, offset=100):
 
 def shorten(path):
     os.truncate(path, 90)
+
+
+def empty(directory):
+    for path in directory.iterdir():
+        path.unlink()
+
+
+def contents(directory):
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
 def test_intact_files_are_left_alone(make):
@@ -163,10 +178,10 @@ def test_files_that_become_obsolete_during_the_check_are_not_damaged(make):
 def test_error_that_says_nothing_about_the_file_is_no_damage(make, monkeypatch):
     member = make()
 
-    def refuse(path):
+    def refuse(disk, path):
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr(OS_DISK, "open", refuse)
+    monkeypatch.setattr(OsDisk, "open", refuse)
     member.check_files()
     assert member.storage.damage.count == 0
 
@@ -258,10 +273,147 @@ def test_vote_is_written_again_even_if_no_more_files_can_be_set_aside(make):
     member.assert_restart_loses_nothing()
 
 
-def test_directory_that_has_replaced_the_members_own_is_not_written_to(make):
+def test_files_that_have_replaced_the_members_own_are_not_overwritten(make):
     member, other = make(), make()
-    member.directory.rename(member.directory.with_name("moved"))
-    shutil.copytree(other.directory, member.directory)
+    empty(member.directory)
+    shutil.copytree(other.directory, member.directory, dirs_exist_ok=True)
     with pytest.raises(StorageError, match="replaced by another data directory"):
         member.check_files()
     assert all(path.read_bytes() == (other.directory / path.name).read_bytes() for path in member.directory.iterdir())
+
+
+def test_no_writer_touches_a_directory_that_has_taken_the_place_of_the_members_own(make):
+    member, other = make(), make()
+    path = member.directory
+    member.directory = path.rename(path.with_name("moved"))
+    shutil.copytree(other.directory, path)
+
+    member.storage.change_identity(replace(member.storage.identity, caught_up_at=1))
+    member.storage.persist(
+        replace(member.storage.hard_state, longest_promise_ms=10**4), [], member.storage.commit_index
+    )
+    member.fill(12)
+    for name in "metadata", "last segment", "snapshot":
+        flip(member.file(name))
+    member.file("committed").unlink()
+    member.check_files()
+    finish(member.storage.remove_leftovers())
+    member.storage.begin_snapshot().discard()
+    for mark in member.storage.mark_diverged, member.storage.mark_superseded:
+        mark("a reason")
+
+    assert contents(path) == contents(other.directory)
+    assert member.set_aside()
+    with pytest.raises(DirectoryMoved, match="is untouched; if those are this member's real data") as error:
+        member.storage.refuse_moved()
+    assert error.value.has_identity
+    for name in "diverged", "superseded":
+        (member.directory / name).unlink()
+    member.assert_restart_loses_nothing()
+
+
+def test_closed_storage_changes_no_file(make):
+    member = make()
+    writer = member.storage.begin_snapshot()
+    member.storage.close()
+    before = contents(member.directory)
+    writer.discard()
+    member.storage.mark_diverged("a reason")
+    assert contents(member.directory) == before
+
+
+@pytest.mark.parametrize(
+    "name", ["lock", "committed", "identity", "metadata", "snapshot", "first segment", "last segment"]
+)
+def test_deleted_file_is_saved_again(make, name):
+    member = make()
+    path = member.file(name)
+    path.unlink()
+    member.look_for_lost_files()
+    assert member.notes[0].startswith(f"{path}: deleted or replaced; ")
+    assert not member.storage.damage.has_lost_files()
+    assert (member.storage.damage.count, member.set_aside()) == (1, {})
+    member.set("later")
+    member.assert_restart_loses_nothing()
+
+
+def test_emptied_directory_is_filled_and_locked_again_however_often_that_happens(make):
+    member = make()
+    for number in range(MAX_FOLDERS + 1):
+        empty(member.directory)
+        member.set(f"while empty {number}".replace(" ", "-"))
+        member.look_for_lost_files()
+    with pytest.raises(StorageError, match="in use by another process"):
+        member.open()
+    member.assert_restart_loses_nothing()
+
+
+def test_deleted_last_segment_is_saved_with_its_uncommitted_entries(make):
+    member = make(size=3)
+    member.run_round(Write(Proposal(EntryKind.TEXT, b"SET not committed"), Response()))
+    last = member.storage.last_index()
+    member.file("last segment").unlink()
+    member.look_for_lost_files()
+    assert not member.storage.damage.is_pending
+    member.storage.close()
+    member.storage = member.open()
+    assert member.storage.entries(last, last, 1000)[0].payload == b"SET not committed"
+
+
+def test_last_segment_that_an_older_copy_has_replaced_is_saved_again(make):
+    member = make()
+    member.fill(1)
+    path = member.file("last segment")
+    older = path.read_bytes()
+    member.set("later")
+    assert member.file("last segment") == path
+    path.unlink()
+    path.write_bytes(older)
+    member.look_for_lost_files()
+    assert member.set_aside() == {path.name: older}
+    member.assert_restart_loses_nothing()
+
+
+def test_snapshot_that_is_deleted_while_it_is_written_only_fails(make):
+    member = make()
+    writer = member.storage.begin_snapshot()
+    os.remove(writer.name)
+    with pytest.raises(StorageError, match="No such file"):
+        writer.finish()
+    writer.discard()
+    member.set("later")
+    member.assert_restart_loses_nothing()
+
+
+def test_member_stops_and_writes_nothing_if_another_has_locked_its_emptied_directory(make):
+    member = make()
+    empty(member.directory)
+    with member.open():
+        before = contents(member.directory)
+        with pytest.raises(StorageError, match="another process has locked the directory"):
+            member.look_for_lost_files()
+        assert contents(member.directory) == before
+
+
+@pytest.mark.parametrize("is_made_again", [False, True])
+def test_deleted_directory_is_not_made_again_and_no_check_stops_its_member(make, is_made_again):
+    member = make()
+    shutil.rmtree(member.directory)
+    if is_made_again:
+        member.directory.mkdir()
+    assert member.storage.is_deleted()
+    member.look_for_lost_files()
+    member.check_files()
+    assert member.notes == []
+    assert not member.directory.exists() or not contents(member.directory)
+
+
+def test_hard_links_of_a_backup_are_no_loss_and_keep_their_content(make, tmp_path):
+    member = make()
+    backup = shutil.copytree(member.directory, tmp_path / "backup", copy_function=os.link)
+    obsolete = {name: data for name, data in contents(backup).items() if name.startswith(("snapshot", "log-1"))}
+    assert not member.storage.damage.has_lost_files()
+    member.snapshot().close()
+    finish(member.storage.remove_leftovers())
+    assert not obsolete.keys() <= contents(member.directory).keys()
+    assert obsolete.items() <= contents(backup).items()

@@ -68,7 +68,8 @@ def test_damaged_file_is_reported_once_replaced_and_kept(disk, storage, name, ha
     [line] = findings(storage)
     assert line.startswith(f"{DIRECTORY}/{name}: ")
     assert findings(storage) == []
-    assert storage.damage.needs_snapshot == (name not in ("identity", "metadata"))
+    is_still_open = (name, harm) == ("log-3", "missing")
+    assert storage.damage.needs_snapshot == (name not in ("identity", "metadata") and not is_still_open)
     compact(storage, 18, b"a later state", keep_from=7)
     assert not storage.damage.needs_snapshot
     if damaged is not None:

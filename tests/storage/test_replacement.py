@@ -9,7 +9,9 @@ import pytest
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import NoStoppedNode
 from raftkv.storage.disk import OsDisk
+from raftkv.storage.interface import DirectoryMoved
 from raftkv.storage.replacement import complete_replacement, locked, replace_files, was_replaced
+from tests.support.platforms import needs_posix
 from tests.support.storages import MEMBERS, Crash, append, entries, log_of
 
 OLD, NEW = entries(1, 3, payload=b"old"), entries(1, 2, payload=b"new")
@@ -30,8 +32,8 @@ def read(directory):
 
 
 def replace(directory):
-    with locked(directory):
-        return replace_files(directory, lambda path: write(path, NEW))
+    with locked(directory) as lock:
+        return replace_files(lock, lambda path: write(path, NEW))
 
 
 def test_each_replacement_keeps_the_old_files_as_a_data_directory(tmp_path):
@@ -57,8 +59,8 @@ def test_a_failed_write_of_the_new_files_changes_nothing(tmp_path):
 
     write(tmp_path, OLD)
     before = sorted(tmp_path.iterdir())
-    with locked(tmp_path), pytest.raises(OSError, match="No space"):
-        replace_files(tmp_path, fill_disk)
+    with locked(tmp_path) as lock, pytest.raises(OSError, match="No space"):
+        replace_files(lock, fill_disk)
     assert sorted(tmp_path.iterdir()) == before
     assert read(tmp_path) == OLD
 
@@ -91,3 +93,20 @@ def test_after_a_crash_at_any_renaming_the_next_start_finds_the_old_log_or_the_n
         assert not outcomes[-1] or read(directory / "replaced-1") == OLD
     assert outcomes == sorted(outcomes)
     assert set(outcomes) == {False, True}
+
+
+@needs_posix
+def test_nothing_is_replaced_if_another_directory_has_taken_the_locked_ones_place(tmp_path):
+    directory = tmp_path / "data"
+
+    def write_and_mount(path):
+        write(path, NEW)
+        directory.rename(tmp_path / "hidden")
+        (tmp_path / "real").rename(directory)
+
+    write(directory, NEW[:1])
+    write(tmp_path / "real", OLD)
+    with pytest.raises(DirectoryMoved), locked(directory) as lock:
+        replace_files(lock, write_and_mount)
+    assert [read(directory), read(tmp_path / "hidden")] == [OLD, NEW[:1]]
+    assert not was_replaced(directory)

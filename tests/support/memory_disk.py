@@ -160,7 +160,7 @@ class MemoryDisk:
         self.operations: list[tuple[str, str]] = []
         """(operation, path), in order."""
         self._root = _Directory()
-        self._locks: dict[str, list[_MemoryLock]] = {}
+        self._locks: dict[_Inode, list[_MemoryLock]] = {}
         self._boots = 0
         """The number of crashes. Files that were opened before the last one can't be used."""
 
@@ -231,6 +231,17 @@ class MemoryDisk:
         return [path for path, node in self._walk("/", self._root) if node.unsynced]
 
     # Disk
+
+    def open_directory(self, directory: str) -> MemoryDisk:
+        """No path can come to lead to another directory here."""
+        self._directory(directory)
+        return self
+
+    def close(self) -> None:
+        pass
+
+    def inode(self, path: str) -> object:
+        return self._node(path)
 
     def names(self, directory: str) -> list[str]:
         self._begin("names", directory)
@@ -311,11 +322,11 @@ class MemoryDisk:
         parent, name = self._parent(path)
         if name not in parent.names and not shared:
             parent.change(_Names({name: _Inode(path=path)}))
-        self._inode(path)
-        holders = self._locks.setdefault(path, [])
+        inode = self._inode(path)
+        holders = self._locks.setdefault(inode, [])
         if any(not (shared and holder.shared) for holder in holders):
             raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN), path)
-        holders.append(_MemoryLock(holders, shared))
+        holders.append(_MemoryLock(inode, holders, shared))
         return holders[-1]
 
     # Internal
@@ -363,9 +374,13 @@ class MemoryDisk:
 
 
 class _MemoryLock:
-    def __init__(self, holders: list[_MemoryLock], shared: bool) -> None:
+    def __init__(self, inode: _Inode, holders: list[_MemoryLock], shared: bool) -> None:
+        self._inode = inode
         self._holders = holders
         self.shared = shared
+
+    def inode(self) -> object:
+        return self._inode
 
     def release(self) -> None:
         if self in self._holders:
@@ -380,6 +395,9 @@ class _MemoryFile:
         self._writable = writable
         self._boot = disk._boots
         self._is_open = True
+
+    def inode(self) -> object:
+        return self._inode
 
     def size(self) -> int:
         self._begin("size")

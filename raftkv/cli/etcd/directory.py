@@ -16,14 +16,15 @@ import errno
 import os
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Final
 
 from raftkv.cli.restore import UNFINISHED
-from raftkv.storage.data_directory import IDENTITY, LOCK, NESTED, is_data, make_directories, without_system_files
-from raftkv.storage.disk import OS_DISK, Disk, disk_errors, locked_directory, replace_file
+from raftkv.storage.data_directory import IDENTITY, NESTED, is_data, make_directories, moved, without_system_files
+from raftkv.storage.directory_lock import LOCK
+from raftkv.storage.disk import OS_DISK, Disk, disk_errors, has_moved, locked_directory, replace_file
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.interface import StorageError
 from raftkv.storage.quarantine import is_quarantine
@@ -49,6 +50,8 @@ class MemberDirectory:
         self.forced = self.member / "forced"
         self._next = self.member / "next"
         self._disk = disk
+        self._opened: Disk | None = None
+        """The directory that `locked` has found at the path, if any."""
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -59,11 +62,17 @@ class MemberDirectory:
         with disk_errors(str(self.path)), ExitStack() as held:
             with suppress(FileNotFoundError, PermissionError):
                 held.enter_context(locked_directory(self.path))
+                self._opened = held.enter_context(closing(self._disk.open_directory(str(self.path))))
             self._refuse_unfinished_restore()
             self._migrate()
             if self._next.exists():
                 self._complete_replacement()
             yield
+
+    def refuse_moved(self) -> None:
+        """Raise DirectoryMoved if the path no longer leads to the directory that is locked."""
+        if self._opened is not None and has_moved(self._disk, str(self.path), self._opened):
+            raise moved(str(self.path))
 
     @property
     def has_own_data(self) -> bool:
@@ -136,9 +145,11 @@ class MemberDirectory:
     def replace(self, write: Callable[[str], None]) -> Path:
         """Replace the member's data by what `write` creates at the given path. Returns the folder of the old files."""
         unfinished = self._next.with_suffix(".tmp")
+        self.refuse_moved()
         with self._stopped(self.files):
             shutil.rmtree(unfinished, ignore_errors=True)
         write(str(unfinished))
+        self.refuse_moved()
         with self._stopped(self.files):
             self._move(unfinished, self._next)
         return self._complete_replacement()

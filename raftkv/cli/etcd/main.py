@@ -111,7 +111,7 @@ def _translate(flags: Flags) -> tuple[argparse.Namespace, NodeConfig]:
         raise WrongUsage(f"{flags.spelling(_ADVERTISED)} has several URLs, but a member has only one: keep one")
     peers = members.parse_peers(flags.get("initial-cluster"), flags.spelling("initial-cluster"))
     config = settings.node_config(flags, peers, os.environ)
-    with directory.locked(), storing_refusal(directory.files):
+    with directory.locked(), storing_refusal(directory.files, lambda _: directory.refuse_moved()):
         complete_replacement(directory.files)
         _recover(directory, flags, peers, config)
         if known := read_identity(directory.files):

@@ -118,6 +118,7 @@ def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str
     except Stop as reason:
         # Make later starts ignore --force-new-cluster. A service manager would otherwise restart the member until the
         # other members happen not to respond, and the flag would take effect.
+        directory.refuse_moved()
         directory.mark(is_forced=True)
         advice = f"remove {flag}, which further starts ignore; to force a new cluster all the same"
         refusal = Superseded if isinstance(reason, Superseded) else Failed

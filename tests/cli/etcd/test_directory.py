@@ -16,6 +16,7 @@ from raftkv.cli.restore import UNFINISHED, opened_storage, read_survivor
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
+from raftkv.storage.interface import DirectoryMoved
 from tests.cli.etcd.test_flags import etcd  # noqa: F401 (a fixture)
 from tests.etcd.snapshots import SAMPLES, unpacked
 from tests.support.etcd_program import ETCD_35, needs_etcd_35
@@ -86,6 +87,22 @@ def crashes_at_each_step(action):
 def open_directory(directory):
     with directory.locked():
         pass
+
+
+def test_replacement_is_not_decided_in_a_directory_that_is_mounted_meanwhile():
+    def write_and_mount(path):
+        DATA.rename("hidden")
+        Path("real").rename(DATA)
+        os.makedirs(path)
+
+    FILES.mkdir(parents=True)
+    Path("real/member/raftkv").mkdir(parents=True)
+    Path("real/member/raftkv/identity").write_bytes(b"real")
+    directory = MemberDirectory(DATA)
+    with pytest.raises(DirectoryMoved), directory.locked():
+        directory.replace(write_and_mount)
+    open_directory(MemberDirectory(DATA))
+    assert contents(FILES) == {"identity": b"real"}
 
 
 def test_installers_files_stay_whatever_their_names(etcd):
