@@ -38,6 +38,9 @@ def plain(text: str) -> str:
     return text.rpartition("etcdserver: ")[2].removeprefix("mvcc: ")
 
 
+NO_COMMON_NAME: Final = "the client's certificate has no common name"
+
+
 class FailureKind(Enum):
     """The failures that the client has to tell apart from others with the same status. Each kind's value is a tuple of
     texts. A failure belongs to the first kind that has a text which occurs in the failure's details."""
@@ -153,6 +156,7 @@ _ADVICE: Final = {
     "permission denied": "the cluster has no such user, or none of the user's roles allows this",
     "wrong name or password": "check the name and the password, or let root set a new one (USER PASSWORD)",
     "root user does not exist": "add the user root first (users.add, USER ADD root)",
+    NO_COMMON_NAME: "issue one whose common name (CN) is the user's name",
     "user name is empty": "authentication is on: give a name and a password (user and password, --user)",
 }
 """Part of a failed call's details -> what to do."""

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from raftkv.client.access.relay import open_route
 from raftkv.client.arguments import check_type
 from raftkv.client.errors import WrongType, WrongValue
-from raftkv.client.failures import is_token_refused
-from raftkv.protocol.member_call import MemberCall, OpenStream
+from raftkv.client.failures import NO_COMMON_NAME, is_token_refused
+from raftkv.protocol.member_call import MemberCall, OpenedStream, OpenStream
 from raftkv.protocol.text_file import NotText, first_line
+from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.portable import has_green_threads
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.stream import Ended, Stream
 from raftkv.rpc.transports import BUILTIN, TRANSPORTS, stream_type
 
 if TYPE_CHECKING:
@@ -39,8 +40,10 @@ class Access:
         *,
         transport: str = BUILTIN,
         arguments: dict[str, Any] | None = None,
+        lacks_common_name: bool = False,
     ) -> None:
-        """`metadata` has further headers for all calls. If there is a user, the user's token replaces these headers."""
+        """`metadata` has further headers for all calls. If there is a user, the user's token replaces these headers.
+        `lacks_common_name`: the client has a certificate, but that names no user."""
         self.arguments = arguments or {}
         """The arguments of `make_access`. The command-line client hands them on to the program that it runs while it
         holds a lock or a lease. If they contain the password, it is kept up to date."""
@@ -55,6 +58,8 @@ class Access:
 
             self.login = Login(user, password, self.open)
             self.open = self.login.open
+        elif lacks_common_name:
+            self.open = partial(_open_without_name, self.open)
         self.call = partial(MemberCall, open_stream=self.open, needs_login=is_token_refused if self.login else None)
         """Sends one request message to a method of a member (see `MemberCall`)."""
 
@@ -91,6 +96,24 @@ class Access:
         if self.login is not None and is_own:
             self.login.password = lambda: password
             self.arguments = {**self.arguments, "password": password}
+
+
+def _open_without_name(
+    open_stream: OpenStream,
+    address: str,
+    method: str,
+    received: Callable[[bytes], None],
+    ended: Ended,
+    *arguments: Any,
+    **options: Any,
+) -> OpenedStream:
+    """Open a stream, and add the cause if it is refused for lack of a user. A member only says that there is none."""
+
+    def explain(status: RpcError) -> None:
+        is_anonymous = is_token_refused(status.details)
+        ended(status.new(details=f"{status.details}: {NO_COMMON_NAME}") if is_anonymous else status)
+
+    return open_stream(address, method, received, explain, *arguments, **options)
 
 
 _MAX_PASSWORD_BYTES: Final = 4096
@@ -130,7 +153,9 @@ def make_access(
     given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
     connector = _make_tls(inherited, *files) if has_tls else None
     login = _checked_login(user, password)
-    access = Access(connector, *login, transport=chosen, arguments={**given, "tls": has_tls, "transport": chosen})
+    arguments = {**given, "tls": has_tls, "transport": chosen}
+    lacks_common_name = connector is not None and connector.lacks_common_name
+    access = Access(connector, *login, transport=chosen, arguments=arguments, lacks_common_name=lacks_common_name)
     if connector is not None and any(files):
         from raftkv.client.access.renewal import Renewal  # here, because most programs do not need it
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Protocol
 
 from raftkv.rpc.tls.contexts import client_context
-from raftkv.rpc.tls.der import Fields
+from raftkv.rpc.tls.der import Fields, has_common_name
 from raftkv.rpc.tls.files import Pair, Pem, PemFile, Reloading, add_ca_certs, add_pair
 from raftkv.rpc.tls.names import refused
 from raftkv.rpc.tls.secure_socket import SecureSocket
@@ -53,6 +53,11 @@ class ClientTls:
     def chain(self) -> tuple[Fields, ...]:
         """The certificates that the client presents."""
         return () if self._pair is None else self._reloading.certificates(self._pair.certificate)
+
+    @property
+    def lacks_common_name(self) -> bool:
+        """Whether the client presents a certificate that names no user."""
+        return any(not has_common_name(own) for own in self.chain[:1])
 
     @property
     def refusal(self) -> str:

@@ -18,6 +18,8 @@ _VERSION: Final = 0xA0
 _EXTENSIONS: Final = 0xA3
 _EXTENDED_KEY_USAGE: Final = bytes.fromhex("551d25")
 """The object identifier 2.5.29.37."""
+_COMMON_NAME: Final = bytes.fromhex("0603550403")
+"""The object identifier 2.5.4.3, with its tag and its length."""
 _SERVER_AUTH: Final = bytes.fromhex("2b06010505070301")
 """The object identifier 1.3.6.1.5.5.7.3.1."""
 
@@ -54,6 +56,19 @@ def parse_der(data: bytes) -> Fields:
 def issuer_of(certificate: Fields) -> bytes:
     """Return the issuer's name, still encoded."""
     return _signed_fields(certificate.der)[2]
+
+
+def subject_of(certificate: Fields) -> bytes:
+    """Return the subject's name, still encoded."""
+    return _signed_fields(certificate.der)[4]
+
+
+def is_self_issued(certificate: Fields) -> bool:
+    return issuer_of(certificate) == subject_of(certificate)
+
+
+def has_common_name(certificate: Fields) -> bool:
+    return _COMMON_NAME in subject_of(certificate)
 
 
 def is_for_servers(certificate: Fields) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from raftkv.rpc.tls.der import Fields, parse_pem
+from raftkv.rpc.tls.der import Fields, is_self_issued, issuer_of, parse_pem, subject_of
 
 _ENCRYPTED: Final = re.compile(rb"^-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type: 4,ENCRYPTED", re.MULTILINE)
 _HEADS: Final = {
@@ -18,6 +18,9 @@ _HEADS: Final = {
     "private key": re.compile(rb"^-----BEGIN ([A-Z]+ )*PRIVATE KEY-----[ \t]*\r?\n", re.MULTILINE),
 }
 """How a PEM file names its contents."""
+_JOINT: Final = re.compile(rb"-----END [A-Z0-9 ]+-----[ \t]*-----BEGIN ")
+_KEY_MISMATCHES: Final = "KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"
+"""OpenSSL's reasons if a key is not the certificate's. The last two mean that even its algorithm differs."""
 _TOOLS: Final = {"certificate": "openssl x509", "private key": "openssl pkey"}
 _LARGEST_BYTES: Final = 16 << 20
 _STABLE: Final = 2
@@ -58,7 +61,10 @@ def add_pair(context: ssl.SSLContext, pair: Pair) -> None:
     try:
         context.load_cert_chain(certificate.path, key.path, lambda: "")
     except ssl.SSLError as error:
-        if error.reason == "KEY_VALUES_MISMATCH":
+        _check_joints(certificate)
+        _check_joints(key)
+        if error.reason in _KEY_MISMATCHES:
+            _check_order(certificate)
             text = f"the key does not belong to the certificate in {certificate.path}; name the key made for it"
             raise wrong(key, text, HalfCopied) from None
         if error.reason in (None, "PEM_LIB"):
@@ -75,6 +81,7 @@ def add_ca_certs(context: ssl.SSLContext, ca_certs: PemFile) -> None:
     try:
         context.load_verify_locations(ca_certs.path)
     except ssl.SSLError as error:
+        _check_joints(ca_certs)
         raise wrong(ca_certs, f"{reason_of(error)}; copy the file again", HalfCopied) from None
     except OSError as error:
         raise _unreadable(ca_certs, error) from None
@@ -95,6 +102,7 @@ def _check(file: PemFile, kind: str) -> None:
         raise wrong(file, f"the key is encrypted, and raftkv can't ask for its password; {fix}")
     if _HEADS[kind].search(data):
         return
+    _check_joints(file)
     other = next((other for other, head in _HEADS.items() if head.search(data)), None)
     if other is not None:
         raise wrong(file, f"has a {other}, but no {kind}; name a file with a {kind}")
@@ -110,6 +118,19 @@ def _check(file: PemFile, kind: str) -> None:
     raise wrong(
         file, f"has no {kind} in PEM format (-----BEGIN ...); name another file", TlsError if data else HalfCopied
     )
+
+
+def _check_joints(file: PemFile) -> None:
+    """Raises TlsError if the file was joined from files of which one did not end with a newline."""
+    if _JOINT.search(read(file)):
+        raise wrong(file, "two PEM blocks are joined without a newline; insert one before each -----BEGIN")
+
+
+def _check_order(file: PemFile) -> None:
+    """Raises TlsError if the file begins with the CA of one of its other certificates."""
+    chain = parse_pem(read(file))
+    if any(issuer_of(each) == subject_of(chain[0]) and not is_self_issued(each) for each in chain[1:]):
+        raise wrong(file, "the chain is in the wrong order; put the key's own certificate first, and then its CAs")
 
 
 def read(file: PemFile) -> bytes:
