@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections import defaultdict
@@ -22,12 +23,15 @@ from raftkv.rpc.tls.files import PemFile, TlsError
 from raftkv.rpc.tls.revocation import read_revoked
 
 _UNITS: Final = ("day", 86400), ("hour", 3600), ("minute", 60)
+_RECENT_S: Final = 600.0
+"""How long a refused client is reported without `--production`."""
 
 
 def check_certificates(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         yield from _check_member(member)
     yield from _check_recent_clients(view)
+    yield from _check_refusals(view, _RECENT_S)
     yield from _check_files(view)
     if (admin := admin_folder(view)) is not None:
         yield from _check_list(view, admin / CLIENT_CRL, "TLS_CRL")
@@ -178,9 +182,9 @@ def _check_list(view: ExaminedCluster, file: Path, setting: str) -> Iterator[Fin
 
 
 def check_lockouts(view: ExaminedCluster) -> Iterator[Finding]:
-    """Report profiles that a member would refuse, and recent failed handshakes. Only `--production` runs this check.
+    """Report profiles that a member would refuse, and all failed handshakes that the members remember.
 
-    A failed handshake is only a notice, since anyone can cause one.
+    Only `--production` runs this check. The members remember a failure for long enough to include hourly backups.
     """
     profiles = other_profiles(view)
     found: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
@@ -196,8 +200,15 @@ def check_lockouts(view: ExaminedCluster) -> Iterator[Finding]:
         problem = f"{listed} can't connect to member{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}: {reason}"
         advice = "Run `raftkv setup DIR --renew`, install the machines' folders, and copy the profiles."
         yield Finding.of("locked_out", problem, advice, ids)
-    refusals = [each for member in view.responding for each in member.reply.certificates.refusals]
+    yield from _check_refusals(view, math.inf)
+
+
+def _check_refusals(view: ExaminedCluster, within_s: float) -> Iterator[Finding]:
+    """Report handshakes that have failed because of a certificate. That is only a notice, since anyone can cause it."""
+    reports = (member.reply.certificates for member in view.responding)
+    refusals = [each for report in reports for each in report.refusals if each.age_s < within_s]
     latest = {(each.host, each.reason): each.age_s for each in sorted(refusals, key=lambda each: -each.age_s)}
     if named := [f"{host} ({reason}, {age / 60:.0f} min ago)" for (host, reason), age in latest.items()]:
-        advice = "If these are your programs, and still fail, copy their current profiles to them."
-        yield Finding.of("refused_clients", f"clients could not connect from {some(named)}", advice)
+        advice = "If these are your programs, and still fail, give them their current certificates and CAs."
+        problem = f"because of a certificate, clients could not connect from {some(named)}"
+        yield Finding.of("refused_clients", problem, advice)

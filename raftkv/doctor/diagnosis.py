@@ -98,9 +98,10 @@ def production_report_on(view: ExaminedCluster) -> Report:
     from raftkv.doctor.production_checks import check_production
 
     report = report_on(view)
+    general = [each for each in report.findings if each.name != "refused_clients"]  # production looks further back
     findings = [
         replace(each, level=WARNING) if each.name == "clock_time" else each  # the checklist demands synchronized clocks
-        for each in (*report.findings, *check_production(view))
+        for each in (*general, *check_production(view))
     ]
     return report._replace(findings=sorted(findings, key=lambda each: LEVELS.index(each.level)), allows_notices=True)
 

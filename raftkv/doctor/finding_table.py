@@ -120,6 +120,12 @@ GENERAL: Final[Mapping[str, Row]] = {
         other_level="critical shortly before a recent client's certificate expires",
     ),
     "refused_files": Row(WARNING, Exit.FAILS, "A member keeps its old TLS files, since it can't use the new ones"),
+    "refused_clients": Row(
+        NOTICE,
+        Exit.PASSES,
+        "A client failed to connect because of a certificate in the last ten minutes, or with `--production` in about "
+        "the last hour. Only an administrator sees it",
+    ),
     "revocation_list": Row(
         WARNING,
         Exit.FAILS,
@@ -246,9 +252,6 @@ FOR_PRODUCTION: Final[Mapping[str, Row]] = {
         WARNING,
         Exit.FAILS,
         "A member and a profile in the folder of `raftkv setup` would fail to connect because of their certificates",
-    ),
-    "refused_clients": Row(
-        NOTICE, Exit.PASSES, "A client failed to connect because of a certificate in about the last hour"
     ),
     "no_state_limit": Row(WARNING, Exit.FAILS, "`MAX_STATE_BYTES` is 0"),
     "small_disk": Row(WARNING, Exit.FAILS, "A full store would not fit on a member's disk"),

@@ -384,7 +384,8 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
     "Certificates": {
         "raftkv_certificate_expiry_timestamp_seconds": Row(
             GAUGE,
-            "The Unix time when the certificates that the node has loaded for this setting expire.",
+            "The Unix time when the certificates that the node has loaded for this setting expire. For a CA file, it "
+            "is the first expiry among the CAs on which the node's own certificate depends.",
             labels="certificate",
         ),
         "raftkv_client_certificate_expiry_timestamp_seconds": Row(

@@ -6,6 +6,8 @@ import shutil
 from contextlib import ExitStack
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
 
 from raftkv import Client, NotApplied, RaftNode
 from raftkv.doctor.certificate_checks import check_certificates, check_lockouts
@@ -17,9 +19,9 @@ from raftkv.doctor.certificates import (
     recent_clients,
     reported_by,
 )
-from raftkv.doctor.diagnosis import diagnose
+from raftkv.doctor.diagnosis import diagnose, production_report_on
 from raftkv.doctor.view import look
-from raftkv.node.certificates import new_certificate
+from raftkv.node.certificates import as_pem, new_certificate
 from raftkv.rpc.tls.der import parse_pem
 from tests.support.certificates import LOCAL, Authority
 from tests.support.long_tests import slow_test
@@ -158,3 +160,37 @@ def test_renewal_that_only_one_member_has_seen_counts():
     assert merged(("a", old, False, 1, 1), ("a", new, True, 0, 9)) == [new, old]
     assert merged(("a", new, True, 0, 1), ("a", old, True, 0, 9)) == [new, old]
     assert merged(("a", new, False, 1, 1), ("b", old, False, 9, 9)) == [new, old]
+
+
+def test_recent_refusal_is_a_notice_without_production_too(site):
+    (site.folder / "other").mkdir()
+    shutil.copy(Authority(site.folder / "other").ca, (shop := site.profile("copy", "shop")) / "ca.pem")
+    with pytest.raises(NotApplied):
+        site.client(shop).get("key")
+    [finding] = wait_until(site.findings, "the node has got the alert")
+    assert finding.startswith("notice refused_clients: because of a certificate, clients could not connect from 127.")
+    view = look(site.root)
+    assert [each.name for each in production_report_on(view).findings].count("refused_clients") == 1
+    for refusal in view.newest.reply.certificates.refusals:
+        refusal.age_s = 1800
+    assert [*check_certificates(view)] == []
+    assert "refused_clients" in [each.name for each in production_report_on(view).findings]
+
+
+def test_certificate_without_a_common_name_is_named_as_the_cause(site):
+    site.root.users.add("root", "secret")
+    site.root.users.grant("root", "root")
+    site.root.users.enable()
+    profile = site.profile("copy", "shop")
+    old = x509.load_pem_x509_certificate((profile / "client.pem").read_bytes())
+    times = old.not_valid_before_utc, old.not_valid_after_utc
+    subject = x509.Name.from_rfc4514_string("O=shop")
+    builder = x509.CertificateBuilder(old.issuer, subject, old.public_key(), 1, *times, [*old.extensions])
+    (profile / "client.pem").write_bytes(as_pem(builder.sign(site.authority.own.key, SHA256())))
+    client = site.client(profile)
+    for call in lambda: client.get("key"), lambda: client.set("key", "value"), client.users.all:
+        with pytest.raises(NotApplied, match="certificate has no common name; issue one") as refusal:
+            call()
+        assert "password" not in str(refusal.value)
+    with Client(profile=profile, user="root", password="secret") as with_password:
+        assert with_password.get("key") is None

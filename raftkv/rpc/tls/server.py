@@ -12,6 +12,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -28,11 +29,12 @@ from raftkv.rpc.tls.contexts import (
     server_context,
     why_refused,
 )
-from raftkv.rpc.tls.der import parse_der
+from raftkv.rpc.tls.der import Fields, parse_der
 from raftkv.rpc.tls.expiry import Expiry, first_expiry, last_expiry
 from raftkv.rpc.tls.files import Note, Pair, Pem, PemFile, Reloading, TlsError, add_ca_certs
 from raftkv.rpc.tls.members import MEMBER, MEMBER_PROTOCOL, Claimant, Members, MemberTls
 from raftkv.rpc.tls.names import is_for_host
+from raftkv.rpc.tls.paths import cas_in_use
 from raftkv.rpc.tls.recent_clients import RecentClients
 from raftkv.rpc.tls.secure_socket import SecureSocket, peer_host
 from raftkv.rpc.tls.trust import Peer, Trust
@@ -46,6 +48,15 @@ _OFFER: Final = b"\x02h2" + bytes([len(MEMBER_PROTOCOL)]) + MEMBER_PROTOCOL.enco
 _CHECK_INTERVAL_S: Final = 1.0
 """How often the files are checked for changes."""
 _NEEDS_TLS: Final = "this port needs TLS"
+_CERTIFICATE_ALERTS: Final = {
+    "TLSV1_ALERT_UNKNOWN_CA": "it does not trust the node's CA",
+    # OpenSSL sends this one if it trusts a CA with the same name, but with another key.
+    "TLSV1_ALERT_DECRYPT_ERROR": "it does not trust the node's CA",
+    # Go sends this one for every cause.
+    "SSLV3_ALERT_BAD_CERTIFICATE": "it does not accept the node's certificate",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the node's certificate or a CA has expired for it",
+}
+"""The alerts with which a client refuses the node's certificate -> the reason for DOCTOR."""
 
 
 class ClientAccess:
@@ -87,8 +98,8 @@ class ClientAccess:
         """Log an expiry, and the causes that a client can't tell from the alert that it gets, at most once a minute."""
         if isinstance(error, ssl.SSLCertVerificationError):
             self.recent.add_refusal(host, why_refused(error))
-        elif error.reason == "TLSV1_ALERT_UNKNOWN_CA":
-            self.recent.add_refusal(host, "it does not trust the node's CA")
+        elif error.reason in _CERTIFICATE_ALERTS:
+            self.recent.add_refusal(host, _CERTIFICATE_ALERTS[error.reason])
         if has_expired := getattr(error, "verify_code", 0) == HAS_EXPIRED:
             self.recent.keep_expired(host)
         if (has_expired or hint_for(error)) and time.monotonic() >= self._next_note:
@@ -203,15 +214,23 @@ class ServerTls:
 
     def expiry_times(self) -> dict[str, Expiry]:
         """Setting -> when its certificates in use expire. A certificate with its intermediate ones expires when the
-        first of them does, since peers check all. CAs expire when the last of them does."""
+        first of them does, since peers check all. A CA file expires with the first of its CAs on which the node's own
+        certificates depend. If they depend on none, it expires with its last CA."""
         times = {}
+        in_use: defaultdict[str, list[Fields]] = defaultdict(list)  # both sides may use TLS_CA
         for side in (self.clients, self.members):
             if side is None:
                 continue
+            cas = side.trust.cas
+            needed = []
             for file, _ in (side.pair, side.client_pair) if isinstance(side, MemberTls) else (side.pair,):
-                times[file.name] = first_expiry(side.reloading.certificates(file))
+                chain = side.reloading.certificates(file)
+                times[file.name] = first_expiry(chain)
+                needed += cas_in_use(chain, cas)
             if side.trust.ca_certs is not None:
-                times[side.trust.ca_certs.name] = last_expiry(side.trust.cas)
+                setting = side.trust.ca_certs.name
+                in_use[setting] += needed
+                times[setting] = first_expiry(in_use[setting]) or last_expiry(cas)
         return {setting: expiry for setting, expiry in times.items() if expiry}
 
     def needs_more(self, connected: socket.socket | SecureSocket, beginning: bytes, port: Port) -> bool:
