@@ -261,7 +261,7 @@ class PeerCalls:
         if not call.is_member and self.needs_proof():
             raise ONLY_MEMBERS.new()
 
-    def _identify(self, address: str, timeout: float, done: Callable[[bytes], None]) -> None:
+    def _identify(self, address: str, timeout: float, done: Callable[[bytes | None], None]) -> None:
         membership = self._host.membership
         identify(membership.tls, membership.transport, address, timeout, done)
 

@@ -197,6 +197,8 @@ def reply_to_wire(
             sync_us=reply.sync_us,
             earlier_stalls=reply.earlier_stalls,
             is_busy=reply.is_busy,
+            cannot_connect=reply.cannot_connect,
+            reached=reply.reached or None,
             budget=budget,
         )
     if isinstance(reply, TimeoutNowReply):
@@ -238,6 +240,8 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             earlier_stalls=reply.earlier_stalls,
             # A follower up to 1.8.0 cannot say that it is busy, so its long apply would look like lost entries.
             is_busy=reply.is_busy or not reply.HasField("is_busy"),
+            cannot_connect=reply.cannot_connect,
+            reached=tuple(reply.reached) if reply.cannot_connect else (),
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

@@ -19,8 +19,8 @@ _VALID_S: Final = 30.0
 changes."""
 _RENEW_AFTER_S: Final = 10.0
 
-Identify = Callable[[str, float, Callable[[bytes], None]], None]
-"""Takes an address, a silence timeout, and a function that gets the id of the process there; empty if none responds."""
+Identify = Callable[[str, float, Callable[[bytes | None], None]], object]
+"""Takes an address, a silence timeout, and a function that gets the id of the process there, as in probe.py."""
 Done = Callable[[str], None]
 """Gets the reason to refuse the candidate; empty if there is none."""
 
@@ -70,7 +70,7 @@ class CopyCheck:
             began = self._clock()
             self._identify(claim.address, self._timeout.seconds, lambda found: self._take(claim.address, began, found))
 
-    def _take(self, address: str, began: float, process: bytes) -> None:
+    def _take(self, address: str, began: float, process: bytes | None) -> None:
         now = self._clock()
         with self._lock:
             if process:
@@ -84,7 +84,7 @@ class CopyCheck:
             done(_refusal(claim, process))
 
 
-def _refusal(claim: Claim, found: bytes) -> str:
+def _refusal(claim: Claim, found: bytes | None) -> str:
     where = f"the address of node {claim.member}, {claim.address}"
     if not found:
         return f"the voter gets no response at {where}; only the process there gets a vote"

@@ -8,17 +8,19 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.rpc import stream
+from raftkv.rpc import StatusCode, stream
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.system import REFUSAL_DELAY_S
 from raftkv.rpc.tls.client import Connector
-from raftkv.rpc.transports import stream_type
+from raftkv.rpc.transports import OpenedStream, stream_type
 from raftkv.wire import raft_pb2 as wire
 
 _TIMEOUT_S: Final = 0.3
 _CONNECT_S: Final = 2.0 + REFUSAL_DELAY_S
 """The timeout for connecting. It has to allow for a round trip, which a refused connection takes too."""
 _ATTEMPTS: Final = 3
+_WITHOUT_RESPONSE: Final = StatusCode.UNAVAILABLE, StatusCode.CANCELLED, StatusCode.UNKNOWN
+"""The codes with which a transport ends a call although the server may have sent nothing."""
 
 
 def seems_stopped(address: str, is_former: bool = False) -> bool:
@@ -50,18 +52,22 @@ def seems_stopped(address: str, is_former: bool = False) -> bool:
 
 
 def identify(
-    tls: Connector | None, transport: str, address: str, timeout: float, done: Callable[[bytes], None]
-) -> None:
-    """Pass the `Membership.process` of the node at this address to `done`; empty if it is silent for `timeout` seconds.
-    Never blocks."""
+    tls: Connector | None, transport: str, address: str, timeout: float, done: Callable[[bytes | None], None]
+) -> OpenedStream:
+    """Call the node at this address on a new connection, and pass its `Membership.process` to `done`. That is empty if
+    the node has sent something else, such as an error, and None if it has sent nothing for `timeout` seconds, or can't
+    be reached. Never blocks."""
     replies: list[bytes] = []
+    call: OpenedStream | None = None
 
     def ended(status: RpcError) -> None:
-        process = b""
+        has_heard = isinstance(call, stream.Stream) and call.has_heard and not call.is_proxied
+        process = b"" if has_heard or status.had_no_effect or status.code not in _WITHOUT_RESPONSE else None
         with suppress(IndexError, DecodeError):
             process = wire.IdentifyReply.FromString(replies[0]).process
         done(process)
 
     open_stream = stream_type(transport)
-    stream = open_stream(address, "/RaftNode/Identify", replies.append, ended, timeout, silence_s=timeout, tls=tls)
-    stream.send(b"", is_last=True)
+    call = open_stream(address, "/RaftNode/Identify", replies.append, ended, timeout, silence_s=timeout, tls=tls)
+    call.send(b"", is_last=True)
+    return call

@@ -19,6 +19,7 @@ from dataclasses import replace
 from itertools import chain, pairwise
 
 from raftkv.config.budget import Budget
+from raftkv.peers.connection_check import ConnectionCheck
 from raftkv.peers.conversion import decode_budgets
 from raftkv.peers.membership import Membership, members_to_wire
 from raftkv.peers.sender import PeerSender
@@ -83,6 +84,7 @@ class PeerRegistry:
             former_lists=identity.former_lists,
             replaces_original=identity.replaces_original,
         )
+        self.connection_check = ConnectionCheck(raft)
         self.senders: dict[int, PeerSender] = {}
         self._old_senders: dict[int, PeerSender] = {}
         """Senders to the old address of a member that moves, until it has responded at the new one."""
@@ -98,19 +100,22 @@ class PeerRegistry:
         """Cancel all requests. Call this once nothing more will be sent."""
         for sender in self._all_senders():
             sender.close()
+        self.connection_check.close()
 
     def _all_senders(self) -> Iterable[PeerSender]:
         return chain(self.senders.values(), self._old_senders.values())
 
     def keep_connected(self) -> None:
         """Call `PeerSender.keep_connected` for each member, unless this one has been removed, and tell the algorithm
-        the round-trip times. Close the senders to removed members that get no more requests."""
+        the round-trip times and whether new connections succeed. Close the senders to removed members that get no more
+        requests."""
         role = self._raft.role
         for peer in self.senders_in_use.keys() - self.membership.addresses.keys():
             if not (isinstance(role, Leader) and peer in role.progress):
                 self._close_senders(peer)
         if self._raft.is_removed:
             return
+        self.connection_check.tick(self.membership)
         for peer in self.membership.addresses.keys() - {self.membership.me}:
             if peer not in self.senders:
                 self.senders[peer] = self._connect(peer, self.membership)

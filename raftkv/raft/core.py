@@ -8,8 +8,8 @@ returns, until that is None, and reports with `carried_out` how long that took. 
 driver may read a member's state, but changes it only through the methods of `Raft`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
-priority.py, stalls.py, configuration_change.py, incarnations.py, founders.py and catch_up.py. Numbers in comments are
-sections of the Raft paper, unless they say "dissertation".
+priority.py, stalls.py, reachability.py, configuration_change.py, incarnations.py, founders.py and catch_up.py. Numbers
+in comments are sections of the Raft paper, unless they say "dissertation".
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from raftkv.raft import (
     elections,
     incarnations,
     priority,
+    reachability,
     reads,
     replication,
     stalls,
@@ -247,6 +248,18 @@ class Raft(Member):
             if has_progress:
                 delivery.restart()
             delivery.allowance = max(delivery.allowance, allowance)
+
+    def connections_to_open(self) -> list[int]:
+        """Return the members to which the driver should open a new connection now, to see whether they respond
+        (reachability.py). Call this about once a second."""
+        role = self.role
+        return reachability.begin_attempt(self, role) if isinstance(role, Follower) and role.leader_id else []
+
+    def responded_on_new_connection(self, peer: int, could_be_elected: bool) -> None:
+        """Call this when the peer has sent anything on such a connection, even an error. `could_be_elected`: the
+        call has succeeded, as a vote for the peer requires, and the peer's own connection to this member works too."""
+        if isinstance(self.role, Follower):
+            reachability.record_response(self, self.role, peer, could_be_elected)
 
     def set_term_settings(self, settings: bytes) -> None:
         """Replace the payload of the NO-OP that this member appends when it next becomes the leader."""
@@ -609,6 +622,8 @@ class Raft(Member):
             incarnations.review_incarnations(self, leader)
         if self.now >= leader.stalls_reviewed_at + self.config.election_timeout and self.role is leader:
             stalls.review_stalls(self, leader)
+            if self.role is leader:
+                reachability.review_reachability(self, leader)
 
 
 def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:

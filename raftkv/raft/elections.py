@@ -13,7 +13,7 @@ from typing import Final
 
 from raftkv.raft import founders
 from raftkv.raft.member import Candidate, Follower, Leader, Member, PreCandidate
-from raftkv.raft.messages import RequestVote, RequestVoteReply
+from raftkv.raft.messages import RequestVote, RequestVoteReply, Stall
 from raftkv.raft.replication import commit_by_quorum, has_lost_quorum, use_configuration
 from raftkv.raft.tracker.lease import Rounds
 from raftkv.raft.tracker.progress import Progress
@@ -24,16 +24,19 @@ from raftkv.raft.types import Entry, EntryKind, Leadership
 _BACKLOG_TIMEOUTS: Final = 4
 """For how many election timeouts a member with a backlog lets the others go first. Each of them can try twice in this
 time."""
-_STALLED_LOG_TIMEOUTS: Final = 3 * _BACKLOG_TIMEOUTS
-"""The same for a former leader that still has the entries which did not arrive. If it won, it could not even commit its
-NO-OP. So it stands after all others, even if they let each other go first."""
+_STALLED_LOG_TIMEOUTS: Final = 2 * _BACKLOG_TIMEOUTS
+"""The same for a follower that has entries which did not arrive at a quorum. It is probably on the same side of the
+fault as their leader. If it won, it could then not even commit its NO-OP."""
+_STALLED_LEADER_TIMEOUTS: Final = 3 * _BACKLOG_TIMEOUTS
+"""The same for that leader, while it still has those entries. It stands after all others, even if they let each other
+go first."""
 
 # ---- the candidate ---------------------------------------------------------------------------------------------------
 
 
 def time_out(member: Member) -> None:
-    """Handle an election timeout: stand for election, but let the others go first if this member has a backlog, or has
-    stepped down because of a stall (stalls.py).
+    """Handle an election timeout: stand for election, but let the others go first if this member has a backlog, has
+    stalled entries (stalls.py), or has given way as the leader.
 
     The member stops waiting once it has applied its backlog. So little time is lost if no other member can win: this
     member could not have served clients before then anyway.
@@ -52,9 +55,15 @@ def time_out(member: Member) -> None:
 def _postponement(member: Member) -> tuple[int, str]:
     """For how many election timeouts this member lets the others go first, and why."""
     resignation = member.stall_resignation
-    if member.now < resignation.until:
-        has_stalled_log = member.log.last.term == resignation.term
-        return _STALLED_LOG_TIMEOUTS if has_stalled_log else _BACKLOG_TIMEOUTS, "its entries did not arrive when it led"
+    has_resigned = member.now < resignation.until
+    was_stalled = resignation.cause is Stall.QUORUM
+    reason = "its entries did not arrive when it led" if was_stalled else "could not be reached when it led"
+    if has_resigned and was_stalled and member.log.last.term == resignation.term:
+        return _STALLED_LEADER_TIMEOUTS, reason
+    if member.log.committed_index < member.stalled_index:
+        return _STALLED_LOG_TIMEOUTS, "has entries that did not arrive at a majority"
+    if has_resigned:
+        return _BACKLOG_TIMEOUTS, reason
     if member.backlog.ms / 1000 > member.config.election_timeout:
         return _BACKLOG_TIMEOUTS, "still applies its log"
     return 0, ""

@@ -18,6 +18,7 @@ from raftkv.raft.messages import Message, Stall
 from raftkv.raft.tracker.backlog import Backlog
 from raftkv.raft.tracker.disk_speed import DiskSpeed
 from raftkv.raft.tracker.lease import LeaderLease, Promises, Rounds
+from raftkv.raft.tracker.new_connections import NewConnections
 from raftkv.raft.tracker.own_delays import OwnDelays
 from raftkv.raft.tracker.progress import CatchingUp, Progress
 from raftkv.raft.tracker.quorum_first import QuorumFirst
@@ -47,6 +48,7 @@ class Follower:
     """What the leader has last reported."""
     stall_round: int = 0
     """The round in which that report changed. Entries that were held up arrive later, with an outdated one."""
+    new_connections: NewConnections = field(default_factory=NewConnections)
 
 
 @dataclass(slots=True)
@@ -98,6 +100,21 @@ class Transfer:
     by_operator: bool = False
     is_forced: bool = False
     """Whether the leader is about to stop, so that a successor with a backlog is better than none."""
+
+
+@dataclass(frozen=True, slots=True)
+class StallResignation:
+    """Records that a leader has given way because its entries did not arrive (stalls.py), or because the voters could
+    not connect to it (reachability.py)."""
+
+    term: int = 0
+    cause: Stall = Stall.NONE
+    stalls: int = 0
+    """How many leaders in a row have stepped down because their entries did not arrive, this one included."""
+    series_ends_at: float = -math.inf
+    """A stall that begins later does not continue that series."""
+    until: float = -math.inf
+    """Until this time, the member stands for election last, and asks not to be handed the leadership."""
 
 
 @dataclass(slots=True)
@@ -162,6 +179,14 @@ class Leader:
     """How many leaders in a row had stepped down because of a stall shortly before that."""
     is_stalled: bool = False
     """Whether the entries reach no quorum, although the heartbeats do."""
+    resignation: StallResignation | None = None
+    """Set while the leader gives way. It takes effect when the leadership ends, since a transfer may fail."""
+    is_unreachable: bool = False
+    """Whether the voters cannot connect to this leader, and it stays. This field and the following ones are for
+    reachability.py."""
+    handovers: int = 0
+    """How many transfers it has begun for that reason."""
+    next_handover_at: float = -math.inf
 
     def log_time(self, now: float) -> int:
         """The log time for an entry that is appended now, in milliseconds. It stands still until `serve_from`,
@@ -219,19 +244,6 @@ ROLE_NAMES: dict[type[Role], str] = {
 
 
 # ---- every role ------------------------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class StallResignation:
-    """Records that a leader has stepped down because its entries did not arrive (stalls.py)."""
-
-    term: int = 0
-    stalls: int = 0
-    """How many leaders in a row have done so, this one included."""
-    series_ends_at: float = -math.inf
-    """A stall that begins later does not continue that series."""
-    until: float = -math.inf
-    """Until this time, the member stands for election last, and asks not to be handed the leadership."""
 
 
 @dataclass(slots=True)
@@ -333,6 +345,8 @@ class Member:
         self.resigned_until = -math.inf
         """Until when this member counts as having resigned, after it began to hand over because it was slow."""
         self.stall_resignation = StallResignation()
+        self.stalled_index = 0
+        """The first entry that this member had, and a quorum lacked, when its leader reported a stall; 0: none."""
         self.rank = 0
         """The last `AppendEntries.rank` that this member has received."""
         self.priority_attempts: dict[int, int] = {}
@@ -500,6 +514,7 @@ class Member:
             # down.
             self.lease = None
             self.lost_reads += [read.token for read in self.role.reads]
+            self.stall_resignation = self.role.resignation or self.stall_resignation
             reason = reason or f"term {term} has begun"
             self.note(f"steps down as the leader of term {self.current_term}: {reason}")
             self.report("step down", reason=reason)

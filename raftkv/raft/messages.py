@@ -10,13 +10,15 @@ from raftkv.raft.types import Entry, Leadership, LogPosition, SnapshotMeta
 
 
 class Stall(IntEnum):
-    """Where a leader's entries do not arrive, although its heartbeats do (stalls.py)."""
+    """What fails although a leader's heartbeats arrive (stalls.py and reachability.py)."""
 
     NONE = 0
     FOLLOWER = 1
-    """At the recipient of the request."""
+    """Its entries do not arrive at the recipient of the request."""
     QUORUM = 2
-    """At so many voters that no entry can be committed."""
+    """Its entries do not arrive at so many voters that none can be committed."""
+    UNREACHABLE = 3
+    """The voters cannot open new connections to it. Followers up to 1.9.0 ignore this value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +66,7 @@ class AppendEntries(Envelope):
     """The recipient's place among the voters by priority, from 1. It decides who stands first in an early election. If
     it is 0, the ids decide."""
     stall: Stall = Stall.NONE
-    """The stall that affects the recipient. Only for monitoring."""
+    """The stall that affects the recipient."""
 
     def accepted(
         self,
@@ -131,6 +133,11 @@ class AppendEntriesReply(Envelope):
     is_busy: bool = False
     """Whether new entries have to wait at the follower, because it is in the middle of a long apply, or its driver
     delays them. Followers up to 1.8.0 never report this."""
+    cannot_connect: bool = False
+    """On success: whether the follower's new connections to the leader have been failing for long (reachability.py).
+    Followers up to 1.9.0 never report this."""
+    reached: tuple[int, ...] = ()
+    """With `cannot_connect`: the other voters to which its new connections succeed, and whose own reach it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ _LASTING_TIMEOUTS: Final = 120
 """After this many configured election timeouts, a leadership counts as lasting, which ends the back-off of
 priority.py."""
 _NO_STALL: Final = Stall.NONE  # a constant, because reading a member of an Enum calls a function
+_UNREACHABLE: Final = Stall.UNREACHABLE
 
 # ---- the follower ----------------------------------------------------------------------------------------------------
 
@@ -64,7 +65,10 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     backlog_ms = member.backlog.ms
     sync_us = math.ceil(member.disk_speed.sync_time * 1e6)
     term = member.current_term
-    member.send(request.accepted(term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us, earlier_stalls))
+    reply = request.accepted(term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us, earlier_stalls)
+    if follower.new_connections.have_failed:
+        reply = replace(reply, cannot_connect=True, reached=follower.new_connections.reached)
+    member.send(reply)
 
 
 def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
@@ -254,7 +258,7 @@ def _send_append(
 ) -> None:
     progress = leader.progress[peer]
     progress.commit_sent = min(prev_index + len(entries), member.log.committed_index)
-    stall = _NO_STALL
+    stall = _UNREACHABLE if leader.is_unreachable else _NO_STALL
     if leader.is_stalled or progress.delivery.is_stalled:
         stall = Stall.QUORUM if leader.is_stalled else Stall.FOLLOWER
     member.send(
@@ -297,6 +301,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         progress.sync_time = reply.sync_us / 1e6
         progress.has_resigned = reply.has_resigned
         progress.delivery.earlier_stalls = reply.earlier_stalls
+        progress.cannot_connect = reply.cannot_connect
+        progress.reached = reply.reached
         backlog = reply.backlog_ms / 1000
         progress.backlog = backlog if backlog > member.config.election_timeout else 0.0
         leader.priorities[reply.sender] = reply.priority

@@ -9,6 +9,7 @@ count begins anew when the follower acknowledges an entry, says that it is busy,
 
 A leader whose entries reach no quorum steps down, if the other voters that respond can elect a leader without it.
 Otherwise only it could win again, and could then serve no reads either. So it keeps leading, and reports the stall.
+A member that has the stalled entries would probably fare no better, so it lets the others stand first (elections.py).
 """
 
 from __future__ import annotations
@@ -22,9 +23,8 @@ from raftkv.raft.tracker.quorum import is_quorum
 _STALL_TIMEOUTS: Final = 10
 """A stall lasts at least this many election timeouts."""
 _MAX_DOUBLINGS: Final = 5
-"""Each leader in a series of stalls waits twice as long as its predecessor: by default, for up to five minutes."""
-_MAX_DOUBLINGS_UNLESS_SERVING: Final = 2
-"""A leader that has committed no entry serves no reads either, so its clients gain nothing from a long wait."""
+"""Each leader in a series of stalls waits twice as long as its predecessor: by default, for up to five minutes. The
+purpose is to serve reads meanwhile, so this does not apply to a leader that has committed no entry."""
 _EARLY_REPORT: Final = 0.3
 """In a series of stalls, a leader reports after this part of the timeout, so that the report has only short gaps."""
 _SERIES_TIMEOUTS: Final = 6
@@ -40,6 +40,10 @@ PROBLEMS: Final = {
         f"no write can be committed: the leader's entries do not arrive at a majority, although its heartbeats do; "
         f"{LIKELY_CAUSE}"
     ),
+    Stall.UNREACHABLE: (
+        "the members cannot open new connections to the leader, although its heartbeats arrive, and no other member "
+        "can take over; check the firewalls, and whether the members' host names resolve"
+    ),
 }
 """What a member says about a stall that affects it."""
 
@@ -50,6 +54,11 @@ class WarningNote(str):
     __slots__ = ()
 
 
+def stall_timeout(member: Member) -> float:
+    """For how many seconds a fault has to last before a leader gives way."""
+    return max(member.config.stall_timeout, _STALL_TIMEOUTS * member.election_timeout)
+
+
 # ---- the leader ------------------------------------------------------------------------------------------------------
 
 
@@ -57,17 +66,18 @@ def review_stalls(member: Member, leader: Leader) -> None:
     """Find the followers at which replication is stalled, and step down if that helps. Call this once in each
     configured election timeout."""
     _review_commit(member, leader)
-    timeout = max(member.config.stall_timeout, _STALL_TIMEOUTS * member.election_timeout)
+    timeout = stall_timeout(member)
     report_after = timeout * (_EARLY_REPORT if leader.earlier_stalls else 1.0)
     _review_followers(member, leader, timeout, report_after)
     leader.stalls_reviewed_at = member.now
     is_stalled = _is_quorum_stalled(member, leader, report_after)
-    doublings = min(leader.earlier_stalls, _MAX_DOUBLINGS if member.is_serving else _MAX_DOUBLINGS_UNLESS_SERVING)
-    if is_stalled and _is_quorum_stalled(member, leader, timeout * 2**doublings) and _has_successor(member, leader):
-        _resign(member, leader)
-    elif is_stalled != leader.is_stalled:
+    doublings = min(leader.earlier_stalls, _MAX_DOUBLINGS) if member.is_serving else 0
+    # The leader steps down only after it has reported the stall, so that the followers know of it in the election.
+    if is_stalled != leader.is_stalled:
         leader.is_stalled = is_stalled
-        _note_stall(member, Stall.QUORUM if is_stalled else Stall.NONE)
+        note_change(member, Stall.QUORUM, has_begun=is_stalled)
+    elif is_stalled and _is_quorum_stalled(member, leader, timeout * 2**doublings) and _has_successor(member, leader):
+        _resign(member, leader)
 
 
 def _review_commit(member: Member, leader: Leader) -> None:
@@ -128,14 +138,19 @@ def _has_successor(member: Member, leader: Leader) -> bool:
     return False
 
 
-def _resign(member: Member, leader: Leader) -> None:
+def resignation(member: Member, cause: Stall, stalls: int) -> StallResignation:
     timeout = max(member.config.stall_timeout, _STALL_TIMEOUTS * member.config.election_timeout)
-    member.stall_resignation = StallResignation(
+    return StallResignation(
         term=member.current_term,
-        stalls=leader.earlier_stalls + 1,
+        cause=cause,
+        stalls=stalls,
         series_ends_at=member.now + _SERIES_TIMEOUTS * timeout,
         until=member.now + _RESIGNATION_TIMEOUTS * timeout,
     )
+
+
+def _resign(member: Member, leader: Leader) -> None:
+    leader.resignation = resignation(member, Stall.QUORUM, leader.earlier_stalls + 1)
     waited = member.now - leader.uncommitted_since
     reason = f"for {waited:.0f} s, its entries have not arrived at a majority, although its heartbeats have"
     member.become_follower(member.current_term, f"{reason}; {LIKELY_CAUSE}")
@@ -147,24 +162,33 @@ def _resign(member: Member, leader: Leader) -> None:
 def earlier_stalls(member: Member) -> int:
     """How many leaders in a row have stepped down because of a stall, if this member was the last of them a short time
     ago; otherwise 0."""
-    resignation = member.stall_resignation
-    return resignation.stalls if member.now < resignation.series_ends_at else 0
+    last = member.stall_resignation
+    return last.stalls if member.now < last.series_ends_at else 0
 
 
 def learn_of_stall(member: Member, follower: Follower, request: AppendEntries) -> None:
     """Record that the leader's requests have begun or ceased to report a stall."""
+    note_change(member, request.stall or follower.stall, has_begun=bool(request.stall))
     follower.stall = request.stall
     follower.stall_round = request.round
-    _note_stall(member, request.stall)
+    has_stalled_entries = request.stall is Stall.QUORUM and member.log.last_index > request.leader_commit
+    member.stalled_index = request.leader_commit + 1 if has_stalled_entries else 0
 
 
-def _note_stall(member: Member, stall: Stall) -> None:
-    member.note(WarningNote(PROBLEMS[stall]) if stall else "replication is no longer stalled")
+def note_change(member: Member, stall: Stall, has_begun: bool) -> None:
+    """Log that a stall has begun or ended."""
+    if has_begun:
+        member.note(WarningNote(PROBLEMS[stall]))
+    elif stall is Stall.UNREACHABLE:
+        member.note("the members can open new connections to the leader again")
+    else:
+        member.note("replication is no longer stalled")
 
 
 def known_stall(member: Member) -> Stall:
-    """The stall that affects this member's clients now. Safe from any thread."""
+    """The stall of entries that affects this member's clients now. Safe from any thread."""
     role = member.role  # read once
     if isinstance(role, Leader):
         return Stall.QUORUM if role.is_stalled else Stall.NONE
-    return role.stall if isinstance(role, Follower) else Stall.NONE
+    stall = role.stall if isinstance(role, Follower) else Stall.NONE
+    return Stall.NONE if stall is Stall.UNREACHABLE else stall

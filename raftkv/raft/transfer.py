@@ -111,11 +111,11 @@ def choose_targets(member: Member, leader: Leader, target: int) -> list[int]:
     reliable = [voter for voter in responding if leader.progress[voter].failed_at < since]
     if all(leader.progress[voter].backlog for voter in reliable):
         reliable = []
-    by_priority = sorted(reliable or responding, key=lambda voter: -_priority_of(leader, voter))
+    by_priority = sorted(reliable or responding, key=lambda voter: -priority_of(leader, voter))
     return sorted(by_priority, key=lambda voter: (leader.progress[voter].backlog, -leader.progress[voter].match_index))
 
 
-def _priority_of(leader: Leader, voter: int) -> int:
+def priority_of(leader: Leader, voter: int) -> int:
     """Return the voter's priority as a target of a transfer. One that has resigned as too slow gets the lowest."""
     if voter in leader.priorities and voter in leader.progress and not leader.progress[voter].has_resigned:
         return leader.priorities[voter]
@@ -182,8 +182,8 @@ def continue_transfer(member: Member, leader: Leader, transfer: Transfer, applie
         and leader.rounds.has_acknowledged(voter, transfer.round)
     ]
     rivals = best if member.now < transfer.prefers_until else []
-    highest = max((_priority_of(leader, voter) for voter in rivals or ready), default=0)
-    ready = [voter for voter in ready if _priority_of(leader, voter) == highest]
+    highest = max((priority_of(leader, voter) for voter in rivals or ready), default=0)
+    ready = [voter for voter in ready if priority_of(leader, voter) == highest]
     if ready:
         if transfer.target not in ready:
             _change_target(member, transfer, ready[0])
@@ -226,7 +226,7 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
         return
     faster = {
         peer: progress.own_delay
-        for peer, progress in _voters_with_entry(member, leader, index).items()
+        for peer, progress in voters_with_entry(member, leader, index).items()
         if _MUCH_FASTER * progress.own_delay <= seconds
     }
     if is_quorum(member.configuration.voters, faster):
@@ -244,7 +244,7 @@ def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
     if not disk.has_new_sync:
         return
     seconds = disk.sync_time
-    voters = _voters_with_entry(member, leader, leader.reviewed_index)
+    voters = voters_with_entry(member, leader, leader.reviewed_index)
     sync_times = {peer: progress.sync_time or progress.own_delay for peer, progress in voters.items()}
     faster = {
         peer: sync_time
@@ -257,7 +257,7 @@ def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
     willing = [peer for peer in faster if voters[peer].can_lead(stall) and not voters[peer].backlog]
     if disk.compared(lags, member.current_term, member.now) and willing:
         with suppress(TransferRefused):
-            begin_transfer(member, leader, min(willing, key=lambda peer: (-_priority_of(leader, peer), faster[peer])))
+            begin_transfer(member, leader, min(willing, key=lambda peer: (-priority_of(leader, peer), faster[peer])))
             member.note(
                 f"its disk has been much slower than those of a majority for {disk.tolerated_lag:.0f} s: "
                 f"a sync takes {seconds * 1000:.0f} ms"
@@ -265,7 +265,7 @@ def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
             disk.resigned(member.now)
 
 
-def _voters_with_entry(member: Member, leader: Leader, index: int) -> dict[int, Progress]:
+def voters_with_entry(member: Member, leader: Leader, index: int) -> dict[int, Progress]:
     """The progress of the other voters that respond, and have the entry at `index`."""
     return {
         peer: progress

@@ -238,6 +238,11 @@ class Stream(Channel):
         return self._http2.is_foreign
 
     @property
+    def has_heard(self) -> bool:
+        """Whether the server has sent anything after the TLS handshake."""
+        return self._has_heard
+
+    @property
     def progress(self) -> int:
         """A counter that grows while a long message is being sent or received. Window updates count only in units of a
         whole frame, because a proxy also sends them for small requests that it has merely buffered."""

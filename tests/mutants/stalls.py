@@ -1,10 +1,11 @@
-"""Mutants that overlook entries that do not arrive, or take slowness for that."""
+"""Mutants that overlook entries that do not arrive or a leader that cannot be reached, or see either wrongly."""
 
 from tests.mutants.mutant import one_change
 
 _TESTS = "tests/raft/test_stalls.py"
 _STALLS = "raft/stalls.py"
 _REVIEW = _STALLS, "review_stalls"
+_TIMEOUT = _STALLS, "stall_timeout"
 _COMMIT = _STALLS, "_review_commit"
 _FOLLOWERS = _STALLS, "_review_followers"
 _QUORUM = _STALLS, "_is_quorum_stalled"
@@ -20,6 +21,11 @@ _SENT = "peers/sender.py", "PeerSender.measure_delivery"
 _APPEND = "peers/sender.py", "PeerSender._send_append"
 _ON_REPLY = "peers/sender.py", "PeerSender._on_append_reply"
 _OF_VOTERS = "in leader.progress.keys() & member.configuration.voters"
+_UNLESS_LEAVING = "if is_stalled != leader.is_stalled and not (is_stalled and _has_successor(member, leader))"
+_REACH = "raft/reachability.py"
+_HANDOVER = _REACH, "review_reachability"
+_CHOICE = _REACH, "_choose_successor"
+_ATTEMPT = "raft/tracker/new_connections.py", "NewConnections.begin_attempt"
 _SNAPSHOTS = "peers/snapshot_sender.py"
 
 STALLS = [
@@ -27,13 +33,14 @@ STALLS = [
     for name, place, old, new in (
         ("the leader never steps down", _REVIEW, "_resign(member, leader)", "pass"),
         ("the leader steps down without a successor", _REVIEW, " and _has_successor(member, leader)", ""),
-        ("it may be shorter than ten seconds", _REVIEW, "member.config.stall_timeout", "0"),
-        ("the election timeout does not lengthen it", _REVIEW, "_STALL_TIMEOUTS * member.election_timeout", "0"),
+        ("it may be shorter than ten seconds", _TIMEOUT, "member.config.stall_timeout", "0"),
+        ("the election timeout does not lengthen it", _TIMEOUT, "_STALL_TIMEOUTS * member.election_timeout", "0"),
         ("the attempts do not back off", _REVIEW, "2**doublings", "1"),
         ("a leader that serves nothing backs off", _REVIEW, "if member.is_serving", "if True"),
+        ("the leader steps down before it reports", _REVIEW, "if is_stalled != leader.is_stalled", _UNLESS_LEAVING),
         ("a series is reported late", _REVIEW, "_EARLY_REPORT", "1.0"),
         ("the next leader does not learn of a series", _COMMIT, ", *reported", ""),
-        ("a series never ends", (_STALLS, "earlier_stalls"), "member.now < resignation.series_ends_at", "True"),
+        ("a series never ends", (_STALLS, "earlier_stalls"), "member.now < last.series_ends_at", "True"),
         ("a follower's silence counts", _FOLLOWERS, "delivery.replied_at > leader.stalls_reviewed_at", "True"),
         ("the leader's own pause counts", _FOLLOWERS, "2 * member.config.election_timeout", "1e9"),
         ("a stopped follower stays stalled", _FOLLOWERS, "member.now - delivery.replied_at < timeout", "True"),
@@ -55,8 +62,9 @@ STALLS = [
         ("a member that is being removed has no vote", (_STALLS, "_responding"), "in leader.progress", _OF_VOTERS),
         ("priority brings the former leader back", _REPORT, "has_resigned = True", "pass"),
         ("the former leader stands first", _STAND, "member.now < resignation.until", "False"),
-        ("the member with the lost entries does not stand last", _STAND, "if has_stalled_log", "if False"),
-        ("only that member stands later", _STAND, "else _BACKLOG_TIMEOUTS", "else 0"),
+        ("the member with the lost entries does not stand last", _STAND, "if has_resigned and", "if False and"),
+        ("only that member stands later", _STAND, "if has_resigned:", "if False:"),
+        ("a follower with those entries stands first", _STAND, "< member.stalled_index", "< 0"),
     )
 ] + [
     one_change(f"stall: {name}", *place, old, new, "tests/peers/test_delivery.py")
@@ -71,5 +79,23 @@ STALLS = [
         ("a lost snapshot is progress", (_SNAPSHOTS, "SnapshotSenders._run"), "not transfer.is_lost", "True"),
         ("a refused snapshot counts as lost", (_SNAPSHOTS, "SnapshotSenders._run"), "not transfer.is_lost", "False"),
         ("a snapshot's chunks are no progress", (_SNAPSHOTS, "_Transfer"), "self._measured > before", "False"),
+    )
+]
+STALLS += [
+    one_change(f"unreachable leader: {name}", *place, old, new, "tests/raft/test_reachability.py")
+    for name, place, old, new in (
+        ("it never hands over", _HANDOVER, "member.now >= leader.next_handover_at", "False"),
+        ("failed transfers do not back off", _HANDOVER, "member.now >= leader.next_handover_at", "True"),
+        ("one follower is evidence", _HANDOVER, "is_quorum(voters, failing)", "bool(failing)"),
+        ("it is not reported while members are down", _HANDOVER, "failing == present", "False"),
+        ("a failed transfer counts as a resignation", _HANDOVER, "leader.resignation = None", "pass"),
+        ("the successor need not be reachable", _CHOICE, " if candidate in progress.reached", ""),
+        ("the successor may lack entries", _CHOICE, "leader.reviewed_index", "0"),
+        ("the successor may have a backlog", _CHOICE, "not progress.backlog and ", ""),
+        ("a short fault is evidence", _ATTEMPT, ">= _ATTEMPTS", ">= 3"),
+        ("one response makes a successor", _ATTEMPT, ">= _SUCCESSES", ">= 1"),
+        ("an old response counts", _ATTEMPT, "self.responders.clear()", "pass"),
+        ("an error makes a successor", (_REACH, "record_response"), "elif could_be_elected", "elif True"),
+        ("it does not stand back", (_REACH, "_hand_over"), "leader.resignation = ", ""),
     )
 ]

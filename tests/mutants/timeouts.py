@@ -99,7 +99,7 @@ TIMEOUTS = (
             (
                 "an outdated report of a follower counts",
                 _TRANSFER,
-                "_voters_with_entry",
+                "voters_with_entry",
                 "progress.match_index >= index",
                 "True",
             ),

@@ -77,6 +77,9 @@ class Node:
     def latest(self) -> Configuration:
         return self.all[-1]
 
+    def connections_to_open(self) -> list[int]:
+        return []
+
     def measured_round_trip(self, peer: int, seconds: float) -> None:
         self.round_trips[peer] = seconds
 

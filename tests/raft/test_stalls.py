@@ -1,7 +1,6 @@
 """A leader's large messages are lost while its heartbeats arrive, and slowness that must not be taken for that."""
 
 from dataclasses import replace
-from itertools import pairwise
 
 import pytest
 
@@ -101,6 +100,40 @@ def test_leader_steps_down_if_a_stalled_snapshot_is_needed_for_a_quorum():
     assert cluster.members[3].raft.committed_index == len(cluster.committed)
 
 
+def between_sites(size):
+    """The links between a small site, which has the leader, and a site with a majority."""
+    small, large = range(1, size // 2 + 1), range(size // 2 + 1, size + 1)
+    return {link for one in small for other in large for link in ((one, other), (other, one))}
+
+
+@pytest.mark.parametrize("size", [5, 7])
+def test_members_with_the_stalled_entries_let_the_other_site_stand_first(size):
+    cluster = led_by_1(size, between_sites(size))
+    time_to_step_down(cluster)
+    cluster.pause(size)
+    cluster.run(1.5)
+    cluster.resume(size)
+    assert cluster.run_until_serving(within=2).id > size // 2
+    assert commits(cluster, LARGE)
+
+
+def test_writes_resume_in_time_even_if_the_neighbour_wins():
+    cluster = led_by_1(5, between_sites(5))
+    began = cluster.now
+    time_to_step_down(cluster)
+    cluster.pause(5)
+    assert cluster.run_until(lambda: cluster.members[2].leads, 6)
+    cluster.resume(5)
+    assert cluster.run_until_serving(within=began + 30 - cluster.now).id > 2
+
+
+def test_member_with_the_stalled_entries_stands_before_their_leader():
+    cluster = led_by_1(5, {(1, 3), (1, 4), (1, 5)})
+    cluster.crash(5)
+    time_to_step_down(cluster)
+    assert cluster.run_until_serving(within=6).id == 2
+
+
 def test_priority_brings_the_leadership_back_only_after_an_hour():
     cluster = led_by_1(holes=links_from(1), config=Config(priority=1))
     time_to_step_down(cluster)
@@ -147,7 +180,7 @@ def test_leader_steps_down_if_the_others_are_a_quorum_by_a_change_that_one_of_th
     cluster.network = lambda m: () if has_entries(m) and m.sender == 1 and m.recipient != 2 else (0.001,)
     cluster.change(1, Remove(6))
     assert cluster.run_until(lambda: not cluster.members[1].leads, 12)
-    assert cluster.run_until_serving(within=3).id == 2
+    assert cluster.run_until_serving(within=6).id == 2  # it has the entry, and so stands late
 
 
 # ---- no other member can do better -----------------------------------------------------------------------------------
@@ -200,7 +233,7 @@ def test_attempts_back_off_if_all_links_lose_large_messages():
     for _ in range(4):
         waits.append(time_to_step_down(cluster, within=90))
         assert isinstance(cluster.read_key(cluster.run_until_serving(within=4).id, b"k").outcome, Served)
-    assert all(1.8 < later / earlier < 2.1 for earlier, later in pairwise(waits)), waits
+    assert waits == pytest.approx([11, 21, 41, 81], abs=1)
 
 
 def test_next_leader_of_a_series_reports_early():
@@ -220,7 +253,7 @@ def test_series_ends_after_a_minute_of_progress():
     assert time_to_step_down(cluster) < 12
 
 
-def test_leader_that_serves_nothing_does_not_back_off_for_long():
+def test_leader_that_serves_nothing_does_not_back_off():
     cluster = led_by_1(holes=links_from(1))
     time_to_step_down(cluster)
     raft = cluster.members[1].raft
@@ -228,7 +261,7 @@ def test_leader_that_serves_nothing_does_not_back_off_for_long():
     raft.campaign(cluster.now)
     cluster.run_round(cluster.members[1], [])
     assert cluster.run_until(lambda: cluster.members[1].leads, 5)
-    assert cluster.run_until_serving(within=45).id != 1
+    assert cluster.run_until_serving(within=13).id != 1
 
 
 # ---- one follower ----------------------------------------------------------------------------------------------------
