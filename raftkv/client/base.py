@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import sys
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeVar, cast
 
 from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.access.fixtures import FIXTURES, TEST_ADDRESSES
-from raftkv.client.access.profile import addresses_in, choose_target
+from raftkv.client.access.following import Follower, follower_for
+from raftkv.client.access.profile import addresses_in, choose_target, warn_of_default
 from raftkv.client.administration import Administration
 from raftkv.client.arguments import Seconds, checked_timeout
 from raftkv.client.coordination.holds.leases import LeaseRenewer
@@ -20,6 +23,7 @@ from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.portal import Portal
 from raftkv.client.runtime.interrupts import call_locked
+from raftkv.client.runtime.tasks import run_blocking
 from raftkv.client.store import RemoteStore
 
 T = TypeVar("T")
@@ -44,6 +48,8 @@ class BaseClient:
     _needs_closing = True
     """False for a copy that the program may drop without a ResourceWarning (copies.py)."""
     _profile: Path | None = None
+    _hint = ""
+    _follower: Follower | None = None
     _used_store: RemoteStore | None = None
     _used_renewer: LeaseRenewer | None = None
     _used_portal: Portal | None = None
@@ -67,7 +73,8 @@ class BaseClient:
         """`addresses` (`host:port`) name one or more members of the cluster, and the client discovers the others. A
         `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
         127.0.0.1:50051, where `raftkv serve` listens. A URL can hold the other arguments too, and then overrides them:
-        `raftkv://ann:secret@host1:50051?members=host2:50051&ca=ca.pem`.
+        `raftkv://ann:secret@host1:50051?members=host2:50051&ca=ca.pem`. To use the variable RAFTKV_URL, pass its
+        value. A client that takes 127.0.0.1:50051 while that variable names another cluster logs a warning.
 
         `profile` is a folder that `raftkv setup` or `raftkv app add` has written. It supplies the addresses, `ca`,
         `cert` and `key`, unless they are given. The default is the variable RAFTKV_PROFILE. Pass `False` to ignore the
@@ -107,7 +114,13 @@ class BaseClient:
         `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
         """
         given = {"profile": profile, "ca": ca, "cert": cert, "key": key, "tls": tls, "user": user, "password": password}
-        self._addresses, options, self._profile, self._has_default_addresses, follows = choose_target(addresses, given)
+        target = choose_target(addresses, given)
+        self._follower = follower = follower_for(addresses, target, given)
+        if follower is not None and follower.has_to_move():  # the URL's cluster and its CA's file may be gone
+            target = follower.move()
+        self._addresses, options, self._profile, self._has_default_addresses, follows, self._hint = target
+        if self._hint:
+            warn_of_default(self._hint, os.getpid())
         self._timeout = checked_timeout(options.pop("timeout", timeout))
         self._fails_fast = bool(options.pop("fail_fast", fail_fast))
         self._open(make_access(**options, transport=transport, profile=self._profile if follows else None), None)
@@ -115,7 +128,7 @@ class BaseClient:
     def _open(self, access: Access, before: Cluster | None) -> None:
         """Create the client's parts: its `Cluster` and its driver. `_cluster` must be assigned last, since other
         threads use the client as soon as it is set."""
-        cluster = Cluster(self._addresses, self._timeout, access, before)
+        cluster = Cluster(self._addresses, self._timeout, access, before, self._hint)
         self._driver = self._driver_type(cluster, self._fails_fast)
         self._queues: dict[object, _KeptQueue] = {}
         """A name -> the latest result of `queue`. This is a cache, since programs call `queue` for each job."""
@@ -128,13 +141,46 @@ class BaseClient:
         self._cluster = cluster
 
     def _renew(self) -> None:
-        """Replace the client's parts if they are inherited (inheritance.py) or parked. Call this before each use."""
+        """Replace the client's parts if they are inherited (inheritance.py), parked, or those for a former test's
+        cluster. Call this before each use."""
         if TEST_ADDRESSES:
-            FIXTURES.check_client(self._addresses, self._has_default_addresses)
+            self._follow_tests()
+            FIXTURES.check_client(self._addresses, self._has_default_addresses and self._follower is None)
         if self._cluster.worker.is_inherited():
             call_locked(renewal_lock(), self._replace_inherited)
         elif self._is_parked and not self._driver.is_nested():
             call_locked(renewal_lock(), self._unpark)
+
+    def _follow_tests(self) -> None:
+        """Move to the cluster of the current test, if necessary (following.py). Raises NotApplied."""
+        follower = self._follower
+        if follower is None or (self._driver.is_nested() and not self._cluster.worker.is_inherited()):
+            return  # the client's own threads finish the work of the former test
+        if follower.is_moving or follower.has_to_move():
+            call_locked(renewal_lock(), self._move)
+
+    def _move(self) -> None:
+        follower = self._follower
+        old = self._cluster
+        if follower is None or follower.is_moving or old.worker.is_closed or not follower.has_to_move():
+            return
+        follower.is_moving = True  # releasing the leases calls `_renew` again
+        try:
+            target = follower.move()
+            names = "ca", "cert", "key", "tls", "user", "password"
+            options = {name: target.options[name] for name in names}
+            access = make_access(**options, transport=old.access.arguments["transport"])
+            if old.worker.is_inherited():
+                keep(self)
+            if renewer := self._own_renewer():
+                renewer.begin_closing()
+                run_blocking(renewer.finish_closing())
+            old.worker.is_replaced = True
+            self._close_parts()
+            self._addresses = target.addresses
+            self._open(access, None)
+        finally:
+            follower.is_moving = False
 
     def _unpark(self) -> None:
         if self._is_parked:
@@ -173,6 +219,7 @@ class BaseClient:
     def __getstate__(self) -> tuple[list[str], float, dict[str, Any]]:
         """Return only the client's arguments, including the password. A copy, as in a spawned process, shares nothing
         else with this client."""
+        self._follow_tests()
         # Omitted unless set, so that earlier releases can load the state.
         options = {"fail_fast": True} if self._fails_fast else {}
         access = self._cluster.access
@@ -195,7 +242,9 @@ class BaseClient:
         details = [" ".join(self._addresses), *([f"user {user!r}"] if user else []), *["closed"] * is_closed]
         return f"<{type(self).__name__} {', '.join(details)}>"
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if is_finalizing():
+            return  # the modules may be cleared already, if something like pyfakefs has kept the client alive
         if self._used_store is not None and self._used_store.client is not self:
             return  # this is an unpickled copy, whose connections belong to a hidden client (copies.py)
         driver = getattr(self, "_driver", None)

@@ -74,7 +74,7 @@ def _isolated_url(location: Location, addresses: list[str], is_empty: bool) -> s
         return None
     if is_empty and FIXTURES.isolation.are_exempt(default := _default_addresses()):
         return f"raftkv://{','.join(default)}"  # not None, since the adapter's options may name a profile
-    for url in FIXTURES.active.copy() if FIXTURES.process == os.getpid() else ():
+    for url in FIXTURES.own_urls():
         if addresses and {*addresses} <= {*checked_addresses(url)[0]}:
             return url if _same_urls(location, [url], is_strict=True) else None
     try:
@@ -98,7 +98,10 @@ def redirected(url: str | None, location: str | None, arguments: dict[str, Any])
     if url is None:
         return location, arguments
     given = arguments | (checked_addresses(location)[1] if location else {})
-    return url, {name: given[name] for name in _KEPT_OPTIONS if name in given} | {"profile": False}
+    kept = {name: given[name] for name in _KEPT_OPTIONS if name in given}
+    # A client that is given the URL itself would move to the next test's cluster, and take this test's tasks along.
+    addresses, of_test = checked_addresses(url)
+    return ",".join(addresses), kept | of_test | {"profile": False}
 
 
 def _is_test_cluster(addresses: list[str]) -> bool:

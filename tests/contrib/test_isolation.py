@@ -49,8 +49,7 @@ def test_collection_threads_children_and_exit_never_reach_the_real_cluster(run_t
             with Client(ca="missing.pem", user="ann", password="real") as client:
                 assert len(client.keys("django/")) == 2
                 assert client.keys() == raft_cluster.client().keys()
-            with pytest.raises(NotApplied, match="not at import"):
-                imported.keys()
+            assert imported.keys() == raft_cluster.client().keys()
 
         def test_without(monkeypatch):
             monkeypatch.setenv("RAFTKV_ADDRESSES", REAL)
@@ -81,6 +80,93 @@ def test_collection_threads_children_and_exit_never_reach_the_real_cluster(run_t
     assert "child at exit: RuntimeError: the pytest session has ended" in output
     assert keys == [b"meant"]
     assert [*temporary.glob("raftkv-*")] == []
+
+
+VIEWS = """
+import os
+from raftkv import AsyncClient, Client
+URL = os.environ["RAFTKV_URL"]
+client, async_client = Client(URL), AsyncClient()
+jobs, lock, mirror = client.queue("jobs"), client.lock("lock"), client.mirror("test/")
+"""
+
+
+@slow_test
+@pytest.mark.parametrize("fixtures", ["- shared shared - secured - own", "secured shared - secured own -"])
+def test_clients_of_a_module_use_the_cluster_of_the_adapters(run_tests, tmp_path, fixtures):
+    (tmp_path / "views.py").write_text(VIEWS)
+    output, keys = run_tests(
+        """
+        import asyncio, os, pickle, pytest
+        from raftkv import Client
+        from raftkv.contrib.django import Cache
+        from raftkv.testing import RaftCluster
+
+        @pytest.fixture
+        def own(monkeypatch):
+            with RaftCluster(1) as cluster:
+                monkeypatch.setenv("RAFTKV_ADDRESSES", cluster.addresses[0])
+                yield
+
+        FIXTURES = {"shared": "shared_raft_cluster", "secured": "raft_cluster", "own": "own", "-": "tmp_path"}
+        MARKS = {"secured": pytest.mark.raft_cluster(size=1, tls=True, users={})}
+        NAMES = os.environ["FIXTURES"].split()
+        CASES = [pytest.param(n, name, marks=MARKS.get(name, ())) for n, name in enumerate(NAMES)]
+
+        @pytest.fixture(scope="session")
+        def raft_cluster_options():
+            return {"size": 1}
+
+        @pytest.mark.parametrize(("number", "name"), CASES)
+        def test_it(request, number, name):
+            request.getfixturevalue(FIXTURES[name])
+            Cache("", {}).set(f"adapter{number}", 1)
+            key = f"test/{number}".encode()
+            with Client() as own:
+                own.set(key, "1")
+                import views
+                assert all(each in own.keys("test/") for each in views.mirror) or name == "shared"
+                views.mirror.refresh()
+                assert sorted(views.mirror) == own.keys("test/")
+                assert views.client.keys("django/")[-1].endswith(b"adapter%d" % number)
+                for other in Client(views.URL), pickle.loads(pickle.dumps(views.client)):
+                    with other:
+                        assert other.get(key) == b"1"
+                if name != "-":  # between other tests, it stays with its first event loop
+                    assert asyncio.run(views.async_client.get(key)) == b"1"
+                views.jobs.put(number)
+                with own.queue("jobs").take() as job:
+                    assert job.value == number
+                assert views.lock.acquire(timeout=5)  # never released
+                assert not own.lock("lock").acquire(blocking=False)
+        """,
+        "-x",
+        FIXTURES=fixtures,
+    )
+    assert f"{len(fixtures.split())} passed" in output
+    assert keys == []
+
+
+@slow_test
+def test_client_works_while_a_test_fakes_the_file_system(run_tests):
+    output, _ = run_tests(
+        """
+        import pathlib
+        from raftkv import Client
+
+        def missing(*_, **__):
+            raise FileNotFoundError
+
+        def test_it(monkeypatch):
+            client = Client()
+            with monkeypatch.context() as patch:
+                for name in "os.stat", "os.open", "io.open", "builtins.open", "pathlib.Path.stat", "pathlib.Path.open":
+                    patch.setattr(name, missing)
+                client.set("k", "v")
+            assert client.get("k") == b"v"
+        """
+    )
+    assert "1 passed" in output
 
 
 @pytest.mark.parametrize(("section", "is_isolated"), [("tool.pytest.ini_options", True), ("pytest", False)])

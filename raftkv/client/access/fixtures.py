@@ -61,21 +61,23 @@ class Fixtures:
     def isolated_url(self) -> str:
         """Return the URL of the cluster that an isolated process has to use now. Raises NotApplied."""
         assert self.isolation is not None
-        # A child process may be a pytest with fixtures of its own.
-        own = self.active[-1:] if self.process == os.getpid() else []
-        return own[0] if own else self.isolation.current()[1]
+        own = self.own_urls()  # a child process may be a pytest with fixtures of its own
+        return own[-1] if own else self.isolation.current()[1]
+
+    def own_urls(self) -> list[str]:
+        """Return the URLs of the fixtures that this process has activated."""
+        return self.active.copy() if self.process == os.getpid() else []
 
     def generation(self) -> int:
         """Return a number that changes when a test's cluster is exchanged or emptied. Raises NotApplied."""
         return self.switches + (0 if self.isolation is None else self.isolation.current()[0])
 
     def check_client(self, addresses: list[str], are_default: bool) -> None:
-        """Raise NotApplied if a client without addresses would use another cluster than the test's. Wait for the start
-        of the session's cluster if the client uses that."""
+        """Raise NotApplied if a client without addresses, which does not follow the tests (following.py), would use
+        another cluster than the test's. Wait for the start of the session's cluster if the client uses that."""
         isolation = self.isolation
         uses_session = isolation is not None and isolation.address in addresses
-        has_fixture = bool(self.active) and (isolation is None or self.process == os.getpid())
-        misses_fixture = has_fixture and (uses_session or TEST_ADDRESSES.isdisjoint(addresses))
+        misses_fixture = isolation is None and bool(self.active) and TEST_ADDRESSES.isdisjoint(addresses)
         precedes_isolation = isolation is not None and self.chosen_addresses.isdisjoint(addresses)
         if are_default and (misses_fixture or precedes_isolation):
             raise NotApplied(

@@ -6,8 +6,10 @@ cert-manager's `ca.crt`, `tls.crt` and `tls.key` is one too, and may lack the ad
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +26,11 @@ _ADVICE: Final = (
     "name a folder that `raftkv setup` or `raftkv app add` has written, such as DIR/admin or DIR/apps/NAME, or one "
     "with tls.crt, tls.key and ca.crt"
 )
+_LOG: Final = logging.getLogger("raftkv.client.profile")
+_UNUSED_URL: Final = (
+    "RAFTKV_URL names another cluster, but is not read by default: pass it as the address, or set RAFTKV_ADDRESSES"
+)
+"""This shows no part of the URL, since any part of a mistyped one may be the password."""
 _NO_CREDENTIALS: Final = {"profile": False, "tls": False, **dict.fromkeys(["ca", "cert", "key", "user", "password"])}
 
 
@@ -36,6 +43,8 @@ class Target(NamedTuple):
     """Whether the program has named neither addresses nor a profile."""
     follows_profile: bool = False
     """Whether the addresses are those of the profile."""
+    hint: str = ""
+    """Why the addresses are probably not those that the user means."""
 
 
 def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) -> Target:
@@ -67,7 +76,8 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     elif named not in (None, False):
         folder, members = _read("profile", named)
     if folder is None:
-        return Target(addresses or [arguments.DEFAULT_ADDRESS], options, None, is_default)
+        hint = "" if addresses or _is_default(os.environ.get("RAFTKV_URL", "")) else _UNUSED_URL
+        return Target(addresses or [arguments.DEFAULT_ADDRESS], options, None, is_default, hint=hint)
     if not (addresses or members):
         addresses = arguments.addresses_in_environment()[0]
     if not (addresses or members):
@@ -78,6 +88,23 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     if options["cert"] is None and options["key"] is None:
         options |= {"cert": files.cert, "key": files.key}
     return Target(addresses or members, options, folder, is_default, not addresses)
+
+
+@cache
+def warn_of_default(hint: str, process: int) -> None:
+    """Log a `Target.hint`, once for each process id."""
+    _LOG.warning("raftkv: the client uses the default address %s; %s", arguments.DEFAULT_ADDRESS, hint)
+
+
+def _is_default(url: str) -> bool:
+    """Whether a client with this URL would use the cluster at the default address."""
+    try:
+        addresses, options = arguments.checked_addresses(url) if url.strip() else ([], {})
+        if not addresses and options.get("profile"):
+            addresses = _read("profile", options["profile"])[1]
+    except WrongValue:
+        return False
+    return not addresses or canonical(arguments.DEFAULT_ADDRESS) in map(canonical, addresses)
 
 
 def addresses_in(profile: Path | None) -> list[str]:

@@ -41,13 +41,19 @@ class Cluster:
     """
 
     def __init__(
-        self, addresses: Iterable[str], timeout: float, access: Access = PLAIN, before: Cluster | None = None
+        self,
+        addresses: Iterable[str],
+        timeout: float,
+        access: Access = PLAIN,
+        before: Cluster | None = None,
+        hint: str = "",
     ) -> None:
         """`timeout` is how long a call may take, in seconds: callers compute their deadlines from it. `before` is an
-        earlier `Cluster` with the same addresses. The new one takes over its list of members."""
+        earlier `Cluster` with the same addresses. The new one takes over its list of members. `hint` is as for
+        `Search`."""
         self.worker = Worker()
         self.access = access
-        self.search: Search = Search(self.worker, addresses, access, before.search if before is not None else None)
+        self.search: Search = Search(self.worker, addresses, access, before.search if before else None, hint)
         self.timeout = timeout
         self._searchers: list[tuple[float, Callable[[KnownMember | None], object]]] = []
         """Callers that wait for a leader: the deadline of each, and the function to call with the leader or None."""

@@ -120,10 +120,13 @@ class _Round:
 
 
 class Search:
-    def __init__(self, worker: Worker, addresses: Iterable[str], access: Access, before: Search | None = None) -> None:
+    def __init__(
+        self, worker: Worker, addresses: Iterable[str], access: Access, before: Search | None = None, hint: str = ""
+    ) -> None:
         """`before` is an earlier search with the same addresses. The new one takes over its list of members, and the
-        identity of the cluster."""
+        identity of the cluster. `hint` says why the addresses may be wrong."""
         self._worker = worker
+        self.hint = hint
         self._access = access
         self.log = DebugLog(worker)
         self.members = tuple(KnownMember(address) for address in dict.fromkeys(addresses))
@@ -262,8 +265,12 @@ class Search:
         """Return the name of a gRPC status and a text for an error. `waited` is in seconds."""
         if (refusing := self._refusing()) is not None:
             code: CodeName = "PERMISSION_DENIED" if refusing.failure.kind is Cause.BLOCKED else "UNAUTHENTICATED"
-            return code, f"{refusing.address}: {refusing.error}"
-        return "UNAVAILABLE", gave_up(self._why_none_leads(), waited)
+            return code, self.with_hint(f"{refusing.address}: {refusing.error}")
+        return "UNAVAILABLE", self.with_hint(gave_up(self._why_none_leads(), waited))
+
+    def with_hint(self, problem: str) -> str:
+        """Add to the text of a connection error why the addresses may be wrong, if there is such a reason."""
+        return f"{problem}; {self.hint}" if self.hint else problem
 
     def only_removed(self) -> str:
         """Return a message if only removed members respond, and otherwise "". They do not know the cluster's state."""

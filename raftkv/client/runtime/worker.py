@@ -64,6 +64,8 @@ class Worker:
         unable to start it again."""
         self.is_closed = False
         """Whether the client refuses new calls."""
+        self.is_replaced = False
+        """Whether it was closed only because the client has moved to another test's cluster (access/following.py)."""
         self.is_over = self.is_running = False
         self.is_used = False
         """Whether `wake` has been called, so that there may be a thread and connections to close."""

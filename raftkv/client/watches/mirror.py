@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar, overload
 
+from raftkv.client.access.fixtures import TEST_ADDRESSES
 from raftkv.client.arguments import Seconds, as_bytes, check_function, checked_max_age
 from raftkv.client.errors import NOT_READ, Error, NotApplied
 from raftkv.client.inheritance import WITH_CALLBACKS, keep
@@ -60,18 +61,25 @@ class _Copy(Mapping[bytes, bytes]):
         return float("inf") if self._feed is None else self._feed.age
 
     def _is_inherited(self) -> bool:
-        """Whether the mirror was open in a parent process, and has not caught up in this one."""
+        """Whether the mirror was open in a parent process or on a former test's cluster, and has not caught up."""
         feed = self._feed
-        return feed is not None and feed.worker.is_inherited() and not (self._is_closed or feed.worker.is_closed)
+        if feed is None or self._is_closed:
+            return False
+        return feed.worker.is_replaced or (feed.worker.is_inherited() and not feed.worker.is_closed)
+
+    def _follow_tests(self) -> None:
+        """Let the client move to the current test's cluster, if the mirror can catch up there by itself."""
 
     def _resume(self) -> None:
         """Let an inherited mirror catch up, or raise NotApplied."""
-        text = f"the mirror was begun before a fork: write `await mirror` once in this process; {NOT_READ}"
+        text = f"the mirror was begun before a fork, or in another test: write `await mirror` once; {NOT_READ}"
         raise NotApplied(text, "FAILED_PRECONDITION")
 
     def _current(self) -> dict[bytes, bytes]:
         if self._feed is None:
             raise NotApplied("the mirror has not begun: write `await client.mirror(...)`", "FAILED_PRECONDITION")
+        if TEST_ADDRESSES:
+            self._follow_tests()
         if self._is_inherited():
             self._resume()
         if self._error is not None:
@@ -296,6 +304,10 @@ class Mirror(_Copy):
             with suppress(NotApplied):
                 self._resume()
         return super().age
+
+    def _follow_tests(self) -> None:
+        if not self._is_closed:
+            self._portal.store.client._follow_tests()
 
     def _resume(self) -> None:
         self._portal.run(self._twin._open())

@@ -6,10 +6,14 @@ from urllib.parse import quote
 
 import pytest
 
-from raftkv import AsyncClient, Client, WrongValue
+from raftkv import AsyncClient, Client, NotApplied, WrongValue
+from raftkv.cli.client import main
+from raftkv.client.access.profile import warn_of_default
 from raftkv.client.url import parse_url
 from tests.support.fake_cluster import FakeCluster
 from tests.support.fake_users import FakeUsers
+from tests.support.processes import free_addresses
+from tests.support.programs import run_main
 
 SECRET = "s3cret"
 
@@ -76,3 +80,47 @@ def test_wrong_url_is_refused_without_its_password(url, text):
         with pytest.raises(WrongValue, match=text) as caught:
             kind(url)
         assert SECRET not in "".join(traceback.format_exception(caught.value))
+
+
+@pytest.fixture
+def default_address(monkeypatch):
+    """An unused address, which takes the place of the default one."""
+    [address] = free_addresses(1)
+    monkeypatch.setattr("raftkv.client.arguments.DEFAULT_ADDRESS", address)
+    monkeypatch.delenv("RAFTKV_ADDRESSES")
+    warn_of_default.cache_clear()
+    return address
+
+
+@pytest.mark.parametrize("url", [f"raftkv://ann:{SECRET}@a:1", f"raftkv://ann:{SECRET}", "raftkv://?profile=missing"])
+def test_client_that_ignores_raftkv_url_warns_once_and_says_so_in_errors(default_address, monkeypatch, caplog, url):
+    monkeypatch.setenv("RAFTKV_URL", url)
+    with Client(timeout=0.1) as client, Client():
+        assert default_address in repr(client)
+        with pytest.raises(NotApplied, match="RAFTKV_URL names another cluster") as raised:
+            client.get("k")
+    assert caplog.text.count("RAFTKV_URL names another cluster") == 1
+    assert SECRET not in caplog.text + str(raised.value)
+
+
+@pytest.mark.parametrize("command", [["get", "k"], ["doctor"]])
+def test_command_line_says_that_it_ignores_raftkv_url(default_address, monkeypatch, command):
+    monkeypatch.setenv("RAFTKV_URL", f"raftkv://ann:{SECRET}@a:1")
+    done = run_main(main, "--json", "--timeout", "0.1", *command)
+    assert b"RAFTKV_URL names another cluster" in done.out
+    assert SECRET.encode() not in done.out + done.errors
+
+
+@pytest.mark.parametrize("url", ["", "raftkv://?timeout=3", "raftkv://localhost:{port}?members=a:1"])
+def test_raftkv_url_that_names_no_other_cluster_causes_no_warning(default_address, monkeypatch, caplog, url):
+    monkeypatch.setenv("RAFTKV_URL", url.format(port=default_address.rpartition(":")[2]))
+    Client().close()
+    assert caplog.text == ""
+
+
+def test_client_with_addresses_does_not_warn_of_raftkv_url(default_address, monkeypatch, caplog):
+    monkeypatch.setenv("RAFTKV_URL", "raftkv://a:1")
+    Client(default_address).close()
+    monkeypatch.setenv("RAFTKV_ADDRESSES", default_address)
+    Client().close()
+    assert caplog.text == ""
