@@ -71,7 +71,9 @@ class Members:
         fail = self.failures[id].append
         server = self.listeners[id] = listener_for(lambda: node, self.config, len(self.addresses) - 1, fail)
         server.listen(listen or self.addresses[id])
-        storage: LogStorage = Storage(self._directory / str(id), member_id=id, members=self.addresses)
+        storage: LogStorage = Storage(
+            self._directory / str(id), member_id=id, members=self.addresses, segment_bytes=self.config.segment_bytes
+        )
         node = self.nodes[id] = NodeRuntime(self.config, storage, server, fail)
         return node
 
