@@ -22,6 +22,11 @@ _ESTIMATE_ERROR: Final = 4 / 3
 """By this factor `Headroom.snapshot_size` may exceed the true size."""
 _EARLY_SAVE: Final = 1.5
 """A save is due early once the free space is less than this many snapshots: one, and half for the writes meanwhile."""
+_LATEST_SAVE: Final = 1 + 1 / 16
+"""A save that would free little waits at most until the free space is this many snapshots, plus `_DISK_MARGIN`. The
+writes during such a save are slowed down."""
+_USEFUL_SHARE: Final = 1 / 8
+"""A save for lack of space is worth its cost if it frees this share of a snapshot's size."""
 _DISK_MARGIN: Final = 4 * LEAST_HEADROOM
 """The least growth of the log before and during a save, and what `Headroom.freeze` keeps free."""
 _HURRY_SHARES: Final = 0.1, 0.4
@@ -77,7 +82,7 @@ class Headroom:
         self._disk_full_at = self.logged_bytes + free_bytes
 
     def expect_freed(self, size: int) -> None:
-        """Count this many more bytes as free until the next measurement."""
+        """Count this many more bytes as free, or fewer if it is negative, until the next measurement."""
         self._disk_full_at += size
 
     @property
@@ -143,16 +148,34 @@ class Headroom:
         free = share if share >= size + LEAST_HEADROOM else self.free_disk
         return free < _EARLY_SAVE * size + _DISK_MARGIN
 
+    @property
+    def useful_bytes(self) -> float:
+        """How much space a save for lack of space has to free to be worth its cost."""
+        return max(_USEFUL_SHARE * self.snapshot_size, LEAST_HEADROOM)
+
+    def can_postpone_save(self, held_bytes: int) -> bool:
+        """Whether a later save would still fit. `held_bytes` is the size of the replaced snapshots that are still being
+        sent, which that save may reclaim."""
+        return self._beyond_latest_save(self.disk_share, held_bytes) >= 0
+
+    def log_capacity(self, free_bytes: float, held_bytes: int) -> float:
+        """How much of the log a save may keep, if `free_bytes` would be free without any log. The log must be able to
+        grow by `useful_bytes` before the next save can't be postponed."""
+        return max(self._beyond_latest_save(free_bytes, held_bytes) - self.useful_bytes, 0.0)
+
+    def _beyond_latest_save(self, free_bytes: float, held_bytes: int) -> float:
+        size = self.snapshot_size
+        # At most one snapshot's size counts, or the log could fill the disk while several are held.
+        return free_bytes + min(held_bytes, size) - _LATEST_SAVE * size - _DISK_MARGIN
+
     def needs_held_space(self, held_bytes: int, is_saving: bool) -> bool:
         """Whether the member can't wait any longer for the space of replaced snapshots that are still being sent.
 
-        That is so if the next snapshot does not fit without that space, and is being saved or would be due with it.
+        That is so if the next snapshot does not fit without that space, and is being saved or can't be postponed.
         """
-        size = self.snapshot_size
         if is_saving:
-            return self.free_disk < size + 2 * LEAST_HEADROOM
-        # At most one snapshot's size counts, or the log could fill the disk while several are held.
-        return not self.fits_snapshot and self.free_disk + min(held_bytes, size) < _EARLY_SAVE * size + _DISK_MARGIN
+            return self.free_disk < self.snapshot_size + 2 * LEAST_HEADROOM
+        return not self.fits_snapshot and self._beyond_latest_save(self.free_disk, held_bytes) < 0
 
     @property
     def is_memory_short(self) -> bool:

@@ -130,10 +130,11 @@ class Replica:
         index_reached: Callable[[], None] = _ignore,
         state_replaced: Callable[[], None] = _ignore,
         wall_clocks: WallClocks = dict,
+        cpu_time: Callable[[], float] = float,
     ) -> None:
         """`machine` has loaded the storage's snapshot (`load_snapshot`) and has applied the log up to
         `storage.commit_index` (`LogStorage.replay`). `note` adds a line to the node's log. For `index_reached` and
-        `state_replaced` see the methods of `Comparison`."""
+        `state_replaced` see the methods of `Comparison`. `cpu_time` returns the calling thread's CPU time."""
         if machine.applied_index != storage.commit_index:
             raise ValueError(f"applied index {machine.applied_index} differs from commit index {storage.commit_index}")
         self.machine = machine
@@ -160,6 +161,7 @@ class Replica:
         self._storage = storage
         self._damage = storage.damage
         self.send = send
+        self.cpu_time = cpu_time
         self._note = note
         self._writers: dict[int, tuple[int, ReplicaCaller]] = {}
         """Log index -> (term, caller). All have the same term, because a leader that steps down responds to all of
@@ -387,8 +389,10 @@ class Replica:
             self.send(reply)
         if ready.committed:
             self._storage.mark_committed(ready.committed[-1].index)
-        for entry in ready.committed:
-            self._apply(entry)
+            began = self.cpu_time()
+            for entry in ready.committed:
+                self._apply(entry)
+            self.machine.activity.apply_cpu_s += self.cpu_time() - began
         if self._local_readers:
             self._serve_local_readers()
         for token in ready.reads:

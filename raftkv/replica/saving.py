@@ -38,6 +38,8 @@ class Save:
     is_urgent: bool = False
     """Whether the `Saver` should work without pauses."""
     written_bytes: int = 0
+    cpu_s: float = 0.0
+    """The CPU time that the `Saver` has spent on this save. It is set before the result is passed on."""
     expected_bytes: int = field(init=False)
     """An estimate of the file's size."""
 

@@ -1,17 +1,19 @@
 """Decides when a member saves a snapshot of its state, and which log entries it then deletes (Raft paper, section 7).
 
 A save begins once the log has grown by a number of entries or bytes, because a restart has to replay them. The limit in
-bytes is at least the size of the last snapshot, so that a large state is not written again for few changes. The `Saver`
-writes the file without the replica's lock. When it has finished, the storage adopts the snapshot and deletes log
-entries before it, except some that slow followers may still need.
+bytes is at least the size of the last snapshot, so that a large state is not written again for few changes. A third
+limit is the CPU time of applying the entries, since batches of jobs and locks are slow to replay for their size. The
+`Saver` writes the file without the replica's lock. When it has finished, the storage adopts the snapshot and deletes
+log entries before it, except some that slow followers may still need (kept_log.py).
 
 The logs of all members grow alike, so all members would save at the same time. A save slows down its member, so clients
 would have to wait. But a quorum is enough to commit an entry, so the members take turns: the first save of each member
 is due at its own fraction of these limits, and the later ones keep the distance.
 
 A save also begins in three other cases. If the snapshot or a segment of the log is found damaged, the new snapshot
-replaces that file. If the disk is short, the save has to free the log's space while a snapshot still fits. And if the
-state has shrunk a lot, a restart would need the memory of the former state.
+replaces that file. If the disk is short, the save has to free the log's space while a snapshot still fits; one that
+would free little waits for as long as it can. And if the state has shrunk a lot, a restart would need the memory of the
+former state.
 
 A save is slow, so that clients hardly notice it. It is *urgent* while a backup waits for it, and while it falls behind
 the writes: until it ends, the frozen state keeps every value in memory that they replace (headroom.py).
@@ -19,17 +21,17 @@ the writes: until it ends, the frozen state keeps every value in memory that the
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.core import Raft
-from raftkv.raft.member import Leader
-from raftkv.raft.tracker.progress import ProgressState
-from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, SnapshotMeta, payload_bytes
+from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, payload_bytes
 from raftkv.replica.headroom import LEAST_HEADROOM, Headroom
 from raftkv.replica.inputs import SnapshotRequest
+from raftkv.replica.kept_log import KeptLog
 from raftkv.replica.saving import Save, Saver, SnapshotFailed, SnapshotSaved, short_reason
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import meta_of
@@ -60,8 +62,9 @@ _LEAST_SHRINKAGE: Final = 32 << 20
 A save is also due if the history's limit has been more than halved, which is how an operator makes a directory fit a
 smaller memory.
 """
-_RESTART_S: Final = 120.0
-"""For this long after a transfer has begun, the leader expects that a silent follower is loading the snapshot."""
+_APPLY_TO_SAVE: Final = 4
+"""A save that is due for the CPU time of the entries waits until that is this many times the CPU time of the last
+save, so that the saves of a large state add at most a quarter to the work."""
 _SPACE_CHECK_BYTES: Final = 1 << 20
 """The rounds check for a lack of space whenever the log has grown by this much."""
 _APPLY_TIMEOUT: Final = 5.0
@@ -78,6 +81,8 @@ class SnapshotPolicy:
     log_entries: int = 300_000
     """How many entries the log gets between two saves. The limit that is reached first counts. A restart takes up to 45
     us for each entry."""
+    apply_cpu_s: float = math.inf
+    """How much CPU time applying the entries takes between two saves, or more if the last save took long."""
     kept_log_bytes: int = 8 << 20
     """How much of the log to keep for slow followers, though the snapshot includes it."""
     retry_after: float = 10.0
@@ -113,6 +118,11 @@ class Snapshots:
         """The number of bytes by which the log has grown since the last snapshot."""
         self._growth_in_save = 0
         """The part of `_growth` that the current save includes."""
+        self._saved_apply_s = 0.0
+        """The value of `Activity.apply_cpu_s` at the last snapshot's entry. The replay at the start comes after it."""
+        self._apply_s_in_save = 0.0
+        """The value of `Activity.apply_cpu_s` when the current save began."""
+        self._apply_limit_s = policy.apply_cpu_s
         self._fraction = 1.0
         self._fraction_for = (storage.snapshot, NO_MEMBERS)
         """A save is due at this fraction of the growth limits. `_fraction_for` has the snapshot and the configuration
@@ -134,6 +144,7 @@ class Snapshots:
         self.failed_count = 0
         """How many saves have failed since this member's start. Any thread may read this."""
         self.headroom = Headroom(machine)
+        self.kept_log = KeptLog(policy.kept_log_bytes, storage, raft, self.headroom, note)
         self._check_space_at = 0
         """The value of `Headroom.logged_bytes` at which a round next checks whether a save is due for space."""
         self._largest_size = max(machine.largest_bytes, storage.snapshot_bytes)
@@ -141,9 +152,6 @@ class Snapshots:
         log."""
         self._largest_history = max(machine.history.size, storage.snapshot_bytes - machine.state_bytes)
         """Like `_largest_size`, for the history alone."""
-        self._sent_index = 0
-        """The last entry of the snapshot that a follower was last sent."""
-        self._sent_kept_until = 0.0
         self._lacked_space = False
         """Whether the last save has failed, and was not expected to fit on the disk."""
 
@@ -206,6 +214,7 @@ class Snapshots:
             self.headroom.expect_freed(held)  # first, so that a measurement in between is not added to
             self._storage.revoke_held_snapshots()
             self._note(f"stops sending an old snapshot, since the next one needs its {held} bytes of disk space")
+            self.kept_log.report_revoked(self._saved_index)
 
     def _is_behind(self, save: Save) -> bool:
         allowance = max(save.state.state_bytes // 4, _LEAST_ALLOWANCE)
@@ -245,6 +254,7 @@ class Snapshots:
             configuration = self._raft.log.configurations.at(self._machine.applied_index)
             self._save = Save(state, meta_of(state, encode_configuration(configuration)))
             self._growth_in_save = self._growth
+            self._apply_s_in_save = self._machine.activity.apply_cpu_s
             self._lacked_space = False
             self._save.expected_bytes += self.headroom.long_key_bytes
             self._note_freeze(self._save.progress)
@@ -316,10 +326,8 @@ class Snapshots:
             raise
 
     def open_for_follower(self) -> SnapshotReader | None:
-        """Like `open`, and keep the entries after this snapshot for a while. A follower that restarts to load it would
-        otherwise need another one, and restart again."""
-        self._sent_index = self._saved_index
-        self._sent_kept_until = self._raft.now + _RESTART_S
+        """Like `open`, and keep the entries after this snapshot for a while."""
+        self.kept_log.snapshot_sent(self._saved_index)
         return self.open()
 
     # ---- requests ----------------------------------------------------------------------------------------------------
@@ -371,15 +379,32 @@ class Snapshots:
         headroom = self.headroom
         if headroom.logged_bytes >= self._check_space_at:
             self._check_space_at = headroom.logged_bytes + _SPACE_CHECK_BYTES
-            if self._is_due_for_space():
-                return True
+            if self._is_due_for_space() and not self._frees_little():
+                return not self._waits_for_transfer()
         if (
             headroom.incoming_bytes
             and headroom.fits_incoming(beside=0)
             and not headroom.fits_incoming(headroom.snapshot_size)
         ):
             return False  # the leader's snapshot needs the space, and will replace the log anyway
-        return entries > 0 and (self._growth >= growth or entries >= fraction * policy.log_entries)
+        apply_s = self._machine.activity.apply_cpu_s - self._saved_apply_s
+        is_slow_to_replay = apply_s > fraction * self._apply_limit_s and headroom.fits_snapshot
+        has_grown = self._growth >= growth or entries >= fraction * policy.log_entries
+        return entries > 0 and (has_grown or is_slow_to_replay) and not self._waits_for_transfer()
+
+    def _frees_little(self) -> bool:
+        """Whether a save that is due only for lack of space would free next to nothing, and a later one still fits."""
+        headroom = self.headroom
+        if self._has_shrunk() or not headroom.fits_incoming(beside=0):
+            return False
+        can_postpone = headroom.can_postpone_save(self._storage.held_bytes)
+        return can_postpone and self.kept_log.freed_by_save(self._saved_index) < headroom.useful_bytes
+
+    def _waits_for_transfer(self) -> bool:
+        """Whether a save would have to end the transfer of a replaced snapshot, and a later one still fits."""
+        held = self._storage.held_bytes
+        headroom = self.headroom
+        return held > 0 and headroom.needs_held_space(held, is_saving=True) and headroom.can_postpone_save(held)
 
     def _is_due_for_space(self) -> bool:
         """Whether to save before the log has reached its limit, because the disk is short or the state has shrunk."""
@@ -402,7 +427,7 @@ class Snapshots:
         """Whether a save of this member may be due at the same time as those of others, because their logs grow from
         the same entry: it has no snapshot, or one that a leader has sent. In the second case, the log begins right
         after the snapshot. If the member has saved the snapshot itself, the log nearly always begins earlier
-        (`_keep_from`)."""
+        (kept_log.py)."""
         return self._storage.snapshot is None or self._storage.previous() == self._storage.snapshot.last
 
     def _own_fraction(self, configuration: Configuration) -> float:
@@ -423,15 +448,20 @@ class Snapshots:
             result.writer.discard()
             return
         meta = result.save.meta
-        self._storage.adopt_snapshot(meta, result.writer, self._keep_from(meta, result.writer.size))
+        used_bytes = self._used_bytes()
+        self._storage.adopt_snapshot(meta, result.writer, self.kept_log.keep_from(meta.last.index, result.writer.size))
+        self.headroom.expect_freed(used_bytes - self._used_bytes())
         self._raft.snapshot_saved(meta.last.index)
         self._end_save()
         self.saved_count += 1
         self._growth -= self._growth_in_save
+        self._saved_apply_s = self._apply_s_in_save
+        self._apply_limit_s = max(self._policy.apply_cpu_s, _APPLY_TO_SAVE * result.save.cpu_s)
         self._retry_after = self._policy.retry_after
         self._saver.clean()
         saved = f"its state after entry {meta.last.index}, in {self._storage.snapshot_bytes} bytes"
         self._note(f"has saved {saved}; its log begins with entry {self._storage.first_index()}")
+        self.kept_log.report_dropped()
         had_shrunk = self._has_shrunk()
         frozen = result.save.state
         self._largest_size = max(frozen.total_bytes, self._machine.total_bytes)
@@ -439,6 +469,11 @@ class Snapshots:
         if had_shrunk and not self._has_shrunk():
             self._note("has shrunk its files, so a restart needs less memory")
         self._serve_requests()
+
+    def _used_bytes(self) -> int:
+        """The size of the files whose space is not available for the next snapshot."""
+        storage = self._storage
+        return storage.snapshot_bytes + storage.held_bytes + storage.log_bytes(storage.first_index())
 
     def failed(self, result: SnapshotFailed, now: float) -> None:
         if result.save is not self._save:
@@ -463,6 +498,7 @@ class Snapshots:
             self._save.is_needed = False
             self._save = None
         self._growth = 0
+        self._saved_apply_s = self._machine.activity.apply_cpu_s
         self._is_lent = False
         self._largest_size = self._machine.total_bytes
         self._largest_history = self._machine.history.size
@@ -474,29 +510,3 @@ class Snapshots:
         self._save = None
         self.headroom.thaw()
         self._machine.thaw()
-
-    def _keep_from(self, meta: SnapshotMeta, snapshot_bytes: int) -> int:
-        """The first log entry to keep beside a snapshot of this size.
-
-        A follower that gets a snapshot needs the entries after it. If they were deleted before the snapshot has
-        arrived, the follower would need another one, and so on. But if these entries are more than twice as large as
-        the snapshot, it is cheaper to send another snapshot. On a small disk, the next snapshot needs the space more.
-        """
-        spare_bytes = max(self.headroom.disk_share - snapshot_bytes, 0.0) / 2
-        kept_bytes = int(min(self._policy.kept_log_bytes, spare_bytes))
-        most_kept = self._storage.tail(max(kept_bytes, int(min(2 * snapshot_bytes, spare_bytes))))
-        return min(self._storage.tail(kept_bytes), max(self._needed_from(), most_kept), meta.last.index + 1)
-
-    def _needed_from(self) -> int:
-        """The first entry that is still needed by a follower to which this leader is sending entries or a snapshot, or
-        has just sent a snapshot. The other followers may never come back."""
-        role = self._raft.role
-        next_index = self._raft.log.last_index + 1
-        if not isinstance(role, Leader):
-            return next_index
-        sending = [progress for progress in role.progress.values() if progress.state is not ProgressState.PROBE]
-        needed = [progress.needs_from for progress in sending]
-        is_awaited = any(progress.match_index < self._sent_index for progress in role.progress.values())
-        if is_awaited and self._raft.now < self._sent_kept_until:
-            needed.append(self._sent_index + 1)
-        return min(needed, default=next_index)

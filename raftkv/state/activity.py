@@ -17,6 +17,8 @@ class Activity:
     read them."""
 
     def __init__(self) -> None:
+        self.apply_cpu_s = 0.0
+        """The CPU time that applying entries has taken, as measured by the callers of `StateMachine.apply`."""
         self.puts = 0
         self.deletes = 0
         """As in etcd, a deletion of a range counts once, and the end of a lease once for each key."""

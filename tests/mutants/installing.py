@@ -9,7 +9,7 @@ _LOG = "raft/log.py"
 _PROGRESS = "raft/tracker/progress.py"
 _REPLICA = "replica/replica.py"
 _REPLICATION = "raft/replication.py"
-_SNAPSHOTS = "replica/snapshots.py"
+_KEPT_LOG = "replica/kept_log.py"
 _PAPER = (
     "tests/raft/test_paper_7.py",
     "tests/raft/test_paper_7_follower.py",
@@ -99,10 +99,10 @@ INSTALLING = [
         "entries that a follower is being sent are deleted",
         (
             Patch(
-                "replica/snapshots.py",
-                "Snapshots._keep_from",
-                "max(self._needed_from(), most_kept)",
-                "meta.last.index + 1",
+                _KEPT_LOG,
+                "KeptLog.keep_from",
+                "saved_index + 1, *kept",
+                "saved_index + 1",
             ),
         ),
         (
@@ -112,7 +112,7 @@ INSTALLING = [
     ),
     Mutant(
         "a silent follower prevents compaction",
-        (Patch(_SNAPSHOTS, "Snapshots._needed_from", "if progress.state is not ProgressState.PROBE", ""),),
+        (Patch(_KEPT_LOG, "KeptLog._needed_from", "if progress.state is not ProgressState.PROBE", ""),),
         (
             "tests/replica/test_snapshots.py",
             "tests/replica/test_saving.py",

@@ -186,7 +186,7 @@ SNAPSHOTS = [
     ),
     _mutant(
         "log entries after the snapshot are deleted",
-        (_SNAPSHOTS, "Snapshots._keep_from", "meta.last.index + 1", "self._storage.last_index() + 1"),
+        ("replica/kept_log.py", "KeptLog.keep_from", "saved_index + 1", "self._storage.last_index() + 1"),
         _MEMBER,
         2,
     ),

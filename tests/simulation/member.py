@@ -353,6 +353,7 @@ class Member:
             SimulatedSaver(self, storage, plan.save_pace) if plan.snapshots else NoSaver(),
             lambda: self.comparer and self.comparer.index_reached(),
             lambda: self.comparer and self.comparer.state_replaced(),
+            cpu_time=lambda: self._apply_latency,
         )
         self.checks.started(self.id, self.replica)
         self._gathering = Gathering()

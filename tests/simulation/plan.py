@@ -307,6 +307,7 @@ def _with_slow_apply(plan: Plan, rng: random.Random) -> Plan:
         plan,
         apply_times={member: plan.step * rng.choice([0.0005, 0.002]) for member in slow},
         configs=plan.configs | {member: replace(plan.configs[member], max_apply_bytes=100) for member in slow},
+        snapshots=plan.snapshots and replace(plan.snapshots, apply_cpu_s=plan.step * rng.choice([0.1, 1.0])),
     )
 
 
