@@ -13,6 +13,8 @@ _ROUND_TRIPS: Final = 5
 _MEASURABLE_BYTES: Final = 1 << 15
 """The smallest request that counts for the link's rate. The time of a smaller one says nothing about it."""
 _RATE_WINDOW_BYTES: Final = 8 << 20
+_RATE_LIFETIME_S: Final = 300.0
+"""After this long without a large request, a link's rate says nothing about the present."""
 
 
 class SilenceTimeout:
@@ -54,6 +56,7 @@ class LinkEstimate:
         """Seconds until the peer has responded to a ping, which waits for no disk: the median of the last few."""
         self.rate: float | None = None
         """Bytes per second at which the peer has acknowledged large requests, its syncs included."""
+        self.rate_expires_at = -math.inf
         self._round_trips: deque[float] = deque(maxlen=_ROUND_TRIPS)
         self._bytes = self._seconds = 0.0
 
@@ -67,7 +70,8 @@ class LinkEstimate:
         """Record the reply to a request of `size` bytes."""
         if size < _MEASURABLE_BYTES:
             return
-        kept = max(1 - size / _RATE_WINDOW_BYTES, 0.0)
+        kept = max(1 - size / _RATE_WINDOW_BYTES, 0.0) if now < self.rate_expires_at else 0.0
+        self.rate_expires_at = now + _RATE_LIFETIME_S
         self._bytes = kept * self._bytes + size
         self._seconds = kept * self._seconds + max(now - max(sent_at + (self.round_trip or 0), previous_reply_at), 0.0)
         self.rate = self._bytes / self._seconds if self._seconds else None

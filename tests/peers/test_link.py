@@ -53,3 +53,11 @@ def test_timeout_shrinks_while_no_reply_is_due():
     assert timeout.seconds == 7.5
     timeout.was_idle(100.0, now=110.0)
     assert timeout.seconds == 1.0
+
+
+def test_rate_forgets_the_requests_of_long_ago():
+    link = LinkEstimate()
+    link.add_request(1_000_000, sent_at=0.0, previous_reply_at=0.0, now=100.0)
+    assert link.rate_expires_at < 1000
+    link.add_request(1_000_000, sent_at=1000.0, previous_reply_at=100.0, now=1001.0)
+    assert link.rate == pytest.approx(1_000_000)
