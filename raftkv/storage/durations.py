@@ -33,3 +33,11 @@ class Durations:
         self.counts[bucket] += 1
         self.total_s += seconds
         self.latest_s = seconds
+
+    def since(self, earlier: Durations | None) -> Durations:
+        """Return the durations that were added after the copy `earlier` was made. With None, return a copy of all."""
+        earlier = earlier or Durations(self.limits_s)
+        added = Durations(self.limits_s)
+        added.counts = [now - before for now, before in zip(self.counts, earlier.counts, strict=True)]
+        added.total_s = self.total_s - earlier.total_s
+        return added
