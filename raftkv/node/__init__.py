@@ -29,6 +29,7 @@ These threads take the lock only to hand over a request or a result:
     snapshot          saves snapshots, deletes old files
     budget            measures the memory and the disk; returns freed memory to the system
     checks            hashes the state, and checks the files
+    directory         checks that the data directory is still at its path, and has all its files
     transfer          sends a snapshot: at most 2 at a time
     install           receives a snapshot
     backup            sends backups, two at a time

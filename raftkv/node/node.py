@@ -35,6 +35,7 @@ from raftkv.node import start_and_stop
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.clock_steps import log_steps
+from raftkv.node.directory_monitor import DirectoryMonitor
 from raftkv.node.disk_monitor import DiskMonitor
 from raftkv.node.fitting.fitting import Fitting
 from raftkv.node.fitting.memory import memory_limit
@@ -207,6 +208,7 @@ class NodeRuntime:
         self._peers.announce = self.apis.announce
         self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
         host.compare_state = self._checks.respond
+        self._directory = DirectoryMonitor(storage, self.lock.delegate, self._fail)
 
     def _build_monitor(self) -> None:
         self._monitor: Monitor = Monitor(
@@ -285,6 +287,7 @@ class NodeRuntime:
             parts, self.server.ticker, self._storage, self._disk, self._replica, self._listener, self.lock.delegate
         ).start()
         self._checks.start()
+        self._directory.start()
 
     def await_vote(self) -> None:
         self._founding.await_vote(self.server)
@@ -307,6 +310,7 @@ class NodeRuntime:
         """Stop for good. Calls in flight have `grace` seconds to succeed. After that, writes that are in the log get a
         response with *unknown*, since they may still be committed. Other writes and all reads get "not the leader"."""
         self.decline_leadership()
+        self._directory.close()
         self._checks.close()
         self._receiver.close()
         self._snapshots.close()

@@ -2,9 +2,9 @@
 
 The thread shares Python's interpreter lock with those that serve clients. So it works in steps of about a millisecond,
 plus disk time. After each step it sleeps for eight times as long, but for at most a tenth of a second. It takes about a
-ninth of the interpreter's time. While a save is urgent (replica/snapshots.py), or memory or disk space is short, it
-does not sleep. (A process made by fork() could not write the state instead: a lock that another thread held at the fork
-would stay locked there.)
+ninth of the interpreter's time. While a save is urgent (replica/snapshots.py) or has to replace a damaged file, or
+while memory or disk space is short, it does not sleep. (A process made by fork() could not write the state instead: a
+lock that another thread held at the fork would stay locked there.)
 """
 
 from __future__ import annotations
@@ -95,6 +95,10 @@ class SnapshotThread:
         steps = self._storage.remove_leftovers()
         self._carry_out(steps, steps.close)
 
+    def _is_urgent(self) -> bool:
+        save = self._unfinished
+        return (save is not None and save.is_urgent) or self._storage.damage.needs_snapshot or self._must_hurry()
+
     def _carry_out(self, steps: Generator[None, None, _T], give_up: Callable[[], None]) -> _T:
         """Run a job step by step. If the thread has to end, call `give_up`, so that the next step is the last."""
         try:
@@ -103,7 +107,7 @@ class SnapshotThread:
                 next(steps)
                 if self._stopped.is_set():
                     give_up()
-                elif ((save := self._unfinished) is None or not save.is_urgent) and not self._must_hurry():
+                elif not self._is_urgent():
                     self._sleep(pause_after(time.perf_counter() - began))
         except StopIteration as end:
             result: _T = end.value
