@@ -6,6 +6,7 @@ import pytest
 import yaml
 
 from raftkv.version import __version__
+from tests.hosts.manual import blocks
 from tests.support.helm import CHART, by_name, helm, needs_helm, rendered
 from tests.support.long_tests import slow_test
 from tests.support.pods import environment_of
@@ -143,10 +144,17 @@ def test_every_pod_gets_the_placement_labels_and_annotations():
 def test_every_pod_has_a_memory_limit_and_can_get_a_cpu_limit():
     cpu = {"resources": {"limits": {"cpu": 2}}}
     found = {app: pod["spec"]["containers"][0]["resources"] for app, pod in pods(**cpu, backup=cpu, appAdd=cpu).items()}
-    memory = {"raftkv": "4Gi", "raftkv-recover": "4Gi", "raftkv-backup": "256Mi", "raftkv-app": "128Mi"}
+    memory = {"raftkv": "4Gi", "raftkv-recover": "8192Mi", "raftkv-backup": "256Mi", "raftkv-app": "128Mi"}
     for app, resources in found.items():
         assert resources["limits"] == {"cpu": 2, "memory": memory[app]}
         assert resources["requests"].keys() == {"cpu", "memory"}
+
+
+@needs_helm
+def test_values_in_the_manual_give_every_pod_a_cpu_limit():
+    values = yaml.safe_load(*blocks("helm.md", "Adapt it to your Kubernetes", "yaml"))
+    for app, pod in pods(**values).items():
+        assert "cpu" in pod["spec"]["containers"][0]["resources"]["limits"], app
 
 
 @needs_helm

@@ -22,7 +22,8 @@ addedMembers: 0
 cpu: 500m
 memory: 4Gi
 storage: 10Gi
-# Further resources of each member and of the recovery Job: { limits: { cpu: 2 } }. They override `cpu` and `memory`.
+# Further resources of each member: { limits: { cpu: 2 } }. They override `cpu` and `memory`.
+# The recovery Job has the same, but twice the memory limit.
 resources: {}
 # The storage class of all volumes; if empty, the default class. Neither it nor `storage` can be changed here later.
 storageClassName: ""

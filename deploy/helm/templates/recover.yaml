@@ -1,3 +1,6 @@
+{{- /* A recovery from a backup may hold both the volume's state and the backup's. */}}
+{{- $resources := include "raftkv.nodeResources" . | fromYaml }}
+{{- $_ := set $resources.limits "memory" (printf "%dMi" (div (include "raftkv.bytes" $resources.limits.memory | mul 2) 1048576)) }}
 # Only the text of a Job. deploy/kubernetes-jobs.sh starts it when an operator recovers the cluster.
 apiVersion: v1
 kind: ConfigMap
@@ -28,7 +31,7 @@ data:
               env:
                 {{- include "raftkv.nodeVariables" . | trim | nindent 16 }}
               resources:
-                {{- include "raftkv.nodeResources" . | nindent 16 }}
+                {{- toYaml $resources | nindent 16 }}
               volumeMounts:
                 - { name: data, mountPath: /data }
                 {{- include "raftkv.secretMounts" (list "server" "peer") | trim | nindent 16 }}

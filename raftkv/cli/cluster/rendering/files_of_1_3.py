@@ -14,14 +14,15 @@ SCRIPTS: Final = {
 }
 """The digest of the `common_part` of each script of 1.3.0."""
 _REVOCATION_LISTS: Final = r" *- name: RAFTKV_(PEER_)?TLS_CRL\n.*\n"
+_MEMORY_LIMIT: Final = r" +limits:\n +memory: .*\n"
 _ADDED: Final = {
     "node.env": r"RAFTKV_(PEER_)?TLS_CRL=.*\n",
     "raftkv.service": r"    timedatectl .*\n    echo .*\n",
     "raftkv-backup.service": r"CapabilityBoundingSet=\n(.*\n)*",
     "compose.yaml": r"    logging:\n(      .*\n)*",
     "nodes.yaml": rf"({_REVOCATION_LISTS}| +(appProtocol|minReadySeconds): .*\n|      affinity:\n(        .*\n)*)",
-    "backup.yaml": r"  annotations:\n.*\n",
-    "recover.yaml": _REVOCATION_LISTS,
+    "backup.yaml": rf"(  annotations:\n.*\n| +metadata:\n.*\n +app: raftkv-backup\n|{_MEMORY_LIMIT})",
+    "recover.yaml": f"({_REVOCATION_LISTS}|{_MEMORY_LIMIT})",
 }
 
 

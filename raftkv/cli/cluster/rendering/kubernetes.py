@@ -148,7 +148,10 @@ def _backup(cluster: Description) -> str:
 
 def _recover(cluster: Description, common: Mapping[str, str]) -> str:
     [job] = documents_in("deploy/kubernetes-recover.yaml")
-    _as_node(cluster, job["spec"]["template"]["spec"], common)["args"] = "THE_OPTIONS"
+    container = _as_node(cluster, job["spec"]["template"]["spec"], common)
+    container["args"] = "THE_OPTIONS"
+    # A recovery from a backup may hold both the volume's state and the backup's.
+    container["resources"]["limits"]["memory"] = f"{2 * cluster.memory_bytes >> 20}Mi"
     text = _manifest(cluster, 'The Job for "Loss of a majority" in the manual.', [job])
     for key, indent, entry in (
         ("volumeMounts", 8, "mountPath: /backups, readOnly: true"),
