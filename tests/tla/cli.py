@@ -1,5 +1,5 @@
 """Trace validation: records random runs of the real Replica and Raft, and lets TLC replay them as behaviours of
-Ongaro's raft.tla. Then it plants four bugs, which TLC has to reject. It needs Java, and uses no network."""
+Ongaro's raft.tla. Then it plants known bugs, which TLC has to reject. It needs Java, and uses no network."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.tla.controls import CONTROLS, Control
 from tests.tla.runs import Recording, record
 from tests.tla.tlc import JAR_SOURCE, SPECIFICATION_SOURCE, Tlc, TlcError
 
-REQUIRED = ("leaders", "truncations", "restarts", "snapshots")
+REQUIRED = ("leaders", "truncations", "restarts", "snapshots", "overtaken snapshots")
 """Runs in which one of these never occurs are no evidence."""
 _BATCH = 14
 """How many seeds are recorded before TLC gets them. This limits the memory of both."""

@@ -59,6 +59,18 @@ _UNSAVED_VOTE = Patch(
     "hard_state = ready.hard_state",
     "from dataclasses import replace\nhard_state = ready.hard_state and replace(ready.hard_state, voted_for=0)",
 )
+_OLD_REPLY = Patch(
+    "raft/core.py",
+    "Raft._settle_term",
+    "return False  # replies",
+    "return isinstance(message, AppendEntriesReply)  # replies",
+)
+_DISCARDED_SUFFIX = Patch(
+    "raft/replication.py",
+    "handle_install_snapshot",
+    "if log.holds(snapshot.last):",
+    "if snapshot.last.index <= log.committed_index:",
+)
 
 CONTROLS = (
     Control("figure 8's bug", _patches_of("an entry of an earlier term commits by counting"), "commit"),
@@ -69,4 +81,6 @@ CONTROLS = (
         _patches_of("a follower truncates without a conflict", "a committed entry can be replaced"),
         "state",
     ),
+    Control("a reply of an earlier term", (_OLD_REPLY,), "match"),
+    Control("a snapshot that discards later entries", (_DISCARDED_SUFFIX,), "state"),
 )

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 from unittest import mock
 
 from raftkv.raft import core
-from raftkv.raft.messages import InstallSnapshot, Message
-from raftkv.raft.types import Entry
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Message, RequestVote
+from raftkv.raft.types import Config, Entry
 from raftkv.replica.inputs import TransferRequest
 from tests.raft.test_random_cluster import RandomRun
-from tests.support.raft_cluster import Cluster
+from tests.support.raft_cluster import Cluster, on_time
 from tests.support.raft_member import Member
 from tests.tla.recorder import Event, RecordedRaft, Recorder
 
 SIZES = (3, 3, 5, 3, 4, 3, 2)
 """The seeds take turns with these numbers of members."""
+DIRECTED_EVERY = 7
+"""The multiples of this seed begin with the directed steps of `DirectedRun`. They have three members."""
 DURATION = 15.0
 """Seconds of virtual time."""
 MAX_ENTRIES = 60
@@ -45,10 +47,11 @@ def record(seed: int, has_assertions: bool = True) -> Recording:
         replaced |= {"check_state": lambda member: None, "check_transition": lambda before, after: None}
     # raft.tla begins in term 1.
     make_cluster = partial(RecordedCluster, recorder, has_assertions, term=1, has_incarnations=seed % 2 == 1)
+    kind = ContestedRun if seed % DIRECTED_EVERY else DirectedRun
     error = None
     with mock.patch.multiple(core, **replaced):
         try:
-            ContestedRun(size, seed, make_cluster).run()
+            kind(size, seed, make_cluster).run()
         except Exception as raised:
             error = raised
     return Recording(seed, size, recorder.trace(), recorder.counts, error)
@@ -105,3 +108,79 @@ class ContestedRun(RandomRun):
                 cluster.isolate(member.id, *rng.sample(ids, rng.randint(0, self.size // 2)))
             elif member.leads and dice < 0.3 and member.raft.log.last_index < MAX_ENTRIES:
                 cluster.write(member.id, *(f"SET k {rng.random()}" for _ in range(rng.randint(1, 3))))
+
+
+class DirectedRun(ContestedRun):
+    """A run that begins with two situations to which random faults hardly ever lead."""
+
+    def __post_init__(self) -> None:
+        make_cluster = self.make_cluster
+
+        def with_pipelining(size: int, config: Config, **options: Any) -> Cluster:
+            """Each entry gets a request of its own, which does not wait for the one before it."""
+            return make_cluster(size, config=replace(config, max_append_bytes=1, max_appends_in_flight=5), **options)
+
+        self.make_cluster = with_pipelining
+        super().__post_init__()
+
+    def run(self) -> None:
+        self.cluster.network = on_time
+        late_reply = self._overtake_snapshot()
+        self._deliver_reply_of_earlier_term(late_reply)
+        self.cluster.network = self.deliver
+        super().run()
+
+    def _overtake_snapshot(self) -> AppendEntriesReply:
+        """A snapshot reaches a follower that has later, matching entries. Returns a reply that is still on its way."""
+        cluster = self.cluster
+        leader = cluster.run_until_serving()
+        cluster.run(0.2)
+        follower = min(cluster.members.keys() - {leader.id})
+        first = leader.raft.log.last_index + 1
+        appends: list[AppendEntries] = []
+        replies: list[AppendEntriesReply] = []
+
+        def hold(message: Message) -> Sequence[float]:
+            if isinstance(message, AppendEntriesReply) and (message.match_index >= first or not message.success):
+                replies.append(message)
+            elif isinstance(message, AppendEntries) and message.entries and message.recipient == follower:
+                appends.append(message)
+            else:
+                return on_time(message)
+            return ()
+
+        def held_reply(is_wanted: Callable[[AppendEntriesReply], bool]) -> AppendEntriesReply:
+            assert cluster.run_until(lambda: any(map(is_wanted, replies)), within=2.0), cluster.tail()
+            return next(filter(is_wanted, replies))
+
+        def lose_appends(message: Message) -> Sequence[float]:
+            return () if isinstance(message, AppendEntries) else on_time(message)
+
+        # A heartbeat overtakes two entries on their way to the follower, which rejects it and then gets them.
+        cluster.network = hold
+        cluster.write(leader.id, "SET k 1", "SET k 2")
+        acknowledgement = held_reply(lambda reply: reply.match_index == first)
+        rejection = held_reply(lambda reply: not reply.success)
+        for request in appends:
+            cluster.hand_in(follower, request)
+        # The leader learns of one copy of the first entry, commits it and compacts it.
+        cluster.network = lose_appends
+        cluster.hand_in(leader.id, acknowledgement)
+        cluster.compact(leader.id)
+        # The late rejection asks for that entry, so the leader sends its snapshot.
+        cluster.hand_in(leader.id, rejection)
+        cluster.run(0.05)
+        return replies[-1]
+
+    def _deliver_reply_of_earlier_term(self, reply: AppendEntriesReply) -> None:
+        """The leader loses its quorum and is elected again. Then it gets this reply, before any of its new term."""
+        cluster = self.cluster
+        leader = cluster.members[reply.recipient]
+
+        def elect_only_leader(message: Message) -> Sequence[float]:
+            is_rival = isinstance(message, RequestVote) and message.sender != leader.id
+            return () if is_rival or isinstance(message, AppendEntries) else on_time(message)
+
+        cluster.network = elect_only_leader
+        assert cluster.run_until(lambda: leader.leads and leader.raft.current_term > reply.term), cluster.tail()
+        cluster.hand_in(leader.id, reply)

@@ -71,7 +71,7 @@ def test_a_run_that_raised_an_exception_fails_although_tlc_accepts_its_events(co
     assert "FAILED with ValueError: broken" in output
 
 
-@pytest.mark.parametrize("name", ["leaders", "truncations", "restarts", "snapshots"])
+@pytest.mark.parametrize("name", ["leaders", "truncations", "restarts", "snapshots", "overtaken snapshots"])
 def test_a_count_of_zero_fails(command, name):
     status, output = command({FAULTY: 1}, recording(1, **{name: 0}))
 

@@ -57,6 +57,15 @@ def test_the_runs_have_leaders_truncations_restarts_and_snapshots():
     assert [name for name in REQUIRED if not counts[name]] == []
 
 
+@pytest.mark.parametrize("seed", range(runs.DIRECTED_EVERY, 57, runs.DIRECTED_EVERY))
+def test_each_directed_run_begins_with_an_overtaken_snapshot(seed, monkeypatch):
+    monkeypatch.setattr(runs, "DURATION", 0.0)
+    recording = runs.record(seed)
+
+    assert recording.error is None
+    assert recording.counts["overtaken snapshots"] == 1
+
+
 def test_the_runs_have_the_kinds_of_events_that_the_model_replays():
     model = Path(__file__).with_name("Trace.tla").read_text()
     step = model[model.index("\nStep ==") : model.index("\nTraceInit ==")]
