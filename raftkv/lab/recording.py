@@ -51,7 +51,9 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
         shown = states
         shown_details = details
     if violation:
-        frames[-1][3].append([0, "violation", 0, 0, {"text": conclusion(violation)}])
+        # The list of events shows only the text. The banner above it adds the rule.
+        mistake, _, rule = conclusion(violation).partition("\nRule: ")
+        frames[-1][3].append([0, "violation", 0, 0, {"text": mistake, "rule": rule and f"Rule: {rule}"}])
     title = f"A story of the lab, stage {story.stage}: {story.stage_name()}"
     timing = "Each step" if story.program.is_part2 else "The lab has no clock, so each step"
     return {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.lab.cluster import ELECTIONS, STAGES, Cluster, Message, Step
@@ -122,6 +122,19 @@ class Paragraph(NamedTuple):
     """The attributes that have changed since the story last showed this node, as `name = value`."""
 
 
+class Interval(NamedTuple):
+    """A period that explains a mistake. It begins and ends in true time, counted from the story's first step."""
+
+    node: int
+    begin_ms: int
+    end_ms: int
+    own_ms: int
+    """The interval's length by the node's clock."""
+    text: str
+    marks: Sequence[tuple[int, str]] = ()
+    """What the node does meanwhile, and when."""
+
+
 class Story(Cluster):
     def __init__(self, program: Program, stage: int, size: int) -> None:
         super().__init__(program, stage, size)
@@ -129,6 +142,7 @@ class Story(Cluster):
         self._delivered: set[tuple[str, int, int, int]] = set()
         self._leftovers = defaultdict[int, Leftovers](Leftovers)
         self._first_attributes: dict[int, dict[str, str]] = {}
+        self.intervals: list[Interval] = []
 
     def start(self) -> None:
         super().start()
@@ -270,6 +284,10 @@ class Story(Cluster):
         for id, state in self.states.items():
             yield f"  S{id}: {'stopped as ' * (id in self.stopped)}{_show_node(state, self._details())}"
         yield ""
+        if self.intervals:
+            yield "The intervals on which the lease rests, in true time since the first step:"
+            yield from map(_show_interval, self.intervals)
+            yield ""
 
     def _losses(self, scene: Scene) -> list[str]:
         """Describe the scene's lost AppendEntries and replies.
@@ -285,6 +303,12 @@ class Story(Cluster):
 
 def _show_node(state: State, details: dict[int, str]) -> str:
     return f"{show_state(state)}, {details[state.id]}" if state.id in details else show_state(state)
+
+
+def _show_interval(interval: Interval) -> str:
+    id, begin_ms, end_ms, own_ms, text, marks = interval
+    events = "".join(f"\n        at {at_ms} ms, it {event}" for at_ms, event in marks)
+    return f"  S{id}: {begin_ms} to {end_ms} ms ({own_ms} ms by its clock), {text}{events}"
 
 
 def cite(rule: str) -> str:

@@ -36,6 +36,8 @@ class Verdict(NamedTuple):
     hints: Sequence[str] = ()
     steps: Sequence[dict[str, Any]] = ()
     """What the page draws for each step of the story."""
+    intervals: Sequence[dict[str, Any]] = ()
+    """The intervals that the page draws for a lease that has failed."""
 
 
 def check(
@@ -112,6 +114,7 @@ def _tell(program: Program, run: Run) -> Verdict:
     text = "\n".join([*story.lines(violation), *hints, *program.quote(end), end])
     saved = json.dumps({"format": _FORMAT, **run._asdict()}) if run.steps else None
     verdict = Verdict(not violation, text, saved, recording(story, violation), hints=hints, steps=steps)
+    verdict = verdict._replace(intervals=[each._asdict() for each in story.intervals])
     return _with_mistake(verdict, run.stage, violation) if violation else verdict
 
 

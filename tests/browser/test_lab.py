@@ -167,8 +167,13 @@ def test_story_of_the_second_part_shows_clocks_and_snapshots(page, new_page, tmp
     nodes = [node for step in expected.steps for node in step["nodes"]]
     assert each(page, ".node-detail") == [node["detail"] for node in nodes]
     assert len(each(page, ".story .discarded")) == sum("offset" in node for node in nodes)
+    assert each(page, ".interval-bar", "title") == [
+        f"{each['begin_ms']} to {each['end_ms']} ms" for each in expected.intervals
+    ]
+    assert bool(expected.intervals) == (stage == 5)
     story = downloaded_story(page, new_page, tmp_path)
     wait_for_text(story, ".violation", expected.mistake)
+    assert story.run("document.body.innerText").count(expected.rule) == 1
     click(story, "Node 1", "button")
     wait_for_text(story, "#memory", f"{detail}: ")
     assert story.errors == []

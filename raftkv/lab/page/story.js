@@ -77,7 +77,35 @@ const drawStory = (steps) => [
   element("ol", "story", drawSteps(steps)),
 ];
 
-export const drawVerdict = ({ mistake, rule, text, hints = [], steps = [] }) => [
+/** Draws each interval of a failed lease as a bar. All bars share one axis, which is the true time. */
+const drawIntervals = (intervals) => {
+  const first = Math.min(...intervals.map((each) => each.begin_ms));
+  const last = Math.max(...intervals.map((each) => each.end_ms));
+  const place = (className, begin, end, title) => {
+    const made = Object.assign(element("span", className), { title });
+    made.style.left = `${(100 * (begin - first)) / (last - first || 1)}%`;
+    made.style.width = `${(100 * (end - begin)) / (last - first || 1)}%`;
+    return made;
+  };
+  const rows = intervals.map(({ node, begin_ms, end_ms, own_ms, text, marks }) => {
+    const events = marks.map(([at, event]) => ` At ${at} ms, it ${event}.`).join("");
+    const track = element(
+      "div",
+      "interval-track",
+      place("interval-bar", begin_ms, end_ms, `${begin_ms} to ${end_ms} ms`),
+      marks.map(([at, event]) => place("interval-mark", at, at, `At ${at} ms, S${node} ${event}`)),
+    );
+    const words = element("p", "", `${end_ms - begin_ms} ms (${own_ms} ms by its clock) ${text}.${events}`);
+    return element("li", "story-row", element("b", "", `S${node}`), words, track);
+  });
+  const axis = element("div", "interval-axis", element("span", "", `${first} ms`), "true time", element("span", "", `${last} ms`));
+  return [
+    element("div", "story-row headings", element("span", ""), element("span", "", "The intervals on which the lease rests"), axis),
+    element("ul", "intervals", rows),
+  ];
+};
+
+export const drawVerdict = ({ mistake, rule, text, hints = [], steps = [], intervals = [] }) => [
   element(
     "div",
     "conclusion",
@@ -85,5 +113,6 @@ export const drawVerdict = ({ mistake, rule, text, hints = [], steps = [] }) => 
     rule && element("p", "", `Rule: ${rule}`),
     hints.map((hint) => element("p", "remark", hint)),
   ),
+  ...(intervals.length ? [element("div", "", drawIntervals(intervals))] : []),
   ...(steps.length ? drawStory(steps) : []),
 ];

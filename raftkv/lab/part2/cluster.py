@@ -49,6 +49,7 @@ class Cluster(first.Cluster):
         self._rates = dict.fromkeys(self.ids, 100)
         self._elapsed = dict.fromkeys(self.ids, 0)
         """By each node's clock, in hundredths of a millisecond."""
+        self.true_ms = 0
         self.waiting: dict[int, list[Command]] = {id: [] for id in self.ids}
         """For each node, the writes that it has received since it was last elected, and has not responded to."""
         self.local_reads = 0
@@ -69,6 +70,7 @@ class Cluster(first.Cluster):
         return _ORIGIN_MS * (id if self.stage == LEASES else 1) + self._elapsed[id] // 100
 
     def advance(self, ms: int) -> None:
+        self.true_ms += ms
         for id, rate in self._rates.items():
             self._elapsed[id] += ms * rate
 

@@ -47,7 +47,9 @@ class Snapshot(NamedTuple):
     """The term of that entry."""
     state: Any = None
     """Yours to choose, from plain dicts, lists, tuples, sets, strings, ints and None, so
-    no Command or dataclass. `save_snapshot` and `send` copy it."""
+    no Command or dataclass. Nothing copies it when you create or load a Snapshot, so a
+    dict that it shares with the live data changes with each later entry. `save_snapshot`
+    and `send` take it as it is at the time of their call."""
 
 
 class InstallSnapshot(NamedTuple):
@@ -96,7 +98,8 @@ class Server(first.Server):
         """`log[i]` is the entry `log_offset + i`. Of `log[0]`, only the term counts.
         All other indexes, such as `commit_index`, still count from the first entry."""
         self.snapshot = copy_of(host.saved_snapshot)
-        """After a start, the snapshot that was saved last, or `Snapshot()`."""
+        """After a start, the snapshot that was saved last. If there is none, it is
+        `Snapshot(index=0, term=0, state=None)`."""
 
     def now(self) -> int:
         """Return this node's clock, in milliseconds.

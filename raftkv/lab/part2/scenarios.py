@@ -85,7 +85,9 @@ class Scenarios(first.Scenarios):
             yield from self._elect(old, reached)
             yield from (Step("write", old), Step("crash", old))
         yield _LONG_WAIT
-        yield from self._elect(old, cluster.ids)
+        # A node that has missed the election makes promises too, although it has never voted.
+        absent = [] if behind else self._pick(([], [], [rival], [rival, *others][:needed], others[-needed:]))
+        yield from self._elect(old, [id for id in cluster.ids if id not in absent])
         yield from [Step("read", old)] * self._pick((0, 1))  # a leader may put off its no-op until then
         for _ in range(2 * _ROUNDS_PER_LEASE):
             if not cluster.states[old].commit:

@@ -2,15 +2,62 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from typing import Any
+
 from raftkv.lab import story as first
 from raftkv.lab.cluster import Step
 from raftkv.lab.interface import FOLLOWER, Entry, Saved, is_entry
 from raftkv.lab.notation import show_value
 from raftkv.lab.part2.cluster import HEARTBEAT_MS, LEASES, RATES, SESSIONS, SNAPSHOTS, STAGES, Cluster
-from raftkv.lab.properties import State
+from raftkv.lab.part2.interface import InstallSnapshot, Server, Snapshot, copy_of
+from raftkv.lab.part2.lease_timeline import LeaseTimeline, Moment
+from raftkv.lab.program import Program
+from raftkv.lab.properties import State, Violation
 
 
 class Story(first.Story, Cluster):
+    def __init__(self, program: Program, stage: int, size: int) -> None:
+        super().__init__(program, stage, size)
+        self._moments: list[Moment] = []
+        """The time at which each scene begins."""
+        self._altered_snapshots: dict[int, Snapshot] = {}
+        """For each node, its snapshot as `on_apply` last left it after changing its state, but not its index."""
+
+    def take(self, step: Step) -> None:
+        self._moments.append(Moment(self.true_ms, {id: self.clock(id) for id in self.ids}))
+        try:
+            super().take(step)
+        except Violation as violation:
+            if violation.rule == "Leader leases":
+                self._explain_stale_read(step.node, violation)
+            raise
+
+    def _explain_stale_read(self, id: int, violation: Violation) -> None:
+        reads = self.properties.reads
+        applied = self.properties.applied[id]
+        index = next(reads[read] for read, commit in self.effects(id).answered if reads[read] > max(commit, applied))
+        timeline = LeaseTimeline(self._scenes, self._moments, index)
+        if timeline.has_two_leaders:
+            violation.text += f" {timeline.summary()}"
+            self.intervals = [*timeline.intervals()]
+
+    def _handle(self, kind: str, id: int, *arguments: object) -> Any:
+        """Also notice a snapshot that changes with the live data. The harm shows only on a node that loads it."""
+        before = _snapshot_of(self.node(id))
+        saved = self.hosts[id].saved_snapshot
+        result = super()._handle(kind, id, *arguments)
+        after = _snapshot_of(self.node(id))
+        if kind == "apply" and before and after and before.index == after.index and before.state != after.state:
+            self._altered_snapshots[id] = after
+        used = [request.snapshot for _, request in self.effects(id).sent if isinstance(request, InstallSnapshot)]
+        if self.hosts[id].saved_snapshot is not saved:
+            used.append(self.hosts[id].saved_snapshot)
+        if self._altered_snapshots.get(id) in used:
+            text = "A node sends or saves a snapshot whose state on_apply has changed since it was taken or loaded."
+            self.promises.hint("Snapshots", f"{text} Does self.snapshot share a dict with the live data?")
+        return result
+
     def heading(self) -> str:
         heading = super().heading()
         if self.stage == SNAPSHOTS:
@@ -61,3 +108,10 @@ class Story(first.Story, Cluster):
 
     def _hint_at_leftovers(self, step: Step) -> None:
         """Give no such hint: the state machine and its sessions rightly outlast a term."""
+
+
+def _snapshot_of(node: Server) -> Snapshot | None:
+    """Return a copy of the node's snapshot, or None if the attribute holds something else."""
+    with suppress(TypeError):
+        return copy_of(getattr(node, "snapshot", None))
+    return None

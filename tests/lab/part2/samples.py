@@ -106,6 +106,9 @@ MISTAKES = {
             f"{WAITS[:-1]} and any(e.command and e.term == self.current_term for e in self.log):",
         ),
         "restart_forgets_the_promise": ("Leader leases", PROMISE_AT_START, "self.promised_until = 0  #"),
+        "restart_promises_only_after_a_vote": (
+            "Leader leases", PROMISE_AT_START, "self.promised_until = self.voted_for and self.now() + 1000 or 0  #",
+        ),
         "new_term_forgets_the_promise": (
             "Leader leases", "self.voted_for = None", "self.voted_for = None; self.promised_until = 0",
         ),
@@ -233,6 +236,7 @@ MISTAKES = {
         "log_is_not_saved_with_the_snapshot": ("Saved snapshots", SAVES, "self.save_snapshot()"),
         "snapshot_is_not_loaded_at_the_start": ("Snapshots", "if self.snapshot.index:", "if False:"),
         "snapshot_shares_the_data": ("Snapshots", "dict(self.data),", "self.data,"),
+        "snapshot_shares_the_sessions": ("State machine", "dict(self.sessions)", "self.sessions"),
         "data_shares_the_loaded_snapshot": (
             "Snapshots", "map(dict, self.snapshot.state)", "self.snapshot.state[0], dict(self.snapshot.state[1])",
         ),

@@ -19,6 +19,7 @@ SLOW = (
     *("no_margin", "vote_carries_a_clock_reading", "retry_is_applied_twice", "only_the_leader_filters"),
     *("filters_only_on_arrival", "retry_gets_another_result", "responds_by_index", "suffix_begins_too_late"),
     *(
+        "restart_promises_only_after_a_vote",
         "old_snapshot_is_loaded",
         "conflicting_suffix_is_kept",
         "acknowledged_suffix_is_dropped",
@@ -73,6 +74,98 @@ def test_stale_read_names_a_missing_no_op_only_if_it_is_missing(name, is_named):
     mistake = check(WRONG[name], 5).mistake
     assert "which was committed before the read" in mistake
     assert ("has not yet committed an entry of its own term" in mistake) == is_named
+
+
+def stale_read(source, steps):
+    """Replay steps of stage 5, each given as `kind node peer`, or as `wait ms`."""
+    parsed = [
+        [kind, 0, 0, int(rest[0]), None] if kind == "wait" else [kind, *map(int, [*rest, 0][:2]), 0, None]
+        for kind, *rest in map(str.split, steps.split(","))
+    ]
+    return check(source, replay=parse_story(json.dumps({"format": 1, "stage": 5, "size": 3, "steps": parsed})))
+
+
+ELECTS_S1 = "wait 3000, election_timeout 1, request_vote 2 1, vote_reply 1 2, append_entries 2 1"
+ELECTS_S3 = "election_timeout 3, request_vote 2 3, vote_reply 3 2"
+COMMITS_ON_S3 = "write 3, append_entries 2 3, append_reply 3 2"
+
+
+@pytest.mark.parametrize(
+    ("name", "steps", "cause"),
+    [
+        (
+            "lease_starts_at_the_reply",
+            f"append_entries 3 1, wait 1200, append_reply 1 2, {ELECTS_S3}, {COMMITS_ON_S3}, wait 100",
+            "By its clock, S1 answers 1300 ms after it sent the last request that a majority answered, "
+            "and 100 ms after it last heard from a majority.",
+        ),
+        (
+            "new_leader_does_not_wait",
+            f"append_entries 3 1, append_reply 1 3, wait 200, {ELECTS_S3}, {COMMITS_ON_S3}",
+            "S3 committed the entry 200 ms after it had itself answered S1, by the clock of S3.",
+        ),
+        (
+            "restart_forgets_the_promise",
+            f"append_entries 3 1, append_reply 1 2, crash 2, crash 3, wait 200, {ELECTS_S3}, {COMMITS_ON_S3}",
+            "S3 committed the entry 200 ms after its voter S2 had answered S1, by the clock of S2. "
+            "S2 had restarted in between.",
+        ),
+        (
+            "no_margin",
+            f"append_entries 3 1, append_reply 1 3, fast_clock 3, fast_clock 2, {ELECTS_S3}, wait 950, {COMMITS_ON_S3}",
+            "By its clock, S1 answers 950 ms after it sent the last request that a majority answered. "
+            "S3 committed the entry 1035 ms after it had itself answered S1, by the clock of S3. "
+            "That clock has run faster than the clock of S1.",
+        ),
+    ],
+    ids=["late_reply", "no_wait", "restart", "drift"],
+)
+def test_stale_read_says_which_interval_of_the_lease_was_too_long_or_too_short(name, steps, cause):
+    verdict = stale_read(WRONG[name], f"{ELECTS_S1}, {steps}, read 1")
+    assert verdict.mistake == f"S1 answers read 0 without entry 3, which was committed before the read. {cause}"
+
+
+def test_stale_read_lists_the_intervals_of_the_lease():
+    steps = f"append_entries 3 1, wait 10, append_reply 1 2, wait 20, crash 2, crash 3, wait 40, {ELECTS_S3}, wait 80"
+    verdict = stale_read(WRONG["restart_forgets_the_promise"], f"{ELECTS_S1}, {steps}, {COMMITS_ON_S3}, wait 5, read 1")
+    lines = [
+        "  S1: 3000 to 3155 ms (155 ms by its clock), from sending the last request that a majority answered",
+        "  S1: 3010 to 3155 ms (145 ms by its clock), from last hearing from a majority",
+        "  S2: 3000 to 3150 ms (150 ms by its clock), from its last answer that S1 got, until the commit\n"
+        "        at 3030 ms, it restarts\n        at 3070 ms, it votes for S3\n",
+        "  S3: 3070 to 3150 ms (80 ms by its clock), from its election by S2 and S3, until it commits entry 3",
+    ]
+    assert [line for line in lines if line not in verdict.text] == []
+    assert len(verdict.intervals) == len(lines)
+
+
+def test_stale_read_without_a_majority_says_so():
+    source = edited("has_lease and self.term_at(self.commit_index) == self.current_term", "True", source=SOLUTION)
+    steps = f"{ELECTS_S1}, append_entries 3 1, wait 3000, {ELECTS_S3}, {COMMITS_ON_S3}, read 1"
+    assert stale_read(source, steps).mistake.endswith(
+        "No majority has answered the requests that S1 has sent as the leader."
+    )
+
+
+@long_test
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_promise_of_a_node_that_has_never_voted_is_tried_with_other_seeds(seed):
+    assert "had restarted in between" in check(WRONG["restart_promises_only_after_a_vote"], 5, seed=seed).mistake
+
+
+@slow_test
+@pytest.mark.parametrize(
+    ("name", "is_shared"),
+    [
+        ("snapshot_shares_the_data", True),
+        ("snapshot_shares_the_sessions", True),
+        ("data_shares_the_loaded_snapshot", True),
+        ("snapshot_lacks_the_sessions", False),
+    ],
+)
+def test_snapshot_that_shares_the_live_data_gets_a_hint_for_its_sender(name, is_shared):
+    hints = [hint for hint in check(WRONG[name], 7).hints if "share a dict with the live data" in hint]
+    assert [hint.partition(" in step")[0] for hint in hints] == ["Hint for S1"] * is_shared
 
 
 @long_test
